@@ -33,15 +33,15 @@ use tokio::sync::{mpsc, watch};
 use subnet::Subnet;
 
 const PORT: u16 = 18109;
-const PATIENCE: Duration = Duration::from_secs(20);
-const DETECTION: Duration = Duration::from_secs(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Authority {
+struct TestCa {
     cert: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(Vec::new()).unwrap();
@@ -57,10 +57,10 @@ impl Authority {
     }
 
     fn issue(&self, name: &str) -> Certificate {
-        self.issue_as(name, &[name, "s-rw", "s-ro"], false)
+        self.issue_with_names(name, &[name, "s-rw", "s-ro"], false)
     }
 
-    fn issue_as(&self, common_name: &str, names: &[&str], expired: bool) -> Certificate {
+    fn issue_with_names(&self, common_name: &str, names: &[&str], expired: bool) -> Certificate {
         let key = KeyPair::generate().unwrap();
         let names: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
         let mut params = CertificateParams::new(names).unwrap();
@@ -86,7 +86,7 @@ impl Authority {
 
     /// Issues a certificate for `name` and returns a TLS client configuration that presents it, for
     /// raw test connections.
-    fn client(&self, name: &str) -> Arc<rustls::ClientConfig> {
+    fn client_config(&self, name: &str) -> Arc<rustls::ClientConfig> {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -112,45 +112,45 @@ impl Authority {
 }
 
 /// The loopback addresses of one test.
-struct Net(Subnet);
+struct TestNetwork(Subnet);
 
-impl Net {
+impl TestNetwork {
     fn new() -> Self {
         Self(Subnet::new())
     }
 
-    fn at(&self, host: u8) -> SocketAddr {
-        (self.0.at(host), PORT).into()
+    fn address(&self, host: u8) -> SocketAddr {
+        (self.0.address(host), PORT).into()
     }
 }
 
 /// The peer transport of one instance manager, with its event stream and its replaceable
 /// certificate.
-struct Node {
+struct TestPeer {
     peers: Peers,
     events: mpsc::Receiver<PeerEvent>,
     certificate: watch::Sender<Option<Certificate>>,
 }
 
-impl Node {
-    fn start(name: &str, at: SocketAddr, certificate: Option<Certificate>) -> Self {
-        Self::start_with(name, at, certificate, 256)
+impl TestPeer {
+    fn start(name: &str, address: SocketAddr, certificate: Option<Certificate>) -> Self {
+        Self::start_with_capacity(name, address, certificate, 256)
     }
 
-    fn start_with(
+    fn start_with_capacity(
         name: &str,
-        at: SocketAddr,
+        address: SocketAddr,
         certificate: Option<Certificate>,
-        room: usize,
+        event_capacity: usize,
     ) -> Self {
         let (certificate, receiver) = watch::channel(certificate);
-        let (sender, events) = mpsc::channel(room);
+        let (sender, events) = mpsc::channel(event_capacity);
         let config = PeersConfig {
             store: "s".into(),
             instance: name.into(),
-            listen: at,
-            advertise: at,
-            detection_timeout: DETECTION,
+            listen: address,
+            advertise: address,
+            detection_timeout: DETECTION_TIMEOUT,
         };
         Self {
             peers: Peers::start(config, receiver, sender).unwrap(),
@@ -159,85 +159,85 @@ impl Node {
         }
     }
 
-    fn knows(&self, peers: &[(&str, SocketAddr)]) {
-        let mut all = BTreeMap::<String, BTreeSet<SocketAddr>>::new();
-        for (name, at) in peers {
-            all.entry((*name).to_owned()).or_default().insert(*at);
+    fn set_peers(&self, peers: &[(&str, SocketAddr)]) {
+        let mut addresses = BTreeMap::<String, BTreeSet<SocketAddr>>::new();
+        for (name, address) in peers {
+            addresses.entry((*name).to_owned()).or_default().insert(*address);
         }
-        self.peers.set_peers(all);
+        self.peers.set_peers(addresses);
     }
 
-    async fn event(&mut self) -> PeerEvent {
-        tokio::time::timeout(PATIENCE, self.events.recv())
+    async fn next_event(&mut self) -> PeerEvent {
+        tokio::time::timeout(WAIT_TIMEOUT, self.events.recv())
             .await
             .expect("an event before the timeout")
             .unwrap()
     }
 
-    async fn until_up(&mut self, peer: &str) {
+    async fn wait_for_up(&mut self, peer: &str) {
         let up = PeerEvent::Up { name: peer.into() };
-        while self.event().await != up {}
+        while self.next_event().await != up {}
     }
 
     /// Returns the sender and body of the next message, skipping other events.
-    async fn message(&mut self) -> (String, Vec<u8>) {
+    async fn next_message(&mut self) -> (String, Vec<u8>) {
         loop {
-            if let PeerEvent::Message { from, body } = self.event().await {
+            if let PeerEvent::Message { from, body } = self.next_event().await {
                 return (from, body);
             }
         }
     }
 
     /// Waits until `peer` is reported down and returns the reason.
-    async fn until_down(&mut self, peer: &str) -> String {
+    async fn wait_for_down(&mut self, peer: &str) -> String {
         loop {
-            if let PeerEvent::Down { name, reason: why } = self.event().await
+            if let PeerEvent::Down { name, reason } = self.next_event().await
                 && name == peer
             {
-                return why;
+                return reason;
             }
         }
     }
 
     /// Waits for `count` events, which may be late on a busy machine, then also collects the events
     /// of the following `window`.
-    async fn first_and_during(&mut self, count: usize, time: Duration) -> Vec<PeerEvent> {
-        let mut all = Vec::new();
-        while all.len() < count {
-            all.push(self.event().await);
+    async fn collect_events_at_least(&mut self, count: usize, window: Duration) -> Vec<PeerEvent> {
+        let mut events = Vec::new();
+        while events.len() < count {
+            events.push(self.next_event().await);
         }
-        all.extend(self.during(time).await);
-        all
+        events.extend(self.collect_events(window).await);
+        events
     }
 
     /// Returns all events that arrive within `window`.
-    async fn during(&mut self, time: Duration) -> Vec<PeerEvent> {
-        let until = tokio::time::Instant::now() + time;
-        let mut all = Vec::new();
-        while let Ok(Some(event)) = tokio::time::timeout_at(until, self.events.recv()).await {
-            all.push(event);
+    async fn collect_events(&mut self, window: Duration) -> Vec<PeerEvent> {
+        let deadline = tokio::time::Instant::now() + window;
+        let mut events = Vec::new();
+        while let Ok(Some(event)) = tokio::time::timeout_at(deadline, self.events.recv()).await {
+            events.push(event);
         }
-        all
+        events
     }
 }
 
 /// Starts `s-1` and `s-2` and waits until they are connected in both directions.
-async fn pair(net: &Net, authority: &Authority) -> (Node, Node) {
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    a.knows(&[("s-2", net.at(2))]);
-    b.knows(&[("s-1", net.at(1))]);
-    a.until_up("s-2").await;
-    b.until_up("s-1").await;
+async fn start_connected_pair(net: &TestNetwork, ca: &TestCa) -> (TestPeer, TestPeer) {
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    a.set_peers(&[("s-2", net.address(2))]);
+    b.set_peers(&[("s-1", net.address(1))]);
+    a.wait_for_up("s-2").await;
+    b.wait_for_up("s-1").await;
     (a, b)
 }
 
-fn downs(events: &[PeerEvent]) -> usize {
-    let down = |e: &&PeerEvent| matches!(e, PeerEvent::Down { .. });
-    events.iter().filter(down).count()
+fn count_down_events(events: &[PeerEvent]) -> usize {
+    let is_down = |e: &&PeerEvent| matches!(e, PeerEvent::Down { .. });
+    events.iter().filter(is_down).count()
 }
 
-fn message(from: &str, body: &[u8]) -> PeerEvent {
+fn message_event(from: &str, body: &[u8]) -> PeerEvent {
     PeerEvent::Message {
         from: from.into(),
         body: body.into(),
@@ -245,175 +245,175 @@ fn message(from: &str, body: &[u8]) -> PeerEvent {
 }
 
 #[tokio::test]
-async fn messages_arrive_under_the_senders_certified_name() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let (mut a, mut b) = pair(&net, &authority).await;
+async fn delivers_messages_under_name_in_sender_certificate() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let (mut a, mut b) = start_connected_pair(&net, &ca).await;
     assert!(a.peers.send("s-2", b"one"));
     assert!(a.peers.send("s-2", b""));
     assert!(b.peers.send("s-1", &vec![7; MAX_MESSAGE_BYTES]));
     assert!(!a.peers.send("s-2", &vec![7; MAX_MESSAGE_BYTES + 1]), "too long");
     assert!(!a.peers.send("s-3", b"nobody"));
     assert!(!a.peers.send("s-1", b"itself"));
-    assert_eq!(b.message().await, ("s-1".into(), b"one".to_vec()));
-    assert_eq!(b.message().await, ("s-1".into(), Vec::new()));
-    assert_eq!(a.message().await, ("s-2".into(), vec![7; MAX_MESSAGE_BYTES]));
+    assert_eq!(b.next_message().await, ("s-1".into(), b"one".to_vec()));
+    assert_eq!(b.next_message().await, ("s-1".into(), Vec::new()));
+    assert_eq!(a.next_message().await, ("s-2".into(), vec![7; MAX_MESSAGE_BYTES]));
     // A shutdown releases the port immediately.
     a.peers.shutdown().await;
-    TcpListener::bind(net.at(1)).await.unwrap();
+    TcpListener::bind(net.address(1)).await.unwrap();
 }
 
 #[tokio::test]
-async fn without_a_certificate_it_waits() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start("s-1", net.at(1), None);
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    a.knows(&[("s-2", net.at(2))]);
-    b.knows(&[("s-1", net.at(1))]);
-    assert_eq!(a.during(Duration::from_millis(600)).await, []);
+async fn connects_only_after_certificate_is_available() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start("s-1", net.address(1), None);
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    a.set_peers(&[("s-2", net.address(2))]);
+    b.set_peers(&[("s-1", net.address(1))]);
+    assert_eq!(a.collect_events(Duration::from_millis(600)).await, []);
     assert_eq!(
-        b.during(Duration::from_millis(1)).await,
+        b.collect_events(Duration::from_millis(1)).await,
         [],
         "an unresponsive peer must not be reported down"
     );
-    a.certificate.send_replace(Some(authority.issue("s-1")));
-    a.until_up("s-2").await;
-    b.until_up("s-1").await;
+    a.certificate.send_replace(Some(ca.issue("s-1")));
+    a.wait_for_up("s-2").await;
+    b.wait_for_up("s-1").await;
 }
 
 #[tokio::test]
-async fn only_the_stores_own_instances_are_let_in() {
-    let (authority, foreign) = (Authority::new(), Authority::new());
-    let strangers = [
-        ("other CA", foreign.issue("s-2")),
-        ("expired", authority.issue_as("s-2", &["s-2"], true)),
-        ("other instance name", authority.issue("s-3")),
-        ("other store", authority.issue("other-2")),
+async fn accepts_only_instances_of_same_store() {
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    let cases = [
+        ("other CA", other_ca.issue("s-2")),
+        ("expired", ca.issue_with_names("s-2", &["s-2"], true)),
+        ("other instance name", ca.issue("s-3")),
+        ("other store", ca.issue("other-2")),
         (
             "not an instance name",
-            authority.issue_as("s-rw", &["s-rw"], false),
+            ca.issue_with_names("s-rw", &["s-rw"], false),
         ),
         (
             "two instance names",
-            authority.issue_as("s-2", &["s-2", "s-3"], false),
+            ca.issue_with_names("s-2", &["s-2", "s-3"], false),
         ),
-        ("CN differs from SAN", authority.issue_as("s-3", &["s-2"], false)),
-        ("the acceptor's own name", authority.issue("s-1")),
+        ("CN differs from SAN", ca.issue_with_names("s-3", &["s-2"], false)),
+        ("the acceptor's own name", ca.issue("s-1")),
     ];
-    let all = strangers.map(async |(what, certificate)| {
-        let net = Net::new();
-        let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
+    let runs = cases.map(async |(case, certificate)| {
+        let net = TestNetwork::new();
+        let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
         // `b` is configured as s-2 and listens where `a` expects s-2.
-        let mut b = Node::start("s-2", net.at(2), Some(certificate));
-        a.knows(&[("s-2", net.at(2))]);
-        b.knows(&[("s-1", net.at(1))]);
+        let mut b = TestPeer::start("s-2", net.address(2), Some(certificate));
+        a.set_peers(&[("s-2", net.address(2))]);
+        b.set_peers(&[("s-1", net.address(1))]);
         a.peers.send("s-2", b"secret");
         b.peers.send("s-1", b"forged");
-        let (to_a, to_b) = match what {
+        let (expected_at_a, expected_at_b) = match case {
             "other instance name" => (2, 1),
             "two instance names" | "CN differs from SAN" => (1, 1),
             _ => (0, 0),
         };
-        let (of_a, of_b) = tokio::join!(
-            a.first_and_during(to_a, Duration::from_millis(1500)),
-            b.first_and_during(to_b, Duration::from_millis(1500))
+        let (events_at_a, events_at_b) = tokio::join!(
+            a.collect_events_at_least(expected_at_a, Duration::from_millis(1500)),
+            b.collect_events_at_least(expected_at_b, Duration::from_millis(1500))
         );
-        match what {
+        match case {
             // Both certificates are valid, but `b` is s-3 and not the peer that `a` dialed.
             "other instance name" => {
                 // `a` learns of s-3 from the incoming connection and dials it under that name.
                 let up = PeerEvent::Up { name: "s-3".into() };
-                assert!(of_a.len() == 2 && of_a.contains(&up), "{what}: {of_a:?}");
-                assert!(of_a.contains(&message("s-3", b"forged")), "{what}");
-                assert_eq!(of_b, [PeerEvent::Up { name: "s-1".into() }], "{what}");
+                assert!(events_at_a.len() == 2 && events_at_a.contains(&up), "{case}: {events_at_a:?}");
+                assert!(events_at_a.contains(&message_event("s-3", b"forged")), "{case}");
+                assert_eq!(events_at_b, [PeerEvent::Up { name: "s-1".into() }], "{case}");
             }
             // The certificate is valid for s-2 when `b` is the server, but is rejected as a client
             // certificate.
             "two instance names" | "CN differs from SAN" => {
-                assert_eq!(of_a, [PeerEvent::Up { name: "s-2".into() }], "{what}");
-                assert_eq!(of_b, [message("s-1", b"secret")], "{what}");
+                assert_eq!(events_at_a, [PeerEvent::Up { name: "s-2".into() }], "{case}");
+                assert_eq!(events_at_b, [message_event("s-1", b"secret")], "{case}");
             }
             _ => {
-                assert_eq!(of_a, [], "{what}");
-                assert_eq!(of_b, [], "{what}");
+                assert_eq!(events_at_a, [], "{case}");
+                assert_eq!(events_at_b, [], "{case}");
             }
         }
         a.peers.shutdown().await;
         b.peers.shutdown().await;
     });
-    futures::future::join_all(all).await;
+    futures::future::join_all(runs).await;
 }
 
 #[tokio::test]
-async fn an_end_is_seen_at_once_and_told_once_a_second_while_it_lasts() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let (mut a, b) = pair(&net, &authority).await;
-    let begun = Instant::now();
+async fn reports_shutdown_immediately_and_then_once_per_second() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let (mut a, b) = start_connected_pair(&net, &ca).await;
+    let start = Instant::now();
     b.peers.shutdown().await;
-    let why = a.until_down("s-2").await;
-    let took = begun.elapsed();
-    println!("reported down after {took:?}: {why}");
-    assert!(took < DETECTION, "the shutdown must be detected before the timeout");
-    let more = a.during(Duration::from_millis(3500)).await;
-    println!("{more:?}");
-    assert!((1..=3).contains(&downs(&more)) && more.len() == downs(&more));
+    let reason = a.wait_for_down("s-2").await;
+    let elapsed = start.elapsed();
+    println!("reported down after {elapsed:?}: {reason}");
+    assert!(elapsed < DETECTION_TIMEOUT, "the shutdown must be detected before the timeout");
+    let later_events = a.collect_events(Duration::from_millis(3500)).await;
+    println!("{later_events:?}");
+    assert!((1..=3).contains(&count_down_events(&later_events)) && later_events.len() == count_down_events(&later_events));
     // The peer restarts at the same address.
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    b.knows(&[("s-1", net.at(1))]);
-    a.until_up("s-2").await;
-    b.until_up("s-1").await;
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    b.set_peers(&[("s-1", net.address(1))]);
+    a.wait_for_up("s-2").await;
+    b.wait_for_up("s-1").await;
     a.peers.send("s-2", b"again");
-    assert_eq!(b.message().await, ("s-1".into(), b"again".to_vec()));
+    assert_eq!(b.next_message().await, ("s-1".into(), b"again".to_vec()));
 }
 
 /// Forwards TCP connections from `from` to `to`. Aborting the task closes all of them.
-async fn forward(from: SocketAddr, to: SocketAddr) -> tokio::task::JoinHandle<()> {
+async fn start_proxy(from: SocketAddr, to: SocketAddr) -> tokio::task::JoinHandle<()> {
     let listener = TcpListener::bind(from).await.unwrap();
     tokio::spawn(async move {
-        let mut links = tokio::task::JoinSet::new();
-        while let Ok((mut near, _)) = listener.accept().await {
-            links.spawn(async move {
-                let mut far = TcpStream::connect(to).await.unwrap();
-                let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
+        let mut connections = tokio::task::JoinSet::new();
+        while let Ok((mut inbound, _)) = listener.accept().await {
+            connections.spawn(async move {
+                let mut outbound = TcpStream::connect(to).await.unwrap();
+                let _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound).await;
             });
         }
     })
 }
 
 #[tokio::test]
-async fn an_end_is_no_death_if_the_next_dial_succeeds() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    let mut link = forward(net.at(9), net.at(2)).await;
-    a.knows(&[("s-2", net.at(9))]);
-    a.until_up("s-2").await;
+async fn does_not_report_down_if_redial_succeeds() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    let mut proxy = start_proxy(net.address(9), net.address(2)).await;
+    a.set_peers(&[("s-2", net.address(9))]);
+    a.wait_for_up("s-2").await;
     // Close all connections and replace the proxy immediately. On a stalled machine the redial can
     // time out, and reporting the peer down is then correct, so allow three attempts.
-    for left in (0..3).rev() {
-        link.abort();
-        let _ = link.await;
-        link = forward(net.at(9), net.at(2)).await;
-        let events = a.during(Duration::from_millis(800)).await;
+    for attempts_left in (0..3).rev() {
+        proxy.abort();
+        let _ = proxy.await;
+        proxy = start_proxy(net.address(9), net.address(2)).await;
+        let events = a.collect_events(Duration::from_millis(800)).await;
         if events.is_empty() {
             break;
         }
-        assert!(left > 0, "expected no up or down events: {events:?}");
-        tokio::time::sleep(DETECTION).await;
-        drop(a.during(Duration::from_millis(1)).await);
+        assert!(attempts_left > 0, "expected no up or down events: {events:?}");
+        tokio::time::sleep(DETECTION_TIMEOUT).await;
+        drop(a.collect_events(Duration::from_millis(1)).await);
     }
     a.peers.send("s-2", b"still");
-    assert_eq!(b.message().await, ("s-1".into(), b"still".to_vec()));
-    link.abort();
+    assert_eq!(b.next_message().await, ("s-1".into(), b"still".to_vec()));
+    proxy.abort();
 }
 
 #[tokio::test]
-async fn refusal_is_death_and_silence_is_not() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
+async fn reports_down_on_refused_connection_but_not_on_timeout() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
     // Only the kernel accepts connections on this listener, as for a frozen process.
-    let frozen = TcpListener::bind(net.at(2)).await.unwrap();
-    a.knows(&[("s-2", net.at(2)), ("s-3", net.at(3))]);
-    let events = a.during(Duration::from_millis(2500)).await;
+    let frozen = TcpListener::bind(net.address(2)).await.unwrap();
+    a.set_peers(&[("s-2", net.address(2)), ("s-3", net.address(3))]);
+    let events = a.collect_events(Duration::from_millis(2500)).await;
     println!("{events:?}");
     assert!(
         events
@@ -422,46 +422,46 @@ async fn refusal_is_death_and_silence_is_not() {
     );
     assert!((1..=3).contains(&events.len()));
     // The report is repeated, even if only one arrived above.
-    a.until_down("s-3").await;
+    a.wait_for_down("s-3").await;
     // Finally, s-2 is also reported down if an established connection closes and the next handshake
     // hangs.
     drop(frozen);
-    a.until_down("s-2").await;
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    a.until_up("s-2").await;
-    drop(b.during(Duration::from_millis(1)).await);
+    a.wait_for_down("s-2").await;
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    a.wait_for_up("s-2").await;
+    drop(b.collect_events(Duration::from_millis(1)).await);
     b.peers.shutdown().await;
-    let frozen = TcpListener::bind(net.at(2)).await.unwrap();
-    println!("{}", a.until_down("s-2").await);
+    let frozen = TcpListener::bind(net.address(2)).await.unwrap();
+    println!("{}", a.wait_for_down("s-2").await);
     drop(frozen);
 }
 
 #[tokio::test]
-async fn a_new_certificate_makes_new_connections_without_an_interruption() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let (mut a, mut b) = pair(&net, &authority).await;
+async fn rotates_certificates_without_losing_messages() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let (mut a, mut b) = start_connected_pair(&net, &ca).await;
     // Move both peers to a new CA at different times, as Secret updates reach the pods.
-    let next = Authority::new();
+    let new_ca = TestCa::new();
     let mut events = Vec::new();
     for round in 0..20u8 {
         if round == 4 {
-            a.certificate.send_replace(Some(next.issue("s-1")));
+            a.certificate.send_replace(Some(new_ca.issue("s-1")));
         }
         if round == 10 {
-            b.certificate.send_replace(Some(next.issue("s-2")));
+            b.certificate.send_replace(Some(new_ca.issue("s-2")));
         }
         a.peers.send("s-2", &[round]);
         b.peers.send("s-1", &[round]);
-        events.extend(a.during(Duration::from_millis(50)).await);
-        events.extend(b.during(Duration::from_millis(50)).await);
+        events.extend(a.collect_events(Duration::from_millis(50)).await);
+        events.extend(b.collect_events(Duration::from_millis(50)).await);
     }
-    events.extend(a.during(Duration::from_millis(3000)).await);
-    events.extend(b.during(Duration::from_millis(10)).await);
+    events.extend(a.collect_events(Duration::from_millis(3000)).await);
+    events.extend(b.collect_events(Duration::from_millis(10)).await);
     for round in 0..20u8 {
         for from in ["s-1", "s-2"] {
-            let said = message(from, &[round]);
+            let expected = message_event(from, &[round]);
             assert_eq!(
-                events.iter().filter(|e| **e == said).count(),
+                events.iter().filter(|e| **e == expected).count(),
                 1,
                 "message {round} from {from}"
             );
@@ -470,18 +470,18 @@ async fn a_new_certificate_makes_new_connections_without_an_interruption() {
     assert_eq!(events.len(), 40, "expected no up or down events: {events:?}");
     // Only the new CA is accepted for new connections, and the old connections have been replaced.
     assert!(
-        hello(&authority.client("s-3"), net.at(1), "s-1")
+        connect_with_hello(&ca.client_config("s-3"), net.address(1), "s-1")
             .await
             .is_err()
     );
-    assert!(hello(&next.client("s-3"), net.at(1), "s-1").await.is_ok());
+    assert!(connect_with_hello(&new_ca.client_config("s-3"), net.address(1), "s-1").await.is_ok());
     let port = format!("{PORT:04X}");
-    let of = |host: u8| {
+    let count_sockets = |host: u8| {
         let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
-        let SocketAddr::V4(at) = net.at(host) else {
+        let SocketAddr::V4(address) = net.address(host) else {
             panic!("IPv4")
         };
-        let ip = u32::from_ne_bytes(at.ip().octets());
+        let ip = u32::from_ne_bytes(address.ip().octets());
         let local = format!(" {ip:08X}:{port} ");
         sockets
             .lines()
@@ -489,20 +489,20 @@ async fn a_new_certificate_makes_new_connections_without_an_interruption() {
             .count()
     };
     // Expect one connection in each direction. Both of its ends are listed in `/proc/net/tcp`.
-    let deadline = Instant::now() + PATIENCE;
-    while (of(1), of(2)) != (2, 2) {
-        assert!(Instant::now() < deadline, "{} and {} established sockets", of(1), of(2));
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while (count_sockets(1), count_sockets(2)) != (2, 2) {
+        assert!(Instant::now() < deadline, "{} and {} established sockets", count_sockets(1), count_sockets(2));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Opens a raw TLS connection to the peer `name` and exchanges hello frames.
-async fn hello(
+async fn connect_with_hello(
     client: &Arc<rustls::ClientConfig>,
-    at: SocketAddr,
+    address: SocketAddr,
     name: &str,
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-    let stream = TcpStream::connect(at).await?;
+    let stream = TcpStream::connect(address).await?;
     let server = ServerName::try_from(name.to_owned()).unwrap();
     let mut stream = tokio_rustls::TlsConnector::from(client.clone())
         .connect(server, stream)
@@ -511,119 +511,119 @@ async fn hello(
     stream.write_u32(u32::try_from(body.len()).unwrap()).await?;
     stream.write_all(body).await?;
     stream.flush().await?;
-    let length = tokio::time::timeout(PATIENCE, stream.read_u32()).await??;
-    let mut answer = vec![0; usize::try_from(length).unwrap()];
-    stream.read_exact(&mut answer).await?;
+    let length = tokio::time::timeout(WAIT_TIMEOUT, stream.read_u32()).await??;
+    let mut response = vec![0; usize::try_from(length).unwrap()];
+    stream.read_exact(&mut response).await?;
     Ok(stream)
 }
 
 #[tokio::test]
-async fn a_new_address_is_learned_from_the_peer_itself() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
+async fn learns_new_address_from_incoming_connection() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
     // `a` is never configured with an address for s-2.
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    b.knows(&[("s-1", net.at(1))]);
-    b.until_up("s-1").await;
-    a.until_up("s-2").await;
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    b.set_peers(&[("s-1", net.address(1))]);
+    b.wait_for_up("s-1").await;
+    a.wait_for_up("s-2").await;
     // The pod restarts at a new address, and the old address goes to a listener that never
     // responds.
     b.peers.shutdown().await;
-    let silent = TcpListener::bind(net.at(2)).await.unwrap();
-    a.until_down("s-2").await;
-    let mut b = Node::start("s-2", net.at(3), Some(authority.issue("s-2")));
-    b.knows(&[("s-1", net.at(1))]);
-    let begun = Instant::now();
-    a.until_up("s-2").await;
-    println!("reconnected after {:?}", begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    let unresponsive = TcpListener::bind(net.address(2)).await.unwrap();
+    a.wait_for_down("s-2").await;
+    let mut b = TestPeer::start("s-2", net.address(3), Some(ca.issue("s-2")));
+    b.set_peers(&[("s-1", net.address(1))]);
+    let start = Instant::now();
+    a.wait_for_up("s-2").await;
+    println!("reconnected after {:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(5));
     a.peers.send("s-2", b"found");
-    assert_eq!(b.message().await, ("s-1".into(), b"found".to_vec()));
-    drop(silent);
+    assert_eq!(b.next_message().await, ("s-1".into(), b"found".to_vec()));
+    drop(unresponsive);
 
     // Another process also connects as s-2. Messages go to the one that connected last, and no up
     // or down event occurs.
-    let c = Node::start("s-2", net.at(4), Some(authority.issue("s-2")));
-    c.knows(&[("s-1", net.at(1))]);
+    let c = TestPeer::start("s-2", net.address(4), Some(ca.issue("s-2")));
+    c.set_peers(&[("s-1", net.address(1))]);
     let mut c = c;
-    c.until_up("s-1").await;
-    let deadline = Instant::now() + PATIENCE;
+    c.wait_for_up("s-1").await;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         assert!(Instant::now() < deadline);
         a.peers.send("s-2", b"to the latest");
-        let got = c.during(Duration::from_millis(50)).await;
-        if got.contains(&message("s-1", b"to the latest")) {
+        let events = c.collect_events(Duration::from_millis(50)).await;
+        if events.contains(&message_event("s-1", b"to the latest")) {
             break;
         }
     }
-    assert_eq!(a.during(Duration::from_millis(300)).await, []);
+    assert_eq!(a.collect_events(Duration::from_millis(300)).await, []);
 }
 
 /// Each killed pod leaves an address that does not respond. Detecting the next failure must not
 /// wait for those addresses.
 #[tokio::test]
-async fn a_place_where_nobody_answers_hides_no_death() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    let mut silent = Vec::new();
-    let mut took = Vec::new();
-    for at in 2..6 {
-        let b = Node::start("s-2", net.at(at), Some(authority.issue("s-2")));
-        b.knows(&[("s-1", net.at(1))]);
-        a.until_up("s-2").await;
+async fn stale_addresses_do_not_delay_failure_detection() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    let mut unresponsive = Vec::new();
+    let mut detection_times = Vec::new();
+    for host in 2..6 {
+        let b = TestPeer::start("s-2", net.address(host), Some(ca.issue("s-2")));
+        b.set_peers(&[("s-1", net.address(1))]);
+        a.wait_for_up("s-2").await;
         // Keep the connection for more than a second, because a shorter one is redialed only after
         // a backoff.
-        assert_eq!(a.during(Duration::from_millis(1_100)).await, []);
-        let begun = Instant::now();
+        assert_eq!(a.collect_events(Duration::from_millis(1_100)).await, []);
+        let start = Instant::now();
         b.peers.shutdown().await;
-        a.until_down("s-2").await;
-        took.push(begun.elapsed());
-        silent.push(TcpListener::bind(net.at(at)).await.unwrap());
+        a.wait_for_down("s-2").await;
+        detection_times.push(start.elapsed());
+        unresponsive.push(TcpListener::bind(net.address(host)).await.unwrap());
     }
-    println!("{took:?}");
+    println!("{detection_times:?}");
     // A busy machine may delay a single round. Waiting for a stale address would make every round
     // but the first take 150 ms.
-    let least = took.iter().skip(1).min().unwrap();
-    assert!(*least < Duration::from_millis(100), "{took:?}");
+    let fastest = detection_times.iter().skip(1).min().unwrap();
+    assert!(*fastest < Duration::from_millis(100), "{detection_times:?}");
 }
 
 #[tokio::test]
-async fn a_frame_that_is_too_long_ends_its_connection_only() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let (mut a, b) = pair(&net, &authority).await;
-    let client = authority.client("s-3");
-    let mut stream = hello(&client, net.at(1), "s-1").await.unwrap();
+async fn oversized_frame_closes_only_its_connection() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let (mut a, b) = start_connected_pair(&net, &ca).await;
+    let client = ca.client_config("s-3");
+    let mut stream = connect_with_hello(&client, net.address(1), "s-1").await.unwrap();
     stream
         .write_u32(u32::try_from(MAX_MESSAGE_BYTES + 1).unwrap())
         .await
         .unwrap();
     stream.flush().await.unwrap();
-    let end = tokio::time::timeout(PATIENCE, stream.read_u8())
+    let read_result = tokio::time::timeout(WAIT_TIMEOUT, stream.read_u8())
         .await
         .unwrap();
-    assert!(end.is_err(), "the connection must be closed");
+    assert!(read_result.is_err(), "the connection must be closed");
     b.peers.send("s-1", b"unharmed");
-    assert_eq!(a.message().await, ("s-2".into(), b"unharmed".to_vec()));
+    assert_eq!(a.next_message().await, ("s-2".into(), b"unharmed".to_vec()));
 }
 
 #[tokio::test]
-async fn strangers_that_hang_keep_nobody_out() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    let mut strangers = Vec::new();
+async fn stalled_handshakes_do_not_block_peers() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    let mut stalled_connections = Vec::new();
     for _ in 0..100 {
-        strangers.push(TcpStream::connect(net.at(1)).await.unwrap());
+        stalled_connections.push(TcpStream::connect(net.address(1)).await.unwrap());
     }
-    let begun = Instant::now();
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    b.knows(&[("s-1", net.at(1))]);
-    b.until_up("s-1").await;
-    println!("connected after {:?}", begun.elapsed());
-    a.until_up("s-2").await;
+    let start = Instant::now();
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    b.set_peers(&[("s-1", net.address(1))]);
+    b.wait_for_up("s-1").await;
+    println!("connected after {:?}", start.elapsed());
+    a.wait_for_up("s-2").await;
     // The handshake timeout closes all stalled connections.
-    for mut stranger in strangers {
-        let end = tokio::time::timeout(Duration::from_secs(4), stranger.read_u8()).await;
-        assert!(end.unwrap().is_err());
+    for mut connection in stalled_connections {
+        let read_result = tokio::time::timeout(Duration::from_secs(4), connection.read_u8()).await;
+        assert!(read_result.unwrap().is_err());
     }
 }
 
@@ -634,49 +634,49 @@ fn rss_kib() -> u64 {
 }
 
 #[tokio::test]
-async fn a_peer_that_never_reads_harms_nobody() {
-    let (net, authority) = (Net::new(), Authority::new());
+async fn stalled_peer_does_not_block_sends_or_exhaust_memory() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
     // The test never receives `b`'s events, so the connections to `b` fill up.
-    let b = Node::start_with("s-2", net.at(2), Some(authority.issue("s-2")), 1);
-    let mut c = Node::start("s-3", net.at(3), Some(authority.issue("s-3")));
-    let mut a = Node::start("s-1", net.at(1), Some(authority.issue("s-1")));
-    a.knows(&[("s-2", net.at(2)), ("s-3", net.at(3))]);
-    a.until_up("s-3").await;
-    c.until_up("s-1").await;
-    let before = rss_kib();
+    let b = TestPeer::start_with_capacity("s-2", net.address(2), Some(ca.issue("s-2")), 1);
+    let mut c = TestPeer::start("s-3", net.address(3), Some(ca.issue("s-3")));
+    let mut a = TestPeer::start("s-1", net.address(1), Some(ca.issue("s-1")));
+    a.set_peers(&[("s-2", net.address(2)), ("s-3", net.address(3))]);
+    a.wait_for_up("s-3").await;
+    c.wait_for_up("s-1").await;
+    let rss_before = rss_kib();
     let body = vec![1; MAX_MESSAGE_BYTES];
-    let mut longest = Duration::ZERO;
+    let mut slowest_burst = Duration::ZERO;
     for round in 0..300u32 {
-        let begun = Instant::now();
+        let start = Instant::now();
         for _ in 0..10 {
             a.peers.send("s-2", &body);
         }
-        longest = longest.max(begun.elapsed());
+        slowest_burst = slowest_burst.max(start.elapsed());
         a.peers.send("s-3", &round.to_be_bytes());
-        assert_eq!(c.message().await.1, round.to_be_bytes());
+        assert_eq!(c.next_message().await.1, round.to_be_bytes());
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let grown = rss_kib().saturating_sub(before);
-    println!("190 MiB sent to the stalled peer: RSS grew by {grown} KiB, ten sends took at most {longest:?}");
-    assert!(grown < 64 << 10);
-    assert_eq!(downs(&a.during(Duration::from_millis(50)).await), 0);
+    let rss_growth = rss_kib().saturating_sub(rss_before);
+    println!("190 MiB sent to the stalled peer: RSS grew by {rss_growth} KiB, ten sends took at most {slowest_burst:?}");
+    assert!(rss_growth < 64 << 10);
+    assert_eq!(count_down_events(&a.collect_events(Duration::from_millis(50)).await), 0);
     drop(b);
 }
 
 #[tokio::test]
-async fn a_flood_is_bounded_and_others_are_heard() {
-    let (net, authority) = (Net::new(), Authority::new());
-    let mut a = Node::start_with("s-1", net.at(1), Some(authority.issue("s-1")), 16);
-    let mut b = Node::start("s-2", net.at(2), Some(authority.issue("s-2")));
-    b.knows(&[("s-1", net.at(1))]);
-    b.until_up("s-1").await;
-    let client = authority.client("s-3");
-    let mut flood = hello(&client, net.at(1), "s-1").await.unwrap();
-    let flooding = tokio::spawn(async move {
+async fn flood_uses_bounded_memory_and_does_not_starve_other_peers() {
+    let (net, ca) = (TestNetwork::new(), TestCa::new());
+    let mut a = TestPeer::start_with_capacity("s-1", net.address(1), Some(ca.issue("s-1")), 16);
+    let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
+    b.set_peers(&[("s-1", net.address(1))]);
+    b.wait_for_up("s-1").await;
+    let client = ca.client_config("s-3");
+    let mut flood_stream = connect_with_hello(&client, net.address(1), "s-1").await.unwrap();
+    let flood_task = tokio::spawn(async move {
         let mut frame = 60_000u32.to_be_bytes().to_vec();
         frame.extend(vec![0; 60_000]);
         let mut sent = 0u64;
-        while flood.write_all(&frame).await.is_ok() {
+        while flood_stream.write_all(&frame).await.is_ok() {
             sent += 1;
             if sent.is_multiple_of(64) {
                 tokio::task::yield_now().await;
@@ -684,24 +684,24 @@ async fn a_flood_is_bounded_and_others_are_heard() {
         }
     });
     // Leave the events unconsumed for a while.
-    let before = rss_kib();
+    let rss_before = rss_kib();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let grown = rss_kib().saturating_sub(before);
-    println!("RSS grew by {grown} KiB while the flood was not consumed");
-    assert!(grown < 32 << 10);
+    let rss_growth = rss_kib().saturating_sub(rss_before);
+    println!("RSS grew by {rss_growth} KiB while the flood was not consumed");
+    assert!(rss_growth < 32 << 10);
     // Even a slow consumer receives s-2's message within a bounded number of events.
     b.peers.send("s-1", b"heard");
-    let heard = message("s-2", b"heard");
-    let mut taken = 0;
+    let expected = message_event("s-2", b"heard");
+    let mut received = 0;
     loop {
-        let event = a.event().await;
-        taken += 1;
-        if event == heard {
+        let event = a.next_event().await;
+        received += 1;
+        if event == expected {
             break;
         }
-        assert!(taken < 1000, "the flood starves s-2");
+        assert!(received < 1000, "the flood starves s-2");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    println!("received s-2's message after {taken} events");
-    flooding.abort();
+    println!("received s-2's message after {received} events");
+    flood_task.abort();
 }

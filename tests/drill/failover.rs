@@ -4,57 +4,57 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::bed::{Client, primary, sql, standby};
-use crate::servers::{Authority, until};
+use crate::bed::{DrillClientProcess, start_primary, execute_sql, start_sync_standby};
+use crate::servers::{TestCa, wait_until};
 
 /// The standby comes first in the client's host list, and is later promoted.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_primary_costs_a_gap_and_no_acknowledged_commit() {
-    let authority = Authority::new();
-    let old = primary(&authority).await;
-    let new = standby(&authority, &old).await;
-    let (client, _operator) = Client::steady(&authority, &[&new, &old], &old, 100).await;
-    let killed = Instant::now();
-    old.kill();
+async fn measures_write_gap_and_no_lost_commits_when_primary_is_killed() {
+    let ca = TestCa::new();
+    let old_primary = start_primary(&ca).await;
+    let new_primary = start_sync_standby(&ca, &old_primary).await;
+    let (client, _heartbeat) = DrillClientProcess::start_steady(&ca, &[&new_primary, &old_primary], &old_primary, 100).await;
+    let killed_at = Instant::now();
+    old_primary.kill();
     tokio::time::sleep(Duration::from_millis(700)).await;
-    sql(&new, "select pg_promote()").await;
-    until("commits resume", async || {
-        let progress = client.orders().continue_load().await.unwrap();
+    execute_sql(&new_primary, "select pg_promote()").await;
+    wait_until("commits resume", async || {
+        let progress = client.control().continue_load().await.unwrap();
         progress.silent_millis.unwrap() < 50
     })
     .await;
-    let outage = i64::try_from(killed.elapsed().as_millis()).unwrap();
-    let done = client.check().await.measured;
-    assert_eq!((done.lost, done.doubled), (0, 0));
-    assert_eq!(done.primary.as_ref(), Some(&new.address));
+    let outage_ms = i64::try_from(killed_at.elapsed().as_millis()).unwrap();
+    let measured = client.verify_commits().await.measured;
+    assert_eq!((measured.lost, measured.doubled), (0, 0));
+    assert_eq!(measured.primary.as_ref(), Some(&new_primary.address));
     assert!(
-        (700..=outage + 50).contains(&done.gap_millis),
-        "{done:?}, {outage} ms"
+        (700..=outage_ms + 50).contains(&measured.gap_millis),
+        "{measured:?}, {outage_ms} ms"
     );
-    assert!(done.acknowledged > 500, "{done:?}");
+    assert!(measured.acknowledged > 500, "{measured:?}");
 }
 
 /// The connections of a frozen primary stay open but never respond.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_primary_is_given_up_in_time() {
-    let authority = Authority::new();
-    let old = primary(&authority).await;
-    let new = standby(&authority, &old).await;
-    let (client, _operator) = Client::steady(&authority, &[&old, &new], &old, 40).await;
-    old.signal(Signal::SIGSTOP);
-    let last = client.orders().continue_load().await.unwrap().measured;
-    sql(&new, "select pg_promote()").await;
+async fn abandons_frozen_primary_after_timeout() {
+    let ca = TestCa::new();
+    let old_primary = start_primary(&ca).await;
+    let new_primary = start_sync_standby(&ca, &old_primary).await;
+    let (client, _heartbeat) = DrillClientProcess::start_steady(&ca, &[&old_primary, &new_primary], &old_primary, 40).await;
+    old_primary.signal(Signal::SIGSTOP);
+    let at_freeze = client.control().continue_load().await.unwrap().measured;
+    execute_sql(&new_primary, "select pg_promote()").await;
     // Wait for more commits than can have been in flight at the freeze.
-    until("commits resume", async || {
-        let progress = client.orders().continue_load().await.unwrap();
-        progress.measured.acknowledged > last.acknowledged + 40
+    wait_until("commits resume", async || {
+        let progress = client.control().continue_load().await.unwrap();
+        progress.measured.acknowledged > at_freeze.acknowledged + 40
     })
     .await;
-    let done = client.check().await.measured;
-    assert_eq!((done.lost, done.doubled), (0, 0));
-    assert_eq!(done.primary.as_ref(), Some(&new.address));
+    let measured = client.verify_commits().await.measured;
+    assert_eq!((measured.lost, measured.doubled), (0, 0));
+    assert_eq!(measured.primary.as_ref(), Some(&new_primary.address));
     // The bound is the 2-second connect timeout for the frozen host, plus a margin for a busy
     // machine. Without timeouts, the connections would hang forever.
-    assert!(done.gap_millis < 20_000, "{done:?}");
-    assert!(done.unanswered > 0);
+    assert!(measured.gap_millis < 20_000, "{measured:?}");
+    assert!(measured.unanswered > 0);
 }

@@ -4,97 +4,97 @@ use std::process::Command;
 
 use domicile::api::drill_progress::{ClientPhase, Progress, Second};
 
-use crate::bed::{Client, RUN, primary, sql};
+use crate::bed::{DrillClientProcess, RUN_NAME, start_primary, execute_sql};
 use crate::postgres_server::connect;
-use crate::servers::{Authority, program, until};
+use crate::servers::{TestCa, domicile_binary, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planted_loss_and_planted_duplicates_are_counted() {
-    let authority = Authority::new();
-    let server = primary(&authority).await;
-    let client = Client::start(&authority, &[&server], 40);
-    let _operator = client.keep_going();
-    let steady = client.until(ClientPhase::Steady).await;
+async fn counts_injected_lost_and_duplicate_commits() {
+    let ca = TestCa::new();
+    let server = start_primary(&ca).await;
+    let client = DrillClientProcess::start(&ca, &[&server], 40);
+    let _heartbeat = client.start_heartbeat();
+    let steady = client.wait_for_phase(ClientPhase::Steady).await;
     assert!(steady.measured.median_micros > 0);
-    sql(
+    execute_sql(
         &server,
         "insert into commits select * from commits where number in (5, 6, 7)",
     )
     .await;
-    sql(&server, "insert into commits values (7)").await;
-    sql(&server, "delete from commits where number in (3, 64)").await;
+    execute_sql(&server, "insert into commits values (7)").await;
+    execute_sql(&server, "delete from commits where number in (3, 64)").await;
 
-    let done = client.check().await.measured;
-    assert_eq!((done.lost, done.doubled), (2, 3));
-    assert_eq!(done.unanswered, 0);
-    assert_eq!(done.primary.as_ref(), Some(&server.address));
+    let measured = client.verify_commits().await.measured;
+    assert_eq!((measured.lost, measured.doubled), (2, 3));
+    assert_eq!(measured.unanswered, 0);
+    assert_eq!(measured.primary.as_ref(), Some(&server.address));
     // The ramp-up commits 10 and then 20 rows, followed by 40 per second for five seconds.
-    assert!(done.acknowledged >= 230, "{done:?}");
-    let seconds: Vec<Second> = client.look("/course").await;
+    assert!(measured.acknowledged >= 230, "{measured:?}");
+    let seconds: Vec<Second> = client.get_json("/course").await;
     let sum: u32 = seconds.iter().map(|second| second.acknowledged).sum();
-    assert_eq!(i64::from(sum), done.acknowledged);
+    assert_eq!(i64::from(sum), measured.acknowledged);
     assert!(client.terminate().await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_thousand_a_second_or_what_this_machine_bears() {
-    let authority = Authority::new();
-    let server = primary(&authority).await;
-    let client = Client::start(&authority, &[&server], 2000);
-    let _operator = client.keep_going();
-    let mut last = Progress::default();
-    until("the ramp-up has succeeded or failed", async || {
-        last = client.orders().continue_load().await.unwrap_or_default();
-        matches!(last.phase, ClientPhase::Steady | ClientPhase::Failed)
+async fn sustains_2000_commits_per_second_or_reports_overload() {
+    let ca = TestCa::new();
+    let server = start_primary(&ca).await;
+    let client = DrillClientProcess::start(&ca, &[&server], 2000);
+    let _heartbeat = client.start_heartbeat();
+    let mut progress = Progress::default();
+    wait_until("the ramp-up has succeeded or failed", async || {
+        progress = client.control().continue_load().await.unwrap_or_default();
+        matches!(progress.phase, ClientPhase::Steady | ClientPhase::Failed)
     })
     .await;
-    let best = last.seconds.iter().map(|s| s.acknowledged).max().unwrap();
+    let peak_rate = progress.seconds.iter().map(|s| s.acknowledged).max().unwrap();
     println!(
-        "{best} commits in the best second; {:?}, {:?}",
-        last.phase, last.trouble
+        "{peak_rate} commits in the best second; {:?}, {:?}",
+        progress.phase, progress.trouble
     );
-    if last.phase == ClientPhase::Failed {
+    if progress.phase == ClientPhase::Failed {
         // Other tests share the CPU, so the ramp-up may fail. The client must then have committed
         // something, and must report the rate that it could not sustain.
-        assert!(best > 0, "{last:?}");
-        assert!(last.trouble.unwrap().contains(" commits per second"));
+        assert!(peak_rate > 0, "{progress:?}");
+        assert!(progress.trouble.unwrap().contains(" commits per second"));
         return;
     }
-    assert!(best >= 1990);
-    let done = client.check().await.measured;
-    assert_eq!((done.lost, done.doubled), (0, 0));
-    assert!(done.late * 100 <= done.acknowledged, "{done:?}");
+    assert!(peak_rate >= 1990);
+    let measured = client.verify_commits().await.measured;
+    assert_eq!((measured.lost, measured.doubled), (0, 0));
+    assert!(measured.late * 100 <= measured.acknowledged, "{measured:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_gets_slow_ends_the_load() {
-    let authority = Authority::new();
-    let server = primary(&authority).await;
-    let client = Client::start(&authority, &[&server], 200);
-    let _operator = client.keep_going();
-    until("the client has measured fast commits", async || {
+async fn stops_load_when_store_becomes_slow() {
+    let ca = TestCa::new();
+    let server = start_primary(&ca).await;
+    let client = DrillClientProcess::start(&ca, &[&server], 200);
+    let _heartbeat = client.start_heartbeat();
+    wait_until("the client has measured fast commits", async || {
         client
-            .orders()
+            .control()
             .continue_load()
             .await
             .is_ok_and(|p| p.seconds.len() > 1)
     })
     .await;
-    sql(
+    execute_sql(
         &server,
         "create function slow() returns trigger language plpgsql as 'begin perform pg_sleep(0.3); return new; end'; \
          create trigger slow before insert on commits for each row execute function slow()",
     )
     .await;
-    let failed = client.until(ClientPhase::Failed).await;
-    let why = failed.trouble.unwrap();
-    assert!(why.contains("the store cannot sustain this load"), "{why}");
+    let failed = client.wait_for_phase(ClientPhase::Failed).await;
+    let error = failed.trouble.unwrap();
+    assert!(error.contains("the store cannot sustain this load"), "{error}");
     // The load stops permanently.
-    let admin = connect(&server.as_superuser(RUN)).await.unwrap();
-    let sessions = "select count(*) from pg_stat_activity where usename = 'drill-0a1b2c3d'";
-    until("the client has closed its sessions", async || {
+    let admin = connect(&server.superuser_config(RUN_NAME)).await.unwrap();
+    let count_sessions = "select count(*) from pg_stat_activity where usename = 'drill-0a1b2c3d'";
+    wait_until("the client has closed its sessions", async || {
         admin
-            .query_one(sessions, &[])
+            .query_one(count_sessions, &[])
             .await
             .unwrap()
             .get::<_, i64>(0)
@@ -102,16 +102,16 @@ async fn a_store_that_gets_slow_ends_the_load() {
     })
     .await;
     assert_eq!(
-        client.orders().continue_load().await.unwrap().phase,
+        client.control().continue_load().await.unwrap().phase,
         ClientPhase::Failed
     );
 }
 
 #[test]
-fn wrong_arguments_are_named() {
-    let good = [
+fn reports_invalid_arguments() {
+    let valid_arguments = [
         "--run",
-        RUN,
+        RUN_NAME,
         "--store",
         "s",
         "--host",
@@ -119,7 +119,7 @@ fn wrong_arguments_are_named() {
         "--commits-per-second",
         "20",
     ];
-    for (at, wrong, said) in [
+    for (index, invalid_value, expected_error) in [
         (
             1,
             "drill-1",
@@ -129,26 +129,26 @@ fn wrong_arguments_are_named() {
         (7, "2001", "2001 is not in 1..=2000"),
         (7, "0", "0 is not in 1..=2000"),
     ] {
-        let mut arguments = good;
-        arguments[at] = wrong;
-        let mut command = Command::new(program());
+        let mut arguments = valid_arguments;
+        arguments[index] = invalid_value;
+        let mut command = Command::new(domicile_binary());
         let output = command
             .arg("drill-client")
             .args(arguments)
             .output()
             .unwrap();
-        let words = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && words.contains(said), "{words}");
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && stderr.contains(expected_error), "{stderr}");
     }
     // The TLS directory does not exist.
-    let mut command = Command::new(program());
+    let mut command = Command::new(domicile_binary());
     command
         .arg("drill-client")
-        .args(good)
+        .args(valid_arguments)
         .args(["--tls", "/nonexistent"]);
-    let words = String::from_utf8(command.output().unwrap().stderr).unwrap();
+    let stderr = String::from_utf8(command.output().unwrap().stderr).unwrap();
     assert!(
-        words.contains("/nonexistent must contain ca.crt, tls.crt and tls.key"),
-        "{words}"
+        stderr.contains("/nonexistent must contain ca.crt, tls.crt and tls.key"),
+        "{stderr}"
     );
 }

@@ -29,4 +29,4 @@ mod orders;
 use nix::unistd::User;
 
 /// Called by the shared helpers before they drop root. This crate needs no setup.
-fn prepare(_: Option<&User>) {}
+fn init_test_process(_: Option<&User>) {}

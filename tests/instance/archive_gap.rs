@@ -7,25 +7,25 @@ use domicile::operator::backup::store::contents::{AvailableKeys, BackupInventory
 use jiff::Timestamp;
 use nix::sys::stat::Mode;
 
-use crate::backup::{FOLDER, SEGMENT, gap, until_archived};
-use crate::bed::{Bed, Node, until};
-use crate::restore::{Backups, time};
+use crate::backup::{STORE_PREFIX, WAL_SEGMENT_BYTES, archive_gap, wait_for_archive};
+use crate::bed::{Fixture, Node, wait_until};
+use crate::restore::{BackupFixture, current_time_target};
 
 /// Returns the operator's view of the bucket, from which it writes the store's status.
-async fn operator_view(backups: &Backups) -> BackupInventory {
+async fn operator_view(backups: &BackupFixture) -> BackupInventory {
     let keys = AvailableKeys {
         suffixes: [key_suffix(&backups.key.public).to_owned()].into(),
         ..AvailableKeys::default()
     };
-    let of = InventoryParams {
+    let params = InventoryParams {
         uid: "u-0",
         store_created_at: None,
         keep_days: 14,
         keys: &keys,
         forget: false,
     };
-    let (mut catalogue, bucket) = (BackupCatalog::default(), backups.minio.bucket(FOLDER));
-    let refresh = catalogue.refresh(&bucket, &of, true, Timestamp::now());
+    let (mut catalogue, bucket) = (BackupCatalog::default(), backups.minio.bucket(STORE_PREFIX));
+    let refresh = catalogue.refresh(&bucket, &params, true, Timestamp::now());
     refresh.await.unwrap();
     catalogue.inventory.unwrap()
 }
@@ -40,37 +40,37 @@ async fn commit_segment(node: &Node, id: u32) -> String {
 }
 
 #[tokio::test]
-async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restart() {
-    let bed = Bed::new(1, "Preferred");
-    let mut backups = Backups::new(&bed, 1).await;
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn archive_gap_after_crash_blocks_restore_until_restart_fills_it() {
+    let fixture = Fixture::new(1, "Preferred");
+    let mut backups = BackupFixture::new(&fixture, 1).await;
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     node.app_sql("CREATE TABLE customer (id int)")
         .await
         .unwrap();
-    let line = backups.make(&bed, "s-1").await;
+    let lineage = backups.take_base_backup(&fixture, "s-1").await;
 
     // A backlog builds up. Reading a named pipe blocks, so the upload of one segment hangs while later ones finish.
     backups.minio.stop();
     commit_segment(&node, 1).await;
-    until("the upload fails", async || {
-        let (_, metrics) = node.http("/metrics").await.unwrap();
+    wait_until("the upload fails", async || {
+        let (_, metrics) = node.http_get("/metrics").await.unwrap();
         metrics.contains("domicile_instance_archive_fails 1")
     })
     .await;
     let stuck = commit_segment(&node, 2).await;
-    let inside_hole = time(&node).await;
+    let target_in_gap = current_time_target(&node).await;
     commit_segment(&node, 3).await;
     commit_segment(&node, 4).await;
-    let path = bed.path(1, "volume/data/pg_wal").join(&stuck);
-    let aside = bed.path(1, "volume/segment");
-    std::fs::rename(&path, &aside).unwrap();
+    let path = fixture.path(1, "volume/data/pg_wal").join(&stuck);
+    let saved_segment = fixture.path(1, "volume/segment");
+    std::fs::rename(&path, &saved_segment).unwrap();
     nix::unistd::mkfifo(&path, Mode::S_IRWXU).unwrap();
-    backups.minio.run().await;
-    let start = parse_segment_name(&stuck, SEGMENT).unwrap().1 * SEGMENT;
-    let hole = Some((start, start + SEGMENT));
-    until("only that segment is missing", async || {
-        gap(&line).await == hole
+    backups.minio.start_process().await;
+    let start = parse_segment_name(&stuck, WAL_SEGMENT_BYTES).unwrap().1 * WAL_SEGMENT_BYTES;
+    let expected_gap = Some((start, start + WAL_SEGMENT_BYTES));
+    wait_until("only that segment is missing", async || {
+        archive_gap(&lineage).await == expected_gap
     })
     .await;
     let retained = format!(
@@ -78,9 +78,9 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
     );
     assert_eq!(node.sql(&retained).await.as_deref(), Ok("t"));
     node.kill().await;
-    std::fs::rename(&aside, &path).unwrap();
+    std::fs::rename(&saved_segment, &path).unwrap();
 
-    let RecoveryTarget::Time(committed) = inside_hole else {
+    let RecoveryTarget::Time(committed) = target_in_gap else {
         panic!("not a time")
     };
     let view = operator_view(&backups).await;
@@ -89,21 +89,21 @@ async fn a_hole_left_by_a_crash_is_not_restorable_and_is_closed_after_the_restar
         matches!(view.spans[..], [span] if span.to < committed),
         "{view:?}"
     );
-    let target = Bed::new(1, "Preferred");
+    let target = Fixture::new(1, "Preferred");
     let error = backups
-        .restore(&target, inside_hole, &[])
+        .restore(&target, target_in_gap, &[])
         .await
         .unwrap_err();
     assert!(error.contains("the WAL archive has a gap from"), "{error}");
 
-    let node = bed.start(1);
-    until("the instance is ready again", async || {
+    let node = fixture.start(1);
+    wait_until("the instance is ready again", async || {
         node.status().await.is_some_and(|status| status.ready)
     })
     .await;
-    until_archived(&node, &line).await;
+    wait_for_archive(&node, &lineage).await;
     assert!(!operator_view(&backups).await.has_wal_gap);
-    let (_bed, restored, _) = backups.store(RecoveryTarget::Latest, &[]).await;
+    let (_fixture, restored, _) = backups.restore_and_start(RecoveryTarget::Latest, &[]).await;
     let ids = restored.app_sql("SELECT array_agg(id ORDER BY id) FROM customer");
     assert_eq!(ids.await.as_deref(), Ok("{1,2,3,4}"));
 }

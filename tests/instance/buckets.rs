@@ -28,19 +28,19 @@ use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
 use serde_json::{Value, json};
 
-use crate::minio::{BUCKET, KEY, Minio, SECRET};
+use crate::minio::{BUCKET, ACCESS_KEY_ID, Minio, SECRET_ACCESS_KEY};
 use crate::subnet::Subnet;
 
-pub const STORE: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/privacydatastores/s";
-const LOCATION: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/backuplocations/west";
-pub const SECRETS: &str = "/api/v1/namespaces/n/secrets";
-const SEGMENT: u64 = 4 << 20;
+pub const STORE_PATH: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/privacydatastores/s";
+const LOCATION_PATH: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/backuplocations/west";
+pub const SECRETS_PATH: &str = "/api/v1/namespaces/n/secrets";
+const WAL_SEGMENT_BYTES: u64 = 4 << 20;
 
 /// An in-memory API server that stores objects by URL path.
 #[derive(Clone, Default)]
-pub struct Server(Arc<Mutex<BTreeMap<String, Value>>>);
+pub struct FakeApiServer(Arc<Mutex<BTreeMap<String, Value>>>);
 
-impl Server {
+impl FakeApiServer {
     fn client(&self) -> Client {
         let server = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
@@ -50,9 +50,9 @@ impl Server {
                 let body = to_bytes(axum::body::Body::new(body), 4 << 20).await;
                 let body = serde_json::from_slice(&body.unwrap()).unwrap_or_default();
                 let (code, value) = server.serve(parts.method.as_str(), parts.uri.path(), body);
-                let answer = Response::builder().status(StatusCode::from_u16(code).unwrap());
+                let response = Response::builder().status(StatusCode::from_u16(code).unwrap());
                 let body = Body::from(value.to_string().into_bytes());
-                Ok::<_, std::convert::Infallible>(answer.body(body).unwrap())
+                Ok::<_, std::convert::Infallible>(response.body(body).unwrap())
             }
         });
         Client::new(service, "n")
@@ -60,7 +60,7 @@ impl Server {
 
     fn serve(&self, method: &str, path: &str, mut body: Value) -> (u16, Value) {
         let mut objects = self.0.lock().unwrap();
-        let none = json!({ "kind": "Status", "status": "Failure", "reason": "NotFound", "message": "none", "code": 404 });
+        let not_found = json!({ "kind": "Status", "status": "Failure", "reason": "NotFound", "message": "none", "code": 404 });
         if path.ends_with("/events") {
             return (201, body);
         }
@@ -85,7 +85,7 @@ impl Server {
             }
             "PATCH" => {
                 let Some(object) = objects.get_mut(path.trim_end_matches("/status")) else {
-                    return (404, none);
+                    return (404, not_found);
                 };
                 // Mimic server-side apply: each status field has one writer, which replaces it
                 // entirely.
@@ -97,7 +97,7 @@ impl Server {
                 }
                 (200, object.clone())
             }
-            _ => objects.get(path).map_or((404, none), |o| (200, o.clone())),
+            _ => objects.get(path).map_or((404, not_found), |o| (200, o.clone())),
         }
     }
 
@@ -110,20 +110,20 @@ impl Server {
             .unwrap_or_default()
     }
 
-    pub fn change(&self, path: &str, change: impl FnOnce(&mut Value)) {
-        change(self.0.lock().unwrap().entry(path.to_owned()).or_default());
+    pub fn update(&self, path: &str, update: impl FnOnce(&mut Value)) {
+        update(self.0.lock().unwrap().entry(path.to_owned()).or_default());
     }
 
-    fn condition(&self, kind: &str) -> (String, String) {
-        let all = self.get(LOCATION)["status"]["conditions"].clone();
-        let all = all.as_array().cloned().unwrap_or_default();
-        let found = all.iter().find(|c| c["type"] == kind).unwrap();
+    fn location_condition(&self, kind: &str) -> (String, String) {
+        let conditions = self.get(LOCATION_PATH)["status"]["conditions"].clone();
+        let conditions = conditions.as_array().cloned().unwrap_or_default();
+        let found = conditions.iter().find(|c| c["type"] == kind).unwrap();
         let text = |key: &str| found[key].as_str().unwrap().to_owned();
         (text("status"), text("reason"))
     }
 }
 
-fn cache<K>(objects: Vec<K>) -> reflector::Store<K>
+fn reflector_store<K>(objects: Vec<K>) -> reflector::Store<K>
 where
     K: kube::Resource<DynamicType = ()> + Clone + 'static,
 {
@@ -136,21 +136,21 @@ where
     reader
 }
 
-pub struct World {
-    pub server: Server,
+pub struct OperatorFixture {
+    pub server: FakeApiServer,
     minio: Minio,
     ctx: Arc<Context>,
-    safe: KeyPair,
+    recovery_key: KeyPair,
 }
 
-impl World {
+impl OperatorFixture {
     pub async fn new() -> Self {
         let minio = Minio::start(&Subnet::new(), 1).await;
-        let (server, safe) = (Server::default(), KeyPair::new());
+        let (server, recovery_key) = (FakeApiServer::default(), KeyPair::new());
         let key = |key: &str| json!({ "secretKeyRef": { "name": "s3", "key": key } });
-        let text = |text: &str| {
+        let encode = |encode: &str| {
             use base64::Engine as _;
-            json!(base64::engine::general_purpose::STANDARD.encode(text))
+            json!(base64::engine::general_purpose::STANDARD.encode(encode))
         };
         for (path, object) in [
             (
@@ -158,11 +158,11 @@ impl World {
                 json!({ "metadata": { "name": "n" } }),
             ),
             (
-                format!("{SECRETS}/s3"),
-                json!({ "metadata": { "name": "s3", "resourceVersion": "1" }, "data": { "id": text(KEY), "secret": text(SECRET), "wrong": text("x") } }),
+                format!("{SECRETS_PATH}/s3"),
+                json!({ "metadata": { "name": "s3", "resourceVersion": "1" }, "data": { "id": encode(ACCESS_KEY_ID), "secret": encode(SECRET_ACCESS_KEY), "wrong": encode("x") } }),
             ),
             (
-                LOCATION.to_owned(),
+                LOCATION_PATH.to_owned(),
                 json!({
                     "apiVersion": "domicile.dev/v1alpha1", "kind": "BackupLocation",
                     "metadata": { "name": "west", "namespace": "n", "uid": "l", "generation": 1 },
@@ -171,20 +171,20 @@ impl World {
                 }),
             ),
             (
-                STORE.to_owned(),
+                STORE_PATH.to_owned(),
                 json!({
                     "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
                     "metadata": { "name": "s", "namespace": "n", "uid": "u-1", "annotations": {} },
                     "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" },
-                              "backup": { "locationRef": { "name": "west" }, "recoveryRecipient": safe.public } },
+                              "backup": { "locationRef": { "name": "west" }, "recoveryRecipient": recovery_key.public } },
                     "status": { "systemIdentifier": "7", "instances": [{ "name": "s-1", "role": "Primary", "ready": true, "region": "west" }] },
                 }),
             ),
         ] {
-            server.change(&path, |there| *there = object);
+            server.update(&path, |stored| *stored = object);
         }
         let region = json!({ "nodes": { "labels": { "a": "b" } }, "buckets": { "endpoints": [minio.endpoint] } });
-        let silent = json!({ "nodes": { "labels": { "a": "c" } } });
+        let region_without_buckets = json!({ "nodes": { "labels": { "a": "c" } } });
         let policy =
             json!({ "basis": "Policy", "permits": [{ "data": "Backup", "regions": ["west"] }] });
         let client = server.client();
@@ -197,15 +197,15 @@ impl World {
                 },
             ),
             client,
-            regions: cache(vec![
+            regions: reflector_store(vec![
                 Region::new("west", serde_json::from_value(region).unwrap()),
-                Region::new("east", serde_json::from_value(silent).unwrap()),
+                Region::new("east", serde_json::from_value(region_without_buckets).unwrap()),
             ]),
-            policies: cache(vec![ResidencyPolicy::new(
+            policies: reflector_store(vec![ResidencyPolicy::new(
                 "p",
                 serde_json::from_value(policy).unwrap(),
             )]),
-            nodes: cache(Vec::new()),
+            nodes: reflector_store(Vec::new()),
             settings: Settings::default(),
             metrics: Metrics::default(),
             reconcile_permits: tokio::sync::Semaphore::new(1),
@@ -216,23 +216,23 @@ impl World {
             server,
             minio,
             ctx: Arc::new(ctx),
-            safe,
+            recovery_key,
         }
     }
 
-    async fn look(&self, locations: &LocationController) {
-        let location: BackupLocation = serde_json::from_value(self.server.get(LOCATION)).unwrap();
+    async fn reconcile_location(&self, locations: &LocationController) {
+        let location: BackupLocation = serde_json::from_value(self.server.get(LOCATION_PATH)).unwrap();
         location::reconcile_location(locations, &location).await.unwrap();
     }
 
     /// Reconciles the store's backups once and returns `status.backup`.
-    pub async fn pass(&self, backups: &BackupController) -> Value {
-        let object: PrivacyDataStore = serde_json::from_value(self.server.get(STORE)).unwrap();
-        store::reconcile_backups(backups, &object).await.unwrap();
-        self.server.get(STORE)["status"]["backup"].clone()
+    pub async fn reconcile_store(&self, controller: &BackupController) -> Value {
+        let object: PrivacyDataStore = serde_json::from_value(self.server.get(STORE_PATH)).unwrap();
+        store::reconcile_backups(controller, &object).await.unwrap();
+        self.server.get(STORE_PATH)["status"]["backup"].clone()
     }
 
-    pub fn backups(&self) -> BackupController {
+    pub fn backup_controller(&self) -> BackupController {
         let workflow = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "readers", "namespace": "n" },
             "spec": { "ledgerRef": { "name": "s" }, "residencyPolicyRef": { "name": "p" }, "regimes": ["eu-gdpr"],
@@ -240,11 +240,11 @@ impl World {
         });
         let workflow: RightsWorkflow = serde_json::from_value(workflow).unwrap();
         let references = ReferenceCaches {
-            stores: cache(Vec::new()),
-            workflows: cache(vec![workflow]),
-            namespaces: cache(Vec::new()),
-            admission_policies: cache(Vec::new()),
-            bindings: cache(Vec::new()),
+            stores: reflector_store(Vec::new()),
+            workflows: reflector_store(vec![workflow]),
+            namespaces: reflector_store(Vec::new()),
+            admission_policies: reflector_store(Vec::new()),
+            bindings: reflector_store(Vec::new()),
         };
         let workflows = WorkflowControllerState {
             ctx: self.ctx.clone(),
@@ -257,7 +257,7 @@ impl World {
     /// Returns the decoded data of a Secret.
     pub fn secret(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
         use base64::Engine as _;
-        let data = self.server.get(&format!("{SECRETS}/{name}"))["data"].clone();
+        let data = self.server.get(&format!("{SECRETS_PATH}/{name}"))["data"].clone();
         let data = data.as_object().cloned().unwrap_or_default().into_iter();
         data.map(|(key, value)| {
             let value = value.as_str().unwrap();
@@ -268,49 +268,49 @@ impl World {
     }
 
     /// Returns the suffix of today's public key, which the instances are configured to encrypt to.
-    fn key_told(&self) -> String {
-        let told = self.secret("s-backup");
-        let told = String::from_utf8(told["recipients"].clone()).unwrap();
+    fn current_key_suffix(&self) -> String {
+        let recipients = self.secret("s-backup");
+        let recipients = String::from_utf8(recipients["recipients"].clone()).unwrap();
         let today = Timestamp::now().strftime("%F").to_string();
-        let today = told.lines().find(|line| line.starts_with(&today)).unwrap();
+        let today = recipients.lines().find(|line| line.starts_with(&today)).unwrap();
         key_suffix(today).to_owned()
     }
 
     /// Decrypts the escrowed keys under `prefix` with the recovery key, and returns them by name.
-    async fn recovered(&self, under: &str) -> BTreeMap<String, Vec<u8>> {
+    async fn read_escrow(&self, prefix: &str) -> BTreeMap<String, Vec<u8>> {
         use std::io::Read as _;
-        let (store, safe) = (
+        let (bucket, recovery_keys) = (
             self.minio.bucket("p/n/s/"),
-            Keyring::new([self.safe.private()]).unwrap(),
+            Keyring::new([self.recovery_key.private()]).unwrap(),
         );
-        let mut all = BTreeMap::new();
-        for object in store.list(under, "").await.unwrap() {
-            let sealed = store.get(&object.name, 1 << 20).await.unwrap().unwrap();
-            let mut plain = Vec::new();
-            safe.decrypt(&sealed[..])
+        let mut keys = BTreeMap::new();
+        for object in bucket.list(prefix, "").await.unwrap() {
+            let ciphertext = bucket.get(&object.name, 1 << 20).await.unwrap().unwrap();
+            let mut plaintext = Vec::new();
+            recovery_keys.decrypt(&ciphertext[..])
                 .unwrap()
-                .read_to_end(&mut plain)
+                .read_to_end(&mut plaintext)
                 .unwrap();
             let name = object.name.rsplit('/').next().unwrap();
-            all.insert(name.trim_end_matches(".age").to_owned(), plain);
+            keys.insert(name.trim_end_matches(".age").to_owned(), plaintext);
         }
-        all
+        keys
     }
 
     /// Uploads what the instances would: the lineage metadata, WAL, and the base backup `id`.
-    async fn write(&self, id: &str) {
-        let line = self.minio.bucket("p/n/s/u-1_00000001/");
+    async fn upload_backup(&self, id: &str) {
+        let lineage = self.minio.bucket("p/n/s/u-1_00000001/");
         let content = LineageMetadata {
             system_identifier: "7".into(),
-            segment_bytes: SEGMENT,
+            segment_bytes: WAL_SEGMENT_BYTES,
             postgres: 17,
             database: "app".into(),
             ..LineageMetadata::default()
         };
-        line.put(LINEAGE_FILE, serde_json::to_vec(&content).unwrap())
+        lineage.put(LINEAGE_FILE, serde_json::to_vec(&content).unwrap())
             .await
             .unwrap();
-        let file = segment_name(1, 1, SEGMENT);
+        let file = segment_name(1, 1, WAL_SEGMENT_BYTES);
         for upto in [Some(100), None] {
             let name = WalObject {
                 term: 1,
@@ -318,44 +318,44 @@ impl World {
                 partial_len: upto,
             }
             .name();
-            line.put(&name, "log").await.unwrap();
+            lineage.put(&name, "log").await.unwrap();
         }
-        line.put(&base_backup_chunk_path(id, 0), "piece").await.unwrap();
+        lineage.put(&base_backup_chunk_path(id, 0), "piece").await.unwrap();
         let now = Timestamp::now();
-        let done = BaseBackup {
+        let base_backup = BaseBackup {
             id: id.to_owned(),
             begun_at: now,
             finished_at: now,
-            start: SEGMENT + 10,
-            end: SEGMENT + 20,
+            start: WAL_SEGMENT_BYTES + 10,
+            end: WAL_SEGMENT_BYTES + 20,
             pieces: 1,
             bytes: 5,
             unpacked_bytes: 5,
             behind_seconds: Some(4),
-            key: Some(self.key_told()),
+            key: Some(self.current_key_suffix()),
         };
         let name = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
-        line.put(&name, serde_json::to_vec(&done).unwrap())
+        lineage.put(&name, serde_json::to_vec(&base_backup).unwrap())
             .await
             .unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        let locations = LocationController::new(world.ctx.clone());
-        world.look(&locations).await;
-        let ready = || world.server.condition("Ready");
-        let says = |status: &str, reason: &str| (status.to_owned(), reason.to_owned());
-        assert_eq!(ready(), says("True", "AsSpecified"));
+async fn checks_bucket_only_if_its_region_is_verified() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let locations = LocationController::new(fixture.ctx.clone());
+        fixture.reconcile_location(&locations).await;
+        let ready = || fixture.server.location_condition("Ready");
+        let condition = |status: &str, reason: &str| (status.to_owned(), reason.to_owned());
+        assert_eq!(ready(), condition("True", "AsSpecified"));
         assert_eq!(
-            world.server.condition("Resident"),
-            says("True", "AsSpecified")
+            fixture.server.location_condition("Resident"),
+            condition("True", "AsSpecified")
         );
         assert!(
-            world
+            fixture
                 .minio
                 .bucket("")
                 .list("", "")
@@ -364,60 +364,60 @@ async fn a_bucket_is_tried_and_asked_only_where_somebody_vouches_for_it() {
                 .is_empty()
         );
         // The access key stops working, although the Secret's resourceVersion is unchanged.
-        let whole = world.server.get(&format!("{SECRETS}/s3"));
-        let change = |to: &Value| {
-            let path = format!("{SECRETS}/s3");
-            world
+        let original = fixture.server.get(&format!("{SECRETS_PATH}/s3"));
+        let set_secret_key = |value: &Value| {
+            let path = format!("{SECRETS_PATH}/s3");
+            fixture
                 .server
-                .change(&path, |s| s["data"]["secret"] = to.clone());
+                .update(&path, |s| s["data"]["secret"] = value.clone());
         };
-        change(&whole["data"]["wrong"]);
-        world.look(&locations).await;
-        assert_eq!(ready(), says("False", "BucketFails"));
-        change(&whole["data"]["secret"]);
-        world.look(&locations).await;
-        assert_eq!(ready(), says("True", "AsSpecified"));
+        set_secret_key(&original["data"]["wrong"]);
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("False", "BucketFails"));
+        set_secret_key(&original["data"]["secret"]);
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("True", "AsSpecified"));
         // A reference to another Secret key takes effect at once. Rejected credentials do not
         // affect residency.
-        world.server.change(LOCATION, |location| {
+        fixture.server.update(LOCATION_PATH, |location| {
             let secret = &mut location["spec"]["s3"]["secretAccessKeyFrom"];
             secret["secretKeyRef"]["key"] = json!("wrong");
         });
-        world.server.change(&format!("{SECRETS}/s3"), |s| {
+        fixture.server.update(&format!("{SECRETS_PATH}/s3"), |s| {
             s["metadata"]["resourceVersion"] = json!("2");
         });
-        world.look(&locations).await;
-        assert_eq!(ready(), says("False", "BucketFails"));
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("False", "BucketFails"));
         assert_eq!(
-            world.server.condition("Resident"),
-            says("True", "AsSpecified")
+            fixture.server.location_condition("Resident"),
+            condition("True", "AsSpecified")
         );
         // The same server would accept the credentials, but the Region `east` does not list its
         // endpoint.
-        world.server.change(LOCATION, |location| {
+        fixture.server.update(LOCATION_PATH, |location| {
             location["metadata"]["generation"] = json!(2);
             location["spec"]["region"] = json!("east");
             let secret = &mut location["spec"]["s3"]["secretAccessKeyFrom"];
             secret["secretKeyRef"]["key"] = json!("secret");
         });
-        world.look(&locations).await;
-        assert_eq!(ready(), says("False", "WhereaboutsUnknown"));
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("False", "WhereaboutsUnknown"));
     }))
     .await;
 }
 
 #[tokio::test]
-async fn a_store_has_backups_made_told_and_cleared() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        world.look(&LocationController::new(world.ctx.clone())).await;
-        let backups = world.backups();
-        let told = world.pass(&backups).await;
+async fn requests_reports_and_prunes_backups() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        let controller = fixture.backup_controller();
+        let status = fixture.reconcile_store(&controller).await;
         assert_eq!(
-            (&told["reason"], &told["wanted"]["instance"]),
+            (&status["reason"], &status["wanted"]["instance"]),
             (&json!("FirstBackup"), &json!("s-1"))
         );
-        let files = world.server.get(&format!("{SECRETS}/s-backup"))["data"].clone();
+        let files = fixture.server.get(&format!("{SECRETS_PATH}/s-backup"))["data"].clone();
         for file in [
             "place.json",
             "access-key-id",
@@ -426,59 +426,59 @@ async fn a_store_has_backups_made_told_and_cleared() {
         ] {
             assert!(files[file].is_string(), "{file}");
         }
-        let keys = world.server.get(&format!("{SECRETS}/s-backup-keys"));
+        let keys = fixture.server.get(&format!("{SECRETS_PATH}/s-backup-keys"));
         assert_eq!(keys["data"].as_object().unwrap().len(), 2);
         assert!(
             keys["metadata"]["ownerReferences"].is_null(),
             "the keys must outlive the store"
         );
 
-        let id = told["wanted"]["id"].as_str().unwrap();
-        assert_eq!(world.pass(&backups).await["wanted"]["id"], id, "the backup is requested only once");
-        world.write(id).await;
-        let told = world.pass(&backups).await;
+        let id = status["wanted"]["id"].as_str().unwrap();
+        assert_eq!(fixture.reconcile_store(&controller).await["wanted"]["id"], id, "the backup is requested only once");
+        fixture.upload_backup(id).await;
+        let status = fixture.reconcile_store(&controller).await;
         assert_eq!(
-            (&told["reason"], &told["wanted"]),
+            (&status["reason"], &status["wanted"]),
             (&Value::Null, &Value::Null),
-            "{told}"
+            "{status}"
         );
-        assert!(told["earliest"].is_string() && told["backups"][0]["id"] == id);
+        assert!(status["earliest"].is_string() && status["backups"][0]["id"] == id);
         // The partial WAL segment is deleted, because the complete segment has replaced it.
-        let log = world
+        let wal_objects = fixture
             .minio
             .bucket("p/n/s/u-1_00000001/")
             .list("wal/", "")
             .await;
-        assert_eq!(log.unwrap().len(), 1);
-        world.server.change(STORE, |s| {
+        assert_eq!(wal_objects.unwrap().len(), 1);
+        fixture.server.update(STORE_PATH, |s| {
             s["metadata"]["annotations"] = json!({ "domicile.dev/backup": "now" });
         });
-        let told = world.pass(&backups).await;
-        assert!(told["wanted"]["id"].is_string());
+        let status = fixture.reconcile_store(&controller).await;
+        assert!(status["wanted"]["id"].is_string());
         assert_eq!(
-            world.server.get(STORE)["metadata"]["annotations"],
+            fixture.server.get(STORE_PATH)["metadata"]["annotations"],
             json!({})
         );
 
         // After a residency violation, the instances lose access to the bucket, but existing
         // backups can still be decrypted.
-        world.server.change(LOCATION, |location| {
+        fixture.server.update(LOCATION_PATH, |location| {
             for condition in location["status"]["conditions"].as_array_mut().unwrap() {
                 condition["status"] = json!("False");
             }
         });
-        let told = world.pass(&backups).await;
+        let status = fixture.reconcile_store(&controller).await;
         assert_eq!(
-            (&told["reason"], &told["wanted"]),
+            (&status["reason"], &status["wanted"]),
             (&json!("Outside"), &Value::Null)
         );
-        let left = world.server.get(&format!("{SECRETS}/s-backup"))["data"].clone();
-        let left: Vec<&String> = left.as_object().unwrap().keys().collect();
-        assert_eq!(left, ["resting.json"], "the bucket and its credentials are removed");
+        let remaining = fixture.server.get(&format!("{SECRETS_PATH}/s-backup"))["data"].clone();
+        let remaining: Vec<&String> = remaining.as_object().unwrap().keys().collect();
+        assert_eq!(remaining, ["resting.json"], "the bucket and its credentials are removed");
         assert!(
-            !world
+            !fixture
                 .server
-                .get(&format!("{SECRETS}/s-backup-keys"))
+                .get(&format!("{SECRETS_PATH}/s-backup-keys"))
                 .is_null()
         );
     }))
@@ -486,145 +486,145 @@ async fn a_store_has_backups_made_told_and_cleared() {
 }
 
 #[tokio::test]
-async fn lost_keys_are_told_and_come_back_with_their_secret() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        world.look(&LocationController::new(world.ctx.clone())).await;
-        let backups = world.backups();
-        let asked = world.pass(&backups).await;
-        world.write(asked["wanted"]["id"].as_str().unwrap()).await;
-        assert_eq!(world.pass(&backups).await["reason"], Value::Null);
+async fn reports_lost_backup_keys_until_secret_is_restored() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        let controller = fixture.backup_controller();
+        let initial_status = fixture.reconcile_store(&controller).await;
+        fixture.upload_backup(initial_status["wanted"]["id"].as_str().unwrap()).await;
+        assert_eq!(fixture.reconcile_store(&controller).await["reason"], Value::Null);
         let (path, before) = (
-            format!("{SECRETS}/s-backup-keys"),
-            world.secret("s-backup-keys"),
+            format!("{SECRETS_PATH}/s-backup-keys"),
+            fixture.secret("s-backup-keys"),
         );
-        let old = world.server.get(&path);
+        let old = fixture.server.get(&path);
 
         // An administrator deletes Secrets that no pod mounts.
-        world.server.0.lock().unwrap().remove(&path);
-        let told = world.pass(&backups).await;
-        assert_eq!(told["reason"], "KeysLost", "{told}");
+        fixture.server.0.lock().unwrap().remove(&path);
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], "KeysLost", "{status}");
         assert_eq!(
-            (&told["earliest"], &told["backups"]),
+            (&status["earliest"], &status["backups"]),
             (&Value::Null, &Value::Null)
         );
-        let words = told["message"].as_str().unwrap();
+        let message = status["message"].as_str().unwrap();
         for part in [
             "cannot decrypt the base backup from",
             "Secret s-backup-keys",
             "apply",
         ] {
-            assert!(words.contains(part), "{part}: {words}");
+            assert!(message.contains(part), "{part}: {message}");
         }
         // The old keys are still in escrow in the bucket, encrypted with the recovery key.
-        let safe = world.recovered("keys/").await;
-        assert!(before.iter().all(|(name, key)| safe.get(name) == Some(key)));
-        assert_eq!(safe.len(), 4);
+        let escrow = fixture.read_escrow("keys/").await;
+        assert!(before.iter().all(|(name, key)| escrow.get(name) == Some(key)));
+        assert_eq!(escrow.len(), 4);
         // Once the instances have had time to receive the new keys, the operator requests another
         // base backup.
-        world.server.change(&path, |secret| {
+        fixture.server.update(&path, |secret| {
             let earlier = Timestamp::now() - jiff::SignedDuration::from_mins(1);
             let earlier = earlier.strftime("%FT%TZ").to_string();
             secret["metadata"]["creationTimestamp"] = json!(earlier);
         });
-        let told = world.pass(&backups).await;
-        let id = told["wanted"]["id"].as_str().unwrap().to_owned();
-        world.write(&id).await;
-        let told = world.pass(&backups).await;
-        assert_eq!(told["reason"], "KeysLost", "the first one is still missing");
-        assert_eq!(told["backups"][0]["id"], json!(id));
+        let status = fixture.reconcile_store(&controller).await;
+        let id = status["wanted"]["id"].as_str().unwrap().to_owned();
+        fixture.upload_backup(&id).await;
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], "KeysLost", "the first one is still missing");
+        assert_eq!(status["backups"][0]["id"], json!(id));
 
         // Applying the old Secret over the new one keeps both sets of keys, so newer backups stay
         // readable too.
-        let new = world.secret("s-backup-keys");
-        world
+        let new = fixture.secret("s-backup-keys");
+        fixture
             .server
-            .change(&path, |secret| secret["data"] = old["data"].clone());
-        let told = world.pass(&backups).await;
-        assert_eq!(told["reason"], Value::Null, "{told}");
-        assert_eq!(told["backups"].as_array().unwrap().len(), 2);
-        let both = world.secret("s-backup-keys");
+            .update(&path, |secret| secret["data"] = old["data"].clone());
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], Value::Null, "{status}");
+        assert_eq!(status["backups"].as_array().unwrap().len(), 2);
+        let merged = fixture.secret("s-backup-keys");
         assert!(
             before
                 .iter()
                 .chain(&new)
-                .all(|(name, key)| both.get(name) == Some(key))
+                .all(|(name, key)| merged.get(name) == Some(key))
         );
     }))
     .await;
 }
 
 #[tokio::test]
-async fn the_recovery_key_opens_backups_and_requests_from_the_first_moment() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        world.look(&LocationController::new(world.ctx.clone())).await;
+async fn escrows_backup_and_workflow_keys_before_first_backup() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
         let keys = json!({ "hash": "aGFzaA==", "epoch-2026-11-22": "ZXBvY2g=" });
-        let path = format!("{SECRETS}/readers-rights-keys");
-        world.server.change(&path, |secret| {
+        let path = format!("{SECRETS_PATH}/readers-rights-keys");
+        fixture.server.update(&path, |secret| {
             *secret = json!({ "metadata": { "name": "readers-rights-keys" }, "data": keys });
         });
-        let backups = world.backups();
+        let controller = fixture.backup_controller();
         // The keys are escrowed before the first backup exists.
-        assert_eq!(world.pass(&backups).await["reason"], "FirstBackup");
+        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "FirstBackup");
         assert_eq!(
-            world.recovered("keys/").await,
-            world.secret("s-backup-keys")
+            fixture.read_escrow("keys/").await,
+            fixture.secret("s-backup-keys")
         );
-        let of_workflow = world.recovered("workflow-keys/readers/").await;
-        assert_eq!(of_workflow, world.secret("readers-rights-keys"));
+        let workflow_keys = fixture.read_escrow("workflow-keys/readers/").await;
+        assert_eq!(workflow_keys, fixture.secret("readers-rights-keys"));
         // A new day begins, and the workflow destroys the key of an earlier day that it no longer
         // needs.
-        world.server.change(&path, |secret| {
+        fixture.server.update(&path, |secret| {
             secret["data"] = json!({ "hash": "aGFzaA==", "epoch-2026-11-23": "bmV4dA==" });
         });
-        let asked = world.pass(&backups).await;
+        let status = fixture.reconcile_store(&controller).await;
         assert!(
-            world
-                .recovered("workflow-keys/")
+            fixture
+                .read_escrow("workflow-keys/")
                 .await
                 .contains_key("epoch-2026-11-23")
         );
-        world.write(asked["wanted"]["id"].as_str().unwrap()).await;
-        world.pass(&backups).await;
-        let of_workflow = world.recovered("workflow-keys/readers/").await;
-        assert_eq!(of_workflow, world.secret("readers-rights-keys"));
+        fixture.upload_backup(status["wanted"]["id"].as_str().unwrap()).await;
+        fixture.reconcile_store(&controller).await;
+        let workflow_keys = fixture.read_escrow("workflow-keys/readers/").await;
+        assert_eq!(workflow_keys, fixture.secret("readers-rights-keys"));
     }))
     .await;
 }
 
 #[tokio::test]
-async fn rules_of_the_bucket_that_delete_backups_too_early_are_told() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
+async fn reports_lifecycle_rule_that_expires_backups_early() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
         let rules = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>\
                      <Expiration><Days>7</Days></Expiration></Rule></LifecycleConfiguration>";
-        let bucket = world.minio.bucket("");
+        let bucket = fixture.minio.bucket("");
         let query = [("lifecycle", "")];
-        let set = S3Request {
+        let request = S3Request {
             method: rusty_s3::Method::Put,
             body: Some(rules),
             ..S3Request::get(&query, "set rules")
         };
         // Ignore the result: the response body is empty, which the client does not expect.
-        drop(bucket.client().send(set).await);
-        world.look(&LocationController::new(world.ctx.clone())).await;
-        assert_eq!(world.server.get(LOCATION)["status"]["seen"]["expiresAfterDays"], 7);
-        let told = world.pass(&world.backups()).await;
-        assert_eq!(told["reason"], "ObjectsExpire", "{told}");
-        assert!(told["wanted"]["id"].is_string(), "a backup is still requested");
+        drop(bucket.client().send(request).await);
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        assert_eq!(fixture.server.get(LOCATION_PATH)["status"]["seen"]["expiresAfterDays"], 7);
+        let status = fixture.reconcile_store(&fixture.backup_controller()).await;
+        assert_eq!(status["reason"], "ObjectsExpire", "{status}");
+        assert!(status["wanted"]["id"].is_string(), "a backup is still requested");
     }))
     .await;
 }
 
-const DRILL: &str = "/api/v1/namespaces/n/pods/s-drill";
-const DRILL_VOLUME: &str = "/api/v1/persistentvolumes/v";
+const RESTORE_TEST_POD_PATH: &str = "/api/v1/namespaces/n/pods/s-drill";
+const RESTORE_TEST_PV_PATH: &str = "/api/v1/persistentvolumes/v";
 
 /// Creates the pod, PVC and PV of a restore test. The PV has the reclaim policy `Retain`.
-fn drill(world: &World, status: &Value) {
+fn create_restore_test(fixture: &OperatorFixture, status: &Value) {
     for (path, object) in [
         (
-            DRILL,
+            RESTORE_TEST_POD_PATH,
             json!({ "metadata": { "name": "s-drill", "uid": "p", "labels": { "domicile.dev/drill-of": "s" } }, "status": status }),
         ),
         (
@@ -635,93 +635,93 @@ fn drill(world: &World, status: &Value) {
             }),
         ),
         (
-            DRILL_VOLUME,
+            RESTORE_TEST_PV_PATH,
             json!({ "metadata": { "name": "v" }, "spec": { "claimRef": { "uid": "c" }, "persistentVolumeReclaimPolicy": "Retain" } }),
         ),
     ] {
-        world.server.change(path, |there| *there = object);
+        fixture.server.update(path, |stored| *stored = object);
     }
 }
 
-fn volume_goes(world: &World) -> bool {
-    world.server.get(DRILL_VOLUME)["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+fn pv_will_be_deleted(fixture: &OperatorFixture) -> bool {
+    fixture.server.get(RESTORE_TEST_PV_PATH)["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
 }
 
 #[tokio::test]
-async fn the_volume_of_a_test_restore_goes_though_its_class_keeps_others() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        world.look(&LocationController::new(world.ctx.clone())).await;
-        drill(&world, &json!({ "phase": "Running" }));
-        world.pass(&world.backups()).await;
-        assert!(volume_goes(&world));
-        assert!(!world.server.get(DRILL).is_null(), "the restore test keeps running");
+async fn restore_test_pv_is_deleted_despite_retain_policy() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        create_restore_test(&fixture, &json!({ "phase": "Running" }));
+        fixture.reconcile_store(&fixture.backup_controller()).await;
+        assert!(pv_will_be_deleted(&fixture));
+        assert!(!fixture.server.get(RESTORE_TEST_POD_PATH).is_null(), "the restore test keeps running");
     }))
     .await;
 }
 
 #[tokio::test]
-async fn a_test_restore_stays_neither_without_its_bucket_nor_without_backups() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        let backups = world.backups();
+async fn cleans_up_restore_test_without_bucket_or_backup_spec() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let controller = fixture.backup_controller();
         // The BackupLocation has not been reconciled, so the bucket's region is unknown.
-        let ended = json!({ "phase": "Failed", "reason": "Evicted" });
-        drill(&world, &ended);
-        let told = world.pass(&backups).await;
-        assert_eq!(told["reason"], "WhereaboutsUnknown", "{told}");
-        assert_eq!(told["lastDrill"]["passed"], false, "{told}");
-        world.pass(&backups).await;
-        assert!(world.server.get(DRILL).is_null() && volume_goes(&world));
+        let evicted = json!({ "phase": "Failed", "reason": "Evicted" });
+        create_restore_test(&fixture, &evicted);
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], "WhereaboutsUnknown", "{status}");
+        assert_eq!(status["lastDrill"]["passed"], false, "{status}");
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
 
-        drill(&world, &json!({ "phase": "Running" }));
-        world.server.change(STORE, |store| {
+        create_restore_test(&fixture, &json!({ "phase": "Running" }));
+        fixture.server.update(STORE_PATH, |store| {
             store["spec"].as_object_mut().unwrap().remove("backup");
         });
-        world.pass(&backups).await;
-        assert!(world.server.get(DRILL).is_null() && volume_goes(&world));
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
     }))
     .await;
 }
 
 #[tokio::test]
-async fn whom_only_a_store_that_is_gone_knew_to_be_erased_isnt_forgotten_by_another_order() {
-    Box::pin(crate::bounded(async {
-        let world = World::new().await;
-        let backups = world.backups();
-        let none = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": [] });
+async fn keeps_unarchived_erasures_when_restore_spec_changes() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let controller = fixture.backup_controller();
+        let empty_list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": [] });
         for (path, object) in [
-            ("/api/v1/namespaces/n/pods".to_owned(), none),
+            ("/api/v1/namespaces/n/pods".to_owned(), empty_list),
             (
-                format!("{SECRETS}/old-backup-keys"),
+                format!("{SECRETS_PATH}/old-backup-keys"),
                 json!({ "metadata": { "name": "old-backup-keys" } }),
             ),
         ] {
-            world.server.change(&path, |there| *there = object);
+            fixture.server.update(&path, |stored| *stored = object);
         }
-        world.server.change(STORE, |store| {
+        fixture.server.update(STORE_PATH, |store| {
             store["status"] = json!({});
             store["spec"]["restore"] = json!({ "locationRef": { "name": "west" }, "store": "old" });
         });
-        world.pass(&backups).await;
-        assert!(world.secret("s-restore").contains_key("restore.json"));
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.secret("s-restore").contains_key("restore.json"));
         // These unarchived journal rows were read from the source store while it still existed.
         let rows = r#"{"rows":[{"id":"01938e5a-0000-7000-8000-000000000001","sealed":"AAEC"}]}"#;
-        world
+        fixture
             .server
-            .change(&format!("{SECRETS}/s-restore"), |secret| {
+            .update(&format!("{SECRETS_PATH}/s-restore"), |secret| {
                 use base64::Engine as _;
                 let rows = base64::engine::general_purpose::STANDARD.encode(rows);
                 secret["data"]["unwritten.json"] = json!(rows);
             });
-        world.server.change(STORE, |store| {
+        fixture.server.update(STORE_PATH, |store| {
             store["spec"]["restore"]["absentTables"] = json!(["visit"]);
         });
-        world.pass(&backups).await;
-        let told = world.secret("s-restore");
-        let order = String::from_utf8(told["restore.json"].clone()).unwrap();
-        assert!(order.contains("visit"), "{order}");
-        assert_eq!(told["unwritten.json"], rows.as_bytes());
+        fixture.reconcile_store(&controller).await;
+        let restore_secret = fixture.secret("s-restore");
+        let request = String::from_utf8(restore_secret["restore.json"].clone()).unwrap();
+        assert!(request.contains("visit"), "{request}");
+        assert_eq!(restore_secret["unwritten.json"], rows.as_bytes());
     }))
     .await;
 }

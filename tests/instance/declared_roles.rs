@@ -3,79 +3,79 @@
 
 use serde_json::{Value, json};
 
-use crate::bed::{Bed, Node, in_time, logged, until};
-use crate::declared::{until_looked, versions};
+use crate::bed::{Fixture, Node, poll_until, captured_logs, wait_until};
+use crate::declared::{wait_for_declared, catalog_versions};
 use crate::psql::psql;
 use crate::rights::conninfo;
 
-fn apply(bed: &Bed, databases: &Value, roles: &Value) {
-    bed.change(|store| {
+fn declare(fixture: &Fixture, databases: &Value, roles: &Value) {
+    fixture.update_store(|store| {
         store.spec.databases = serde_json::from_value(databases.clone()).unwrap();
         store.spec.roles = serde_json::from_value(roles.clone()).unwrap();
     });
 }
 
 /// Writes the password files, as the kubelet does when it mounts the Secret.
-fn hand_over(bed: &Bed, instance: u32, passwords: &[(&str, &str)]) {
-    let folder = bed.path(instance, "roles");
-    std::fs::create_dir_all(&folder).unwrap();
+fn mount_passwords(fixture: &Fixture, instance: u32, passwords: &[(&str, &str)]) {
+    let dir = fixture.path(instance, "roles");
+    std::fs::create_dir_all(&dir).unwrap();
     for (role, password) in passwords {
-        std::fs::write(folder.join(role), password).unwrap();
+        std::fs::write(dir.join(role), password).unwrap();
     }
 }
 
-async fn enter(
-    (bed, node): (&Bed, &Node),
+async fn query_as(
+    (fixture, node): (&Fixture, &Node),
     database: &str,
     (user, password): (&str, &str),
     sql: &str,
 ) -> Result<String, String> {
-    psql(&conninfo(bed, node, database, user, None), sql, password).await
+    psql(&conninfo(fixture, node, database, user, None), sql, password).await
 }
 
 #[tokio::test]
-async fn a_role_has_its_password_its_database_and_no_more() {
-    let bed = Bed::new(1, "Preferred");
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn role_gets_only_declared_password_database_and_memberships() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     // Log every statement, to show that PostgreSQL never receives a password.
-    let logs_all = "ALTER DATABASE postgres SET log_min_duration_statement = 0";
-    node.sql(logs_all).await.unwrap();
-    let at = (&bed, &node);
+    let log_all_statements = "ALTER DATABASE postgres SET log_min_duration_statement = 0";
+    node.sql(log_all_statements).await.unwrap();
+    let server = (&fixture, &node);
     let roles = json!([
         { "name": "billing" },
         { "name": "reporting", "memberOf": ["pg_read_all_data", "billing"], "connectionLimit": 1 },
     ]);
-    apply(
-        &bed,
+    declare(
+        &fixture,
         &json!([{ "name": "billing", "owner": "billing" }]),
         &roles,
     );
-    until("the roles exist without passwords", async || {
+    wait_until("the roles exist without passwords", async || {
         let roles = "SELECT count(*) FROM pg_roles WHERE rolname IN ('billing', 'reporting') AND NOT rolcanlogin";
         node.sql(roles).await.as_deref() == Ok("2")
     })
     .await;
-    assert_eq!(bed.entry(1).declared, None, "the roles cannot log in yet");
+    assert_eq!(fixture.instance_status(1).declared, None, "the roles cannot log in yet");
     let (billing, reporting) = (
         ("billing", "it's 'quoted' \\ \u{e9}"),
         ("reporting", "r-secret"),
     );
-    hand_over(&bed, 1, &[billing, reporting]);
-    until_looked(&bed, 1, &[]).await;
+    mount_passwords(&fixture, 1, &[billing, reporting]);
+    wait_for_declared(&fixture, 1, &[]).await;
 
-    let table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
-    enter(at, "billing", billing, table).await.unwrap();
+    let create_table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
+    query_as(server, "billing", billing, create_table).await.unwrap();
     let read = "SELECT id FROM bill";
     assert_eq!(
-        enter(at, "billing", reporting, read).await.as_deref(),
+        query_as(server, "billing", reporting, read).await.as_deref(),
         Ok("7")
     );
     let limit = "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'reporting'";
     assert_eq!(node.sql(limit).await.as_deref(), Ok("1"));
-    let refused = enter(at, "billing", ("billing", "other"), read).await;
+    let error = query_as(server, "billing", ("billing", "other"), read).await;
     assert!(
-        refused
+        error
             .unwrap_err()
             .contains("password authentication failed")
     );
@@ -83,26 +83,26 @@ async fn a_role_has_its_password_its_database_and_no_more() {
     // A membership that is removed from `memberOf` is revoked, unless a role other than the
     // superuser granted it.
     let roles = json!([{ "name": "billing" }, { "name": "reporting", "memberOf": ["pg_monitor"] }]);
-    apply(
-        &bed,
+    declare(
+        &fixture,
         &json!([{ "name": "billing", "owner": "billing" }]),
         &roles,
     );
-    until_looked(&bed, 1, &[]).await;
-    let refused = enter(at, "billing", reporting, read).await.unwrap_err();
+    wait_for_declared(&fixture, 1, &[]).await;
+    let error = query_as(server, "billing", reporting, read).await.unwrap_err();
     assert!(
-        refused.contains("permission denied for database"),
-        "{refused}"
+        error.contains("permission denied for database"),
+        "{error}"
     );
     assert_eq!(node.sql(limit).await.as_deref(), Ok("-1"));
 
     // The password in the Secret always wins, also after it changes.
     let changed = ("reporting", "another");
-    hand_over(&bed, 1, &[changed]);
-    let enters = in_time(async || enter(at, "app", changed, "SELECT 1").await.is_ok()).await;
-    assert!(enters, "the changed password was not applied");
+    mount_passwords(&fixture, 1, &[changed]);
+    let can_log_in = poll_until(async || query_as(server, "app", changed, "SELECT 1").await.is_ok()).await;
+    assert!(can_log_in, "the changed password was not applied");
 
-    let log = logged();
+    let log = captured_logs();
     for secret in [billing.1, reporting.1, changed.1, "SCRAM-SHA-256"] {
         assert!(!log.contains(secret), "{secret} is in the log");
     }
@@ -111,12 +111,12 @@ async fn a_role_has_its_password_its_database_and_no_more() {
 /// Two tools apply the spec alternately, each in its own order. One omits an extension, so the
 /// primary reconciles every time and must find nothing to change.
 #[tokio::test]
-async fn twenty_applies_change_nothing() {
-    let bed = Bed::new(1, "Preferred");
-    let node = bed.start(1);
-    bed.until_ready(1).await;
-    hand_over(
-        &bed,
+async fn repeated_applies_change_nothing() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    mount_passwords(
+        &fixture,
         1,
         &[("billing", "b-secret"), ("reporting", "r-secret")],
     );
@@ -126,8 +126,8 @@ async fn twenty_applies_change_nothing() {
         (billing, reporting)
     };
     let mut before = None;
-    for turn in 0..20 {
-        let (databases, roles) = if turn % 2 == 0 {
+    for round in 0..20 {
+        let (databases, roles) = if round % 2 == 0 {
             let (billing, reporting) = spec(&["pg_trgm", "hstore"], &["billing", "pg_monitor"]);
             (
                 json!([billing, { "name": "crm" }]),
@@ -140,91 +140,91 @@ async fn twenty_applies_change_nothing() {
                 json!([reporting, { "name": "billing" }]),
             )
         };
-        apply(&bed, &databases, &roles);
-        until_looked(&bed, 1, &[]).await;
-        let now = versions(&node).await;
+        declare(&fixture, &databases, &roles);
+        wait_for_declared(&fixture, 1, &[]).await;
+        let current = catalog_versions(&node).await;
         assert_eq!(
-            *before.get_or_insert_with(|| now.clone()),
-            now,
-            "round {turn}"
+            *before.get_or_insert_with(|| current.clone()),
+            current,
+            "round {round}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_role_that_leaves_is_locked_out_and_comes_back_to_its_tables() {
-    let bed = Bed::new(3, "Required");
-    let mut nodes: Vec<Node> = (1..=3).map(|n| bed.start(n)).collect();
-    bed.until_members(&nodes[0], &[2, 3]).await;
+async fn removed_role_is_locked_out_and_keeps_its_tables() {
+    let fixture = Fixture::new(3, "Required");
+    let mut nodes: Vec<Node> = (1..=3).map(|n| fixture.start(n)).collect();
+    fixture.wait_for_sync_standbys(&nodes[0], &[2, 3]).await;
     let billing = ("billing", "b-secret");
-    (1..=3).for_each(|n| hand_over(&bed, n, &[billing]));
-    let (none, one) = (json!([]), json!([{ "name": "billing" }]));
-    apply(
-        &bed,
+    (1..=3).for_each(|n| mount_passwords(&fixture, n, &[billing]));
+    let (empty, billing_role) = (json!([]), json!([{ "name": "billing" }]));
+    declare(
+        &fixture,
         &json!([{ "name": "billing", "owner": "billing" }]),
-        &one,
+        &billing_role,
     );
-    until_looked(&bed, 1, &[]).await;
-    let table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
-    enter((&bed, &nodes[0]), "billing", billing, table)
+    wait_for_declared(&fixture, 1, &[]).await;
+    let create_table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
+    query_as((&fixture, &nodes[0]), "billing", billing, create_table)
         .await
         .unwrap();
 
     // The role is removed just as the primary fails, so the new primary may have to lock it out.
-    apply(&bed, &none, &none);
+    declare(&fixture, &empty, &empty);
     nodes.remove(0).kill().await;
     let mut primary = 0;
-    until("another instance is primary", async || {
-        let is =
-            |n: &u32| bed.entry(*n).ready == Some(true) && !bed.entry(*n).left_databases.is_empty();
-        primary = [2, 3].into_iter().find(is).unwrap_or(0);
+    wait_until("another instance is primary", async || {
+        let is_primary =
+            |n: &u32| fixture.instance_status(*n).ready == Some(true) && !fixture.instance_status(*n).left_databases.is_empty();
+        primary = [2, 3].into_iter().find(is_primary).unwrap_or(0);
         primary != 0
     })
     .await;
-    let at = (&bed, &nodes[usize::try_from(primary).unwrap() - 2]);
-    let refused = enter(at, "billing", billing, "SELECT 1").await.unwrap_err();
-    assert!(refused.contains("not permitted to log in"), "{refused}");
+    let server = (&fixture, &nodes[usize::try_from(primary).unwrap() - 2]);
+    let error = query_as(server, "billing", billing, "SELECT 1").await.unwrap_err();
+    assert!(error.contains("not permitted to log in"), "{error}");
     let owner = "SELECT tableowner FROM pg_tables WHERE tablename = 'bill'";
     assert_eq!(
-        at.1.sql_in("billing", owner).await.as_deref(),
+        server.1.sql_in("billing", owner).await.as_deref(),
         Ok("billing")
     );
 
-    apply(
-        &bed,
+    declare(
+        &fixture,
         &json!([{ "name": "billing", "owner": "billing" }]),
-        &one,
+        &billing_role,
     );
-    until_looked(&bed, primary, &[]).await;
-    let kept = enter(at, "billing", billing, "SELECT id FROM bill").await;
-    assert_eq!(kept.as_deref(), Ok("7"));
+    wait_for_declared(&fixture, primary, &[]).await;
+    let rows = query_as(server, "billing", billing, "SELECT id FROM bill").await;
+    assert_eq!(rows.as_deref(), Ok("7"));
 
     // Removing a role terminates its sessions. The application's role is untouched, even if it was
     // added to the marker group.
-    let mark = "GRANT domicile_declared TO app";
-    at.1.sql(mark).await.unwrap();
-    let application = "SELECT xmin FROM pg_authid WHERE rolname = 'app' AND rolcanlogin";
-    let before = at.1.sql(application).await.unwrap();
-    let leaves = async {
-        let there = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'billing' AND query ~ 'pg_sleep'";
-        until("the role has a session", async || {
-            at.1.sql(there).await.as_deref() == Ok("1")
+    let grant_marker = "GRANT domicile_declared TO app";
+    server.1.sql(grant_marker).await.unwrap();
+    let app_role_sql = "SELECT xmin FROM pg_authid WHERE rolname = 'app' AND rolcanlogin";
+    let before = server.1.sql(app_role_sql).await.unwrap();
+    let remove_role = async {
+        let sessions_sql = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'billing' AND query ~ 'pg_sleep'";
+        wait_until("the role has a session", async || {
+            server.1.sql(sessions_sql).await.as_deref() == Ok("1")
         })
         .await;
-        apply(&bed, &none, &none);
+        declare(&fixture, &empty, &empty);
     };
-    let stays = enter(at, "billing", billing, "SELECT pg_sleep(600)");
-    let (ended, ()) = tokio::join!(stays, leaves);
-    let ended = ended.unwrap_err();
-    assert!(ended.contains("terminating connection"), "{ended}");
-    assert_eq!(at.1.sql(application).await, Ok(before));
+    let session = query_as(server, "billing", billing, "SELECT pg_sleep(600)");
+    let (result, ()) = tokio::join!(session, remove_role);
+    let result = result.unwrap_err();
+    assert!(result.contains("terminating connection"), "{result}");
+    assert_eq!(server.1.sql(app_role_sql).await, Ok(before));
 }
 
 #[tokio::test]
-async fn no_password_is_given_to_who_could_get_around_the_promises() {
-    let bed = Bed::new(1, "Preferred");
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn refuses_roles_with_dangerous_privileges() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     for sql in [
         "CREATE ROLE boss SUPERUSER",
         "CREATE ROLE files IN ROLE pg_read_server_files",
@@ -234,23 +234,23 @@ async fn no_password_is_given_to_who_could_get_around_the_promises() {
         node.sql(sql).await.unwrap();
     }
     let names = ["boss", "through", "mine", "good"];
-    hand_over(&bed, 1, &names.map(|name| (name, "a-secret")));
+    mount_passwords(&fixture, 1, &names.map(|name| (name, "a-secret")));
     let roles = json!([
         { "name": "boss" }, { "name": "through" }, { "name": "mine", "memberOf": ["files", "nobody"] },
         { "name": "good", "memberOf": ["mine"] },
     ]);
-    apply(&bed, &json!([]), &roles);
-    let troubles = [
+    declare(&fixture, &json!([]), &roles);
+    let problems = [
         "role boss already exists with privileges that a declared role must not have",
         "role through already exists with privileges",
         "role mine cannot be made a member of files, which has privileges that a declared role must not have",
         "role mine cannot be made a member of nobody, which does not exist",
     ];
-    until_looked(&bed, 1, &troubles).await;
-    let enters = async |name: &str| {
-        let entered = enter((&bed, &node), "app", (name, "a-secret"), "SELECT 1").await;
-        entered.is_ok()
+    wait_for_declared(&fixture, 1, &problems).await;
+    let can_log_in = async |name: &str| {
+        let result = query_as((&fixture, &node), "app", (name, "a-secret"), "SELECT 1").await;
+        result.is_ok()
     };
-    assert!(!enters("boss").await && !enters("through").await);
-    assert!(enters("mine").await && enters("good").await);
+    assert!(!can_log_in("boss").await && !can_log_in("through").await);
+    assert!(can_log_in("mine").await && can_log_in("good").await);
 }

@@ -35,27 +35,27 @@ const DRIVERS: [(&str, &[&str]); 9] = [
     ("postgres.js", &["node", "drivers.js", "postgres"]),
     ("pgJDBC", &["java", "-cp", "jdbc/*", "Drivers.java"]),
 ];
-const KEYS: [&str; 3] = ["uri", "database-url", "jdbc-uri"];
+const SECRET_KEYS: [&str; 3] = ["uri", "database-url", "jdbc-uri"];
 const PGJDBC: &str = "org.postgresql:postgresql:42.7.15";
 const MAVEN_COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: downloads nine drivers from PyPI, npm and Maven Central"]
-async fn drivers_take_the_keys_that_the_documentation_says() {
-    let bed = Bed::new(2, "Preferred").only_first();
+async fn driver_compatibility_matches_documentation() {
+    let fixture = Fixture::new(2, "Preferred").with_fixed_primary();
     for instance in [1, 2] {
-        let address = bed.address(u8::try_from(instance).unwrap()).to_string();
+        let address = fixture.address(u8::try_from(instance).unwrap()).to_string();
         let names = [&format!("s-{instance}"), address.as_str()];
-        bed.authority.issue_for(&bed.path(instance, "tls"), &names);
+        fixture.ca.write_tls_secret_for(&fixture.path(instance, "tls"), &names);
     }
-    let folder = bed.dir.path().join("drivers");
-    install(&folder).await;
-    let (primary, _standby) = (bed.start(1), bed.start(2));
-    bed.until_ready(1).await;
-    bed.until_ready(2).await;
+    let dir = fixture.dir.path().join("drivers");
+    install_drivers(&dir).await;
+    let (primary, _standby) = (fixture.start(1), fixture.start(2));
+    fixture.wait_for_ready(1).await;
+    fixture.wait_for_ready(2).await;
 
     // As after a failover, the first host is a standby and the Service points to the second.
-    let (first, second) = (bed.address(2).to_string(), bed.address(1).to_string());
+    let (first, second) = (fixture.address(2).to_string(), fixture.address(1).to_string());
     let secret = AppSecret {
         username: "app".into(),
         database: "app".into(),
@@ -65,35 +65,35 @@ async fn drivers_take_the_keys_that_the_documentation_says() {
     };
     let data = secret.data(PASSWORD, "");
     let table = include_str!("../../docs/connecting.md");
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (name, command) in DRIVERS {
         let mut row = format!("| {name} |");
-        let mut said = String::new();
-        for key in KEYS {
+        let mut stderr = String::new();
+        for key in SECRET_KEYS {
             let uri = data[key].replace(":5432", &format!(":{PORT}"));
-            let output = run(&folder, command, &[&uri]).await;
+            let output = run_command(&dir, command, &[&uri]).await;
             row += if output.status.success() {
                 " yes |"
             } else {
                 " no |"
             };
-            said += &format!("\n{key}: {}", String::from_utf8_lossy(&output.stderr));
+            stderr += &format!("\n{key}: {}", String::from_utf8_lossy(&output.stderr));
         }
         println!("{row}");
         if !table.contains(&row) {
-            wrong.push(format!("{row}{said}"));
+            mismatches.push(format!("{row}{stderr}"));
         }
     }
     assert!(
-        wrong.is_empty(),
+        mismatches.is_empty(),
         "docs/connecting.md does not match the drivers' behavior:\n{}",
-        wrong.join("\n")
+        mismatches.join("\n")
     );
 }
 
 /// Installs all drivers into `dir`, each with its language's package manager.
-async fn install(folder: &Path) {
-    std::fs::create_dir(folder).unwrap();
+async fn install_drivers(dir: &Path) {
+    std::fs::create_dir(dir).unwrap();
     for (name, content) in [
         ("requirements.txt", include_str!("drivers/requirements.txt")),
         ("package.json", include_str!("drivers/package.json")),
@@ -105,9 +105,9 @@ async fn install(folder: &Path) {
         ("drivers.js", include_str!("drivers/drivers.js")),
         ("Drivers.java", include_str!("drivers/Drivers.java")),
     ] {
-        std::fs::write(folder.join(name), content).unwrap();
+        std::fs::write(dir.join(name), content).unwrap();
     }
-    let local = format!("-Dmaven.repo.local={}/m2", folder.display());
+    let maven_repo = format!("-Dmaven.repo.local={}/m2", dir.display());
     let artifact = format!("-Dartifact={PGJDBC}");
     for command in [
         &["python3", "-m", "venv", "python"][..],
@@ -122,13 +122,13 @@ async fn install(folder: &Path) {
         &[
             "mvn",
             "-B",
-            &local,
+            &maven_repo,
             MAVEN_COPY,
             &artifact,
             "-DoutputDirectory=jdbc",
         ],
     ] {
-        let output = run(folder, command, &[]).await;
+        let output = run_command(dir, command, &[]).await;
         assert!(
             output.status.success(),
             "{}: {}{}",
@@ -141,16 +141,16 @@ async fn install(folder: &Path) {
 
 /// Runs a binary from `dir`, or else from `PATH`. The command fails if it takes more than 300
 /// seconds.
-async fn run(folder: &Path, command: &[&str], more: &[&str]) -> Output {
-    let own = folder.join(command[0]);
-    let program = if own.exists() { own } else { command[0].into() };
+async fn run_command(dir: &Path, command: &[&str], extra_args: &[&str]) -> Output {
+    let local = dir.join(command[0]);
+    let binary = if local.exists() { local } else { command[0].into() };
     Command::new("timeout")
         .arg("300")
-        .arg(&program)
+        .arg(&binary)
         .args(&command[1..])
-        .args(more)
-        .current_dir(folder)
-        .env("HOME", folder)
+        .args(extra_args)
+        .current_dir(dir)
+        .env("HOME", dir)
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output()

@@ -7,64 +7,64 @@ use nix::sys::signal::Signal;
 
 use crate::bed::writer::Writer;
 use crate::bed::*;
-use crate::bounded;
-use crate::failover::{back, finish, of, settled, stop, table, until_rows};
+use crate::with_timeout;
+use crate::failover::{wait_for_rejoin, verify_writes, start_instances, wait_for_primary, stop_all, reset_table, wait_for_rows};
 
 /// Returns the standby's startup process, which replays WAL.
-async fn replay_of(standby: &Node) -> ProcessId {
+async fn startup_process(standby: &Node) -> ProcessId {
     let pid = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
     ProcessId::from_pid(standby.sql(pid).await.unwrap().parse().unwrap()).unwrap()
 }
 
 /// Returns the primary's timeline, which increases with every promotion.
-async fn timeline(primary: &Node) -> u32 {
-    let file = "SELECT pg_walfile_name(pg_current_wal_lsn())";
-    u32::from_str_radix(&primary.sql(file).await.unwrap()[..8], 16).unwrap()
+async fn current_timeline(primary: &Node) -> u32 {
+    let sql = "SELECT pg_walfile_name(pg_current_wal_lsn())";
+    u32::from_str_radix(&primary.sql(sql).await.unwrap()[..8], 16).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_successor_is_primary_at_the_first_attempt() {
-    bounded(async {
-        let bed = Bed::new(3, "Required");
-        bed.change(|o| {
+async fn slow_switchover_target_is_promoted_on_first_attempt() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required");
+        fixture.update_store(|o| {
             let entries = &mut o.status.as_mut().unwrap().instances;
             entries[2].may_be_primary = Some(false);
         });
-        let (bed, nodes) = of(bed).await;
-        let at = |index: usize| nodes[index].as_ref().unwrap();
-        let old = settled(&nodes, 2).await;
-        let next = 1 - old;
-        table(&nodes, old).await;
-        let before = timeline(at(old)).await;
-        let term = at(old).status().await.unwrap().term;
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, old, 50).await;
+        let (fixture, nodes) = start_instances(fixture).await;
+        let node = |index: usize| nodes[index].as_ref().unwrap();
+        let old = wait_for_primary(&nodes, 2).await;
+        let target = 1 - old;
+        reset_table(&nodes, old).await;
+        let old_timeline = current_timeline(node(old)).await;
+        let term = node(old).status().await.unwrap().term;
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, old, 50).await;
 
         // The target receives all WAL, but cannot vote as a data-bearing voter until it has
         // replayed it.
-        let replay = replay_of(at(next)).await;
+        let replay = startup_process(node(target)).await;
         replay.signal(Signal::SIGSTOP).unwrap();
-        bed.change(|o| {
-            let all = o.metadata.annotations.get_or_insert_default();
-            all.insert(PROMOTE.to_owned(), at(next).config.instance.clone());
+        fixture.update_store(|o| {
+            let annotations = o.metadata.annotations.get_or_insert_default();
+            annotations.insert(PROMOTE.to_owned(), node(target).config.instance.clone());
         });
-        until("the old primary waits for the target to be elected", async || {
-            let Some(status) = at(old).status().await else {
+        wait_until("the old primary waits for the target to be elected", async || {
+            let Some(status) = node(old).status().await else {
                 return false;
             };
-            let again = status.role == InstanceRole::Primary && status.term != term;
-            assert!(!again, "the old primary was elected again");
-            let waits = "the switchover target has not been elected yet";
-            status.message.is_some_and(|m| m.contains(waits))
+            let reelected = status.role == InstanceRole::Primary && status.term != term;
+            assert!(!reelected, "the old primary was elected again");
+            let expected = "the switchover target has not been elected yet";
+            status.message.is_some_and(|m| m.contains(expected))
         })
         .await;
         replay.signal(Signal::SIGCONT).unwrap();
 
-        assert_eq!(back(&bed, &nodes, old).await, next);
-        assert_eq!(timeline(at(next)).await, before + 1, "there was exactly one promotion");
-        let gap = finish("slow switchover target", &nodes, next, writing).await;
+        assert_eq!(wait_for_rejoin(&fixture, &nodes, old).await, target);
+        assert_eq!(current_timeline(node(target)).await, old_timeline + 1, "there was exactly one promotion");
+        let gap = verify_writes("slow switchover target", &nodes, target, writer).await;
         println!("nothing was acknowledged for {gap:?}");
-        stop(nodes).await;
+        stop_all(nodes).await;
     })
     .await;
 }

@@ -1,13 +1,13 @@
 //! Tests the locale of new stores.
 
-use crate::bed::Bed;
+use crate::bed::Fixture;
 
 #[tokio::test]
 async fn trigram_and_full_text_search_handle_non_ascii_names() {
     // Only PostgreSQL 17 and later use the builtin provider, whose locale does not set the character type.
-    let bed = Bed::new(1, "Preferred").on_postgres_17();
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+    let fixture = Fixture::new(1, "Preferred").on_postgres_17();
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     node.sql_in("app", "CREATE EXTENSION pg_trgm")
         .await
         .unwrap();

@@ -6,128 +6,128 @@ use domicile::instance::postgres::proc::ProcessId;
 use domicile::instance::replication::receiver;
 use nix::sys::signal::Signal;
 
-use crate::bed::{Bed, Node, PORT, bin, until};
-use crate::bounded;
-use crate::failover::{back, of, settled, table};
+use crate::bed::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
+use crate::with_timeout;
+use crate::failover::{wait_for_rejoin, start_instances, wait_for_primary, reset_table};
 
-const SLOTS: &str = "SELECT string_agg(slot_name, ',' ORDER BY slot_name) FROM pg_replication_slots WHERE slot_type = 'logical'";
-const CREATE_PLAIN: &str = "SELECT pg_create_logical_replication_slot('plain', 'test_decoding')";
-const CONSUME: &str = "SELECT string_agg(split_part(data, ':', 4), ',') \
+const LIST_SLOTS_SQL: &str = "SELECT string_agg(slot_name, ',' ORDER BY slot_name) FROM pg_replication_slots WHERE slot_type = 'logical'";
+const CREATE_PLAIN_SLOT_SQL: &str = "SELECT pg_create_logical_replication_slot('plain', 'test_decoding')";
+const CONSUME_CHANGES_SQL: &str = "SELECT string_agg(split_part(data, ':', 4), ',') \
     FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'";
 
 /// Lost slots are reported for the last election only, so a busy machine must not cause further ones.
-async fn start_three(bed: Bed) -> (Bed, Vec<Option<Node>>) {
-    bed.change(|store| store.spec.failover.detection_seconds = 15);
-    of(bed).await
+async fn start_three(fixture: Fixture) -> (Fixture, Vec<Option<Node>>) {
+    fixture.update_store(|store| store.spec.failover.detection_seconds = 15);
+    start_instances(fixture).await
 }
 
-fn node(nodes: &[Option<Node>], index: usize) -> &Node {
+fn node_at(nodes: &[Option<Node>], index: usize) -> &Node {
     nodes[index].as_ref().unwrap()
 }
 
-async fn until_sql(node: &Node, sql: &str, expected: &str) {
-    until(&format!("{sql} returns {expected:?}"), async || {
+async fn wait_for_result(node: &Node, sql: &str, expected: &str) {
+    wait_until(&format!("{sql} returns {expected:?}"), async || {
         node.sql(sql).await.as_deref() == Ok(expected)
     })
     .await;
 }
 
-async fn switch_over(bed: &Bed, nodes: &[Option<Node>], from: usize, to: usize) {
-    let name = node(nodes, to).config.instance.clone();
-    bed.change(|store| store.metadata.annotations = Some([(PROMOTE.to_owned(), name)].into()));
-    until("the target is the primary", async || {
-        let status = node(nodes, to).status().await;
+async fn switch_over(fixture: &Fixture, nodes: &[Option<Node>], from: usize, to: usize) {
+    let name = node_at(nodes, to).config.instance.clone();
+    fixture.update_store(|store| store.metadata.annotations = Some([(PROMOTE.to_owned(), name)].into()));
+    wait_until("the target is the primary", async || {
+        let status = node_at(nodes, to).status().await;
         status.is_some_and(|status| status.role == InstanceRole::Primary)
     })
     .await;
-    bed.change(|store| store.metadata.annotations = None);
-    assert_eq!(back(bed, nodes, from).await, to);
+    fixture.update_store(|store| store.metadata.annotations = None);
+    assert_eq!(wait_for_rejoin(fixture, nodes, from).await, to);
 }
 
 fn lost_slots(primary: &Node) -> Option<i32> {
-    let patch = primary.wish.borrow().clone().unwrap();
+    let patch = primary.status_patch.borrow().clone().unwrap();
     patch.failover.unwrap().lost_logical_slots
 }
 
 /// Consumes changes until the standby has synchronized the slot.
-async fn until_synchronized(primary: &Node, standby: &Node) {
+async fn wait_for_slot_sync(primary: &Node, standby: &Node) {
     let ready = "SELECT synced AND NOT temporary AND invalidation_reason IS NULL FROM pg_replication_slots WHERE slot_name = 'cdc'";
-    until("the standby has the slot", async || {
+    wait_until("the standby has the slot", async || {
         primary
             .sql("SELECT pg_log_standby_snapshot()")
             .await
             .unwrap();
-        primary.sql_in("app", CONSUME).await.unwrap();
+        primary.sql_in("app", CONSUME_CHANGES_SQL).await.unwrap();
         standby.sql(ready).await.as_deref() == Ok("t")
     })
     .await;
 }
 
-async fn survives_switchover_and_failover(bed: Bed, far_apart: bool) {
+async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) {
     // An automatic ANALYZE would use a transaction ID, after which a slot is synchronized only when it is consumed.
-    bed.parameters(&[("shared_buffers", "16MB"), ("autovacuum", "off")]);
-    let (bed, mut nodes) = start_three(bed.on_postgres_17()).await;
-    let first = settled(&nodes, 2).await;
+    fixture.set_parameters(&[("shared_buffers", "16MB"), ("autovacuum", "off")]);
+    let (fixture, mut nodes) = start_three(fixture.on_postgres_17()).await;
+    let first = wait_for_primary(&nodes, 2).await;
     let (second, third) = ((first + 1) % 3, (first + 2) % 3);
     let feedback = "SHOW hot_standby_feedback";
     assert_eq!(
-        node(&nodes, third).sql(feedback).await.as_deref(),
+        node_at(&nodes, third).sql(feedback).await.as_deref(),
         Ok("off")
     );
-    until("the relay is ready", async || {
-        let status = node(&nodes, third).status().await.unwrap();
-        !far_apart || !status.sessions.is_empty()
+    wait_until("the relay is ready", async || {
+        let status = node_at(&nodes, third).status().await.unwrap();
+        !multi_region || !status.sessions.is_empty()
     })
     .await;
 
     // The switchover is requested before any standby can know of the slots.
-    table(&nodes, first).await;
+    reset_table(&nodes, first).await;
     let create =
         "SELECT pg_create_logical_replication_slot('cdc', 'test_decoding', failover => true)";
-    for sql in [CREATE_PLAIN, create] {
-        node(&nodes, first).sql_in("app", sql).await.unwrap();
+    for sql in [CREATE_PLAIN_SLOT_SQL, create] {
+        node_at(&nodes, first).sql_in("app", sql).await.unwrap();
     }
-    switch_over(&bed, &nodes, first, second).await;
-    let primary = node(&nodes, second);
-    assert_eq!(primary.sql(SLOTS).await.as_deref(), Ok("cdc"));
+    switch_over(&fixture, &nodes, first, second).await;
+    let primary = node_at(&nodes, second);
+    assert_eq!(primary.sql(LIST_SLOTS_SQL).await.as_deref(), Ok("cdc"));
     assert_eq!(lost_slots(primary), Some(1));
     for standby in [first, third] {
-        until_synchronized(primary, node(&nodes, standby)).await;
+        wait_for_slot_sync(primary, node_at(&nodes, standby)).await;
     }
-    assert_eq!(node(&nodes, first).sql(SLOTS).await.as_deref(), Ok("cdc"));
+    assert_eq!(node_at(&nodes, first).sql(LIST_SLOTS_SQL).await.as_deref(), Ok("cdc"));
     let holding = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical' AND coalesce(xmin, catalog_xmin) IS NOT NULL";
-    until_sql(node(&nodes, first), holding, "0").await;
+    wait_for_result(node_at(&nodes, first), holding, "0").await;
     // On a busy machine, neighboring instances can measure a latency that selects the relay too.
-    if far_apart {
+    if multi_region {
         let relayed = "SELECT sender_host LIKE '%/relay/%' FROM pg_stat_wal_receiver";
-        until_sql(node(&nodes, third), relayed, "t").await;
+        wait_for_result(node_at(&nodes, third), relayed, "t").await;
     }
     assert_eq!(
-        bed.entry(u32::try_from(second).unwrap() + 1).strangers,
+        fixture.instance_status(u32::try_from(second).unwrap() + 1).strangers,
         [""; 0]
     );
 
     // After a failover the consumer misses nothing, and does not wait for the lost instance.
     primary.app_sql("INSERT INTO t VALUES (1)").await.unwrap();
     nodes[second].take().unwrap().kill().await;
-    let elected = settled(&nodes, 1).await;
-    let (primary, standby) = (node(&nodes, elected), node(&nodes, first + third - elected));
+    let elected = wait_for_primary(&nodes, 1).await;
+    let (primary, standby) = (node_at(&nodes, elected), node_at(&nodes, first + third - elected));
     primary.app_sql("INSERT INTO t VALUES (2)").await.unwrap();
-    assert_eq!(primary.sql_in("app", CONSUME).await.as_deref(), Ok("1,2"));
+    assert_eq!(primary.sql_in("app", CONSUME_CHANGES_SQL).await.as_deref(), Ok("1,2"));
     assert_eq!(lost_slots(primary), None);
 
     // The consumer does not receive a change that no standby has.
-    let pid = receiver::find_pid(u32::try_from(standby.postmaster().unwrap()).unwrap()).unwrap();
+    let pid = receiver::find_pid(u32::try_from(standby.postmaster_pid().unwrap()).unwrap()).unwrap();
     let wal_receiver = ProcessId::from_pid(u32::try_from(pid).unwrap()).unwrap();
     wal_receiver.signal(Signal::SIGSTOP).unwrap();
     let unreplicated = "SET synchronous_commit = local; INSERT INTO t VALUES (3)";
     primary.sql_in("app", unreplicated).await.unwrap();
-    let mut consume = std::pin::pin!(primary.sql_in("app", CONSUME));
+    let mut consume = std::pin::pin!(primary.sql_in("app", CONSUME_CHANGES_SQL));
     let waiting =
         "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'WaitForStandbyConfirmation'";
     tokio::select! {
         changes = &mut consume => panic!("the consumer is ahead of the standby: {changes:?}"),
-        () = until_sql(primary, waiting, "1") => {}
+        () = wait_for_result(primary, waiting, "1") => {}
     }
     wal_receiver.signal(Signal::SIGCONT).unwrap();
     assert_eq!(consume.await.as_deref(), Ok("3"));
@@ -137,61 +137,61 @@ async fn survives_switchover_and_failover(bed: Bed, far_apart: bool) {
     let without_slot = std::fs::read_to_string(&path).unwrap() + "primary_slot_name = ''\n";
     std::fs::write(&path, &without_slot).unwrap();
     standby.sql("SELECT pg_reload_conf()").await.unwrap();
-    until("the slot is configured again", async || {
+    wait_until("the slot is configured again", async || {
         std::fs::read_to_string(&path).unwrap() != without_slot
     })
     .await;
     primary.app_sql("INSERT INTO t VALUES (4)").await.unwrap();
-    assert_eq!(primary.sql_in("app", CONSUME).await.as_deref(), Ok("4"));
+    assert_eq!(primary.sql_in("app", CONSUME_CHANGES_SQL).await.as_deref(), Ok("4"));
 
     primary
         .sql("SELECT pg_drop_replication_slot('cdc')")
         .await
         .unwrap();
-    until_sql(standby, feedback, "off").await;
-    assert_eq!(standby.sql(SLOTS).await.as_deref(), Ok(""));
+    wait_for_result(standby, feedback, "off").await;
+    assert_eq!(standby.sql(LIST_SLOTS_SQL).await.as_deref(), Ok(""));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failover_slot_survives_a_switchover_and_a_failover() {
-    let bed = Bed::new(3, "Required");
-    bounded(Box::pin(survives_switchover_and_failover(bed, false))).await;
+async fn failover_slot_survives_switchover_and_failover() {
+    let fixture = Fixture::new(3, "Required");
+    with_timeout(Box::pin(survives_switchover_and_failover(fixture, false))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: waits until the instances have measured their distance"]
-async fn a_failover_slot_is_synchronized_between_regions() {
-    let bed = Bed::new(3, "Required").far_apart();
-    bounded(Box::pin(survives_switchover_and_failover(bed, true))).await;
+async fn failover_slot_is_synchronized_between_regions() {
+    let fixture = Fixture::new(3, "Required").multi_region();
+    with_timeout(Box::pin(survives_switchover_and_failover(fixture, true))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ordinary_slot_is_reported_lost_and_dropped_on_the_former_primary() {
-    bounded(async {
-        let (bed, nodes) = start_three(Bed::new(3, "Required")).await;
-        let old = settled(&nodes, 2).await;
+async fn plain_slot_is_reported_lost_and_dropped_on_former_primary() {
+    with_timeout(async {
+        let (fixture, nodes) = start_three(Fixture::new(3, "Required")).await;
+        let old = wait_for_primary(&nodes, 2).await;
         let new = (old + 1) % 3;
-        node(&nodes, old).sql_in("app", CREATE_PLAIN).await.unwrap();
-        let _consumer = tokio::process::Command::new(bin().join("pg_recvlogical"))
+        node_at(&nodes, old).sql_in("app", CREATE_PLAIN_SLOT_SQL).await.unwrap();
+        let _consumer = tokio::process::Command::new(postgres_bin_dir().join("pg_recvlogical"))
             .args(["--start", "--no-loop", "--slot=plain", "--file=/dev/null"])
             .args(["-d", "app", "-U", "postgres", "-p", &PORT.to_string(), "-h"])
-            .arg(&node(&nodes, old).config.run_dir)
+            .arg(&node_at(&nodes, old).config.run_dir)
             .kill_on_drop(true)
             .spawn()
             .unwrap();
         let active = "SELECT active FROM pg_replication_slots WHERE slot_name = 'plain'";
-        until_sql(node(&nodes, old), active, "t").await;
-        until("the primary reports the slot", async || {
-            bed.entry(u32::try_from(old).unwrap() + 1).logical_slots == Some(1)
+        wait_for_result(node_at(&nodes, old), active, "t").await;
+        wait_until("the primary reports the slot", async || {
+            fixture.instance_status(u32::try_from(old).unwrap() + 1).logical_slots == Some(1)
         })
         .await;
 
-        switch_over(&bed, &nodes, old, new).await;
-        assert_eq!(lost_slots(node(&nodes, new)), Some(1));
-        until_sql(node(&nodes, old), SLOTS, "").await;
+        switch_over(&fixture, &nodes, old, new).await;
+        assert_eq!(lost_slots(node_at(&nodes, new)), Some(1));
+        wait_for_result(node_at(&nodes, old), LIST_SLOTS_SQL, "").await;
         // The loss is reported once.
-        switch_over(&bed, &nodes, new, old).await;
-        assert_eq!(lost_slots(node(&nodes, old)), None);
+        switch_over(&fixture, &nodes, new, old).await;
+        assert_eq!(lost_slots(node_at(&nodes, old)), None);
     })
     .await;
 }

@@ -75,15 +75,15 @@ use tracing::level_filters::LevelFilter;
 /// `user`.
 fn prepare(user: Option<&User>) {
     // Debug logging would distort the benchmarks.
-    if !measures::prepare() {
-        log::start(LevelFilter::DEBUG);
+    if !measures::open_results_file() {
+        log::init(LevelFilter::DEBUG);
     }
     if let Some(user) = user {
-        volume::prepare(user.uid.as_raw(), user.gid.as_raw());
+        volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());
     }
 }
 
-async fn bounded(test: impl Future<Output = ()>) {
+async fn with_timeout(test: impl Future<Output = ()>) {
     tokio::time::timeout(Duration::from_secs(480), test)
         .await
         .expect("the test timed out");

@@ -20,31 +20,31 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use crate::bed::pooled::Pooler;
 use crate::bed::writer::tls_connector;
 use crate::bed::*;
-use crate::bounded;
+use crate::with_timeout;
 
 /// The distribution's PgBouncer: 1.18, the oldest supported version, on Debian 12.
-const SYSTEM: &str = "/usr/sbin/pgbouncer";
+const SYSTEM_PGBOUNCER: &str = "/usr/sbin/pgbouncer";
 /// A PgBouncer with peering and prepared statements.
-const RECENT: &str = "/usr/local/lib/domicile-pgbouncer/pgbouncer";
+const RECENT_PGBOUNCER: &str = "/usr/local/lib/domicile-pgbouncer/pgbouncer";
 /// The port of [`SwitchoverControl`].
 const STATUS_PORT: u16 = 18108;
 
 /// One instance and its poolers.
-struct Fixture {
-    bed: Bed,
+struct PoolerFixture {
+    store: Fixture,
     node: Node,
     ca: Vec<u8>,
     poolers: Vec<Pooler>,
 }
 
-impl Fixture {
+impl PoolerFixture {
     async fn start() -> Self {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
-        let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
+        let store = Fixture::new(1, "Preferred");
+        let node = store.start(1);
+        store.wait_for_ready(1).await;
+        let ca = std::fs::read(store.path(1, "tls/ca.crt")).unwrap();
         Self {
-            bed,
+            store,
             node,
             ca,
             poolers: Vec::new(),
@@ -52,17 +52,17 @@ impl Fixture {
     }
 
     /// Starts a pooler whose pools have one connection, unless `adjust` changes that. Returns its address.
-    fn add_pooler(&mut self, host: u8, program: &str, adjust: impl FnOnce(&mut Args)) -> IpAddr {
+    fn add_pooler(&mut self, host: u8, binary: &str, adjust: impl FnOnce(&mut Args)) -> IpAddr {
         assert!(
-            Path::new(program).exists(),
-            "{program} is missing: run scripts/setup"
+            Path::new(binary).exists(),
+            "{binary} is missing: run scripts/setup"
         );
         self.poolers
-            .push(Pooler::start_with(&self.bed, 1, host, |args| {
-                args.pgbouncer = Some(program.into());
+            .push(Pooler::start_with(&self.store, 1, host, |args| {
+                args.pgbouncer = Some(binary.into());
                 adjust(args);
             }));
-        self.bed.address(host)
+        self.store.address(host)
     }
 
     /// Connects without a timeout: on a loaded machine the first login to PostgreSQL can take many seconds.
@@ -71,7 +71,7 @@ impl Fixture {
         config.host("s-pooler").hostaddr(pooler).port(PORT);
         config.user("app").dbname("app").password(PASSWORD);
         let mut connected = None;
-        until("the pooler accepts a client", async || {
+        wait_until("the pooler accepts a client", async || {
             connected = config.connect(tls_connector(&self.ca)).await.ok();
             connected.is_some()
         })
@@ -84,7 +84,7 @@ impl Fixture {
     async fn wait_for_backends(&self, filter: &str, count: u32) {
         let sql =
             format!("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app' AND {filter}");
-        until(&format!("{count} backends match {filter}"), async || {
+        wait_until(&format!("{count} backends match {filter}"), async || {
             self.node.sql(&sql).await == Ok(count.to_string())
         })
         .await;
@@ -116,7 +116,7 @@ impl Fixture {
     }
 
     async fn stop(self) {
-        join_all(self.poolers.into_iter().map(Pooler::end)).await;
+        join_all(self.poolers.into_iter().map(Pooler::shut_down)).await;
         self.node.stop().await;
     }
 }
@@ -151,34 +151,34 @@ async fn gauge_equals(pooler: IpAddr, name: &str, value: usize) -> bool {
         .is_some_and(|metrics| metrics.contains(&line))
 }
 
-const BACKEND: &str = "SELECT pg_backend_pid()";
-const SESSION_STATE: &str = "SELECT concat_ws('|', coalesce(current_setting('app.tenant', true), ''), current_setting('search_path'), \
+const BACKEND_PID_SQL: &str = "SELECT pg_backend_pid()";
+const SESSION_STATE_SQL: &str = "SELECT concat_ws('|', coalesce(current_setting('app.tenant', true), ''), current_setting('search_path'), \
     (SELECT count(*) FROM pg_class WHERE relnamespace = pg_my_temp_schema()), (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'), \
     (SELECT count(*) FROM pg_cursors), (SELECT count(*) FROM pg_prepared_statements), (SELECT count(*) FROM pg_listening_channels()))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn session_state_does_not_reach_the_next_client_even_if_the_reset_fails() {
-    bounded(async {
-        let mut fixture = Fixture::start().await;
+async fn session_state_does_not_leak_even_if_reset_fails() {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
         fixture.node.app_sql("ALTER ROLE app SET search_path = shop").await.unwrap();
-        for (host, program) in [(20, SYSTEM), (21, RECENT)] {
-            let pooler = fixture.add_pooler(host, program, |_| {});
+        for (host, binary) in [(20, SYSTEM_PGBOUNCER), (21, RECENT_PGBOUNCER)] {
+            let pooler = fixture.add_pooler(host, binary, |_| {});
             let (first, second) = (fixture.connect(pooler).await, fixture.connect(pooler).await);
-            let backend = select(&first, BACKEND).await;
+            let backend = select(&first, BACKEND_PID_SQL).await;
             let dirty = format!(
                 "SET app.tenant = 42; SET search_path = other; CREATE TEMP TABLE scratch (); PREPARE q AS SELECT 1; \
-                 DECLARE c CURSOR WITH HOLD FOR SELECT 1; DO $$ BEGIN PERFORM pg_advisory_lock(1); END $$; LISTEN news; {SESSION_STATE}"
+                 DECLARE c CURSOR WITH HOLD FOR SELECT 1; DO $$ BEGIN PERFORM pg_advisory_lock(1); END $$; LISTEN news; {SESSION_STATE_SQL}"
             );
             assert_eq!(select(&first, &dirty).await, "42|other|1|1|1|1|0");
-            assert_eq!(select(&second, SESSION_STATE).await, "|shop|0|0|0|0|0", "{program}");
-            assert_eq!(select(&second, BACKEND).await, backend, "the connection is reused");
+            assert_eq!(select(&second, SESSION_STATE_SQL).await, "|shop|0|0|0|0|0", "{binary}");
+            assert_eq!(select(&second, BACKEND_PID_SQL).await, backend, "the connection is reused");
 
             // Dropping these tables takes longer than the timeout, which aborts the reset.
             let abort_reset = "SET app.tenant = 43; DO $$ BEGIN FOR i IN 1..200 LOOP \
                 EXECUTE format('CREATE TEMP TABLE t%s (v text)', i); END LOOP; END $$; SET statement_timeout = 1";
             first.simple_query(abort_reset).await.unwrap();
-            assert_ne!(select(&second, BACKEND).await, backend, "{program}");
-            assert_eq!(select(&second, SESSION_STATE).await, "|shop|0|0|0|0|0", "{program}");
+            assert_ne!(select(&second, BACKEND_PID_SQL).await, backend, "{binary}");
+            assert_eq!(select(&second, SESSION_STATE_SQL).await, "|shop|0|0|0|0|0", "{binary}");
         }
         fixture.stop().await;
     })
@@ -187,9 +187,9 @@ async fn session_state_does_not_reach_the_next_client_even_if_the_reset_fails() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prepared_statements_work_after_a_migration() {
-    bounded(async {
-        let mut fixture = Fixture::start().await;
-        let pooler = fixture.add_pooler(20, RECENT, |_| {});
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
+        let pooler = fixture.add_pooler(20, RECENT_PGBOUNCER, |_| {});
         for (migration, types) in [
             ("CREATE TABLE plan AS SELECT 1 AS id", vec!["int4"]),
             ("ALTER TABLE plan ADD note text", vec!["int4", "text"]),
@@ -214,15 +214,15 @@ async fn prepared_statements_work_after_a_migration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cancel_request_works_through_any_pooler() {
-    bounded(async {
-        let mut fixture = Fixture::start().await;
+async fn cancel_request_works_through_any_pooler() {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
         let hosts = [20, 21, 22];
-        let peers = hosts.map(|host| fixture.bed.address(host).to_string());
+        let peers = hosts.map(|host| fixture.store.address(host).to_string());
         let poolers =
-            hosts.map(|host| fixture.add_pooler(host, RECENT, |args| args.peers = peers.to_vec()));
+            hosts.map(|host| fixture.add_pooler(host, RECENT_PGBOUNCER, |args| args.peers = peers.to_vec()));
         for pooler in poolers {
-            until("the pooler is ready", async || {
+            wait_until("the pooler is ready", async || {
                 fetch(pooler, "/readyz").await.is_some()
             })
             .await;
@@ -240,9 +240,9 @@ async fn a_cancel_request_works_through_any_pooler() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn startup_parameters_are_applied_ignored_or_rejected_as_configured() {
-    bounded(async {
-        let mut fixture = Fixture::start().await;
-        let pooler = fixture.add_pooler(20, RECENT, |args| {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
+        let pooler = fixture.add_pooler(20, RECENT_PGBOUNCER, |args| {
             args.ignore_startup_parameters = vec!["statement_timeout".into()];
             args.track_extra_parameters = vec!["default_transaction_read_only".into()];
         });
@@ -270,14 +270,14 @@ struct SwitchoverControl {
 
 impl SwitchoverControl {
     async fn serve(address: IpAddr, port: u16) -> Self {
-        let ((pending, leaves), (report, drained)) = (watch::channel(false), watch::channel(false));
+        let ((pending, switchover_pending), (report, drained)) = (watch::channel(false), watch::channel(false));
         let status = async move |Query(query): Query<BTreeMap<String, String>>| {
             report.send_replace(query["paused"] == "true");
-            let leaves = *leaves.borrow();
+            let switchover_pending = *switchover_pending.borrow();
             Json(PrimaryStatus {
                 serves: true,
                 term: 1,
-                leaves,
+                leaves: switchover_pending,
             })
         };
         let listener = TcpListener::bind((address, port)).await.unwrap();
@@ -296,13 +296,13 @@ impl SwitchoverControl {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_switchover_rejects_no_client_while_a_login_is_pending_and_delays_no_cancel_request() {
-    bounded(async {
-        let mut fixture = Fixture::start().await;
-        for (host, program) in [(20, SYSTEM), (21, RECENT)] {
+async fn switchover_keeps_pending_logins_and_forwards_cancel_requests() {
+    with_timeout(async {
+        let mut fixture = PoolerFixture::start().await;
+        for (host, binary) in [(20, SYSTEM_PGBOUNCER), (21, RECENT_PGBOUNCER)] {
             let port = STATUS_PORT + u16::from(host);
-            let mut switchover = SwitchoverControl::serve(fixture.bed.address(1), port).await;
-            let pooler = fixture.add_pooler(host, program, |args| {
+            let mut switchover = SwitchoverControl::serve(fixture.store.address(1), port).await;
+            let pooler = fixture.add_pooler(host, binary, |args| {
                 args.instances_http = port;
             });
             let limit_connections = async |limit: i32| {
@@ -314,7 +314,7 @@ async fn a_switchover_rejects_no_client_while_a_login_is_pending_and_delays_no_c
 
             let announce = async {
                 switchover.pending.send_replace(true);
-                until("logins are held", async || {
+                wait_until("logins are held", async || {
                     gauge_equals(pooler, "primary_reached", 0).await
                 })
                 .await;
@@ -326,7 +326,7 @@ async fn a_switchover_rejects_no_client_while_a_login_is_pending_and_delays_no_c
             // This client's login stays pending until the limit is lifted, through a whole second switchover.
             limit_connections(0).await;
             let early = tokio::spawn(async move { select(&early, "SELECT 1").await });
-            until("a client waits", async || {
+            wait_until("a client waits", async || {
                 gauge_equals(pooler, "clients_waiting", 1).await
             })
             .await;
@@ -335,14 +335,14 @@ async fn a_switchover_rejects_no_client_while_a_login_is_pending_and_delays_no_c
                 switchover.wait_for_drained(pending).await;
             }
             let late = tokio::spawn(async move { select(&late, "SELECT 2").await });
-            until("both clients wait", async || {
+            wait_until("both clients wait", async || {
                 late.is_finished() || gauge_equals(pooler, "clients_waiting", 2).await
             })
             .await;
             limit_connections(-1).await;
             assert_eq!([early.await.unwrap(), late.await.unwrap()], ["1", "2"]);
-            until("connections are reused again", async || {
-                select(&busy, BACKEND).await == select(&busy, BACKEND).await
+            wait_until("connections are reused again", async || {
+                select(&busy, BACKEND_PID_SQL).await == select(&busy, BACKEND_PID_SQL).await
             })
             .await;
         }

@@ -5,42 +5,42 @@ use domicile::api::privacy_data_store::InstanceRole;
 use domicile::instance::postgres::data_directory;
 
 use crate::bed::*;
-use crate::bounded;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_store_opens_to_clients_only_once_it_is_known() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
+async fn new_store_accepts_clients_only_after_status_is_recorded() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
         // Simulate the leftovers of an interrupted initdb.
-        let half = bed.path(1, "volume/data.new/base");
-        std::fs::create_dir_all(&half).unwrap();
-        bed.deaf(true);
-        let node = bed.start(1);
-        until("the instance has its identifiers", async || {
-            let wish = node.wish.borrow().clone();
-            wish.is_some_and(|w| w.entry.system_identifier.is_some() && w.entry.id.is_some())
+        let leftover = fixture.path(1, "volume/data.new/base");
+        std::fs::create_dir_all(&leftover).unwrap();
+        fixture.block_api_writes(true);
+        let node = fixture.start(1);
+        wait_until("the instance has its identifiers", async || {
+            let patch = node.status_patch.borrow().clone();
+            patch.is_some_and(|w| w.entry.system_identifier.is_some() && w.entry.id.is_some())
         })
         .await;
-        until("PostgreSQL accepts socket connections", async || {
+        wait_until("PostgreSQL accepts socket connections", async || {
             node.sql("SELECT 1").await.is_ok()
         })
         .await;
-        until("the database and roles are created", async || {
+        wait_until("the database and roles are created", async || {
             let sql = "SELECT count(*) FROM pg_database d JOIN pg_roles r ON r.oid = d.datdba \
                        WHERE datname = 'app' AND rolname = 'app' AND rolcanlogin AND NOT rolsuper";
             node.sql(sql).await == Ok("1".into())
         })
         .await;
-        let refused = node.app_sql("SELECT 1").await.unwrap_err();
-        assert!(refused.contains("Connection refused"), "{refused}");
-        assert_eq!(node.http("/readyz").await.unwrap().0, 503);
-        assert_eq!(node.http("/livez").await.unwrap().0, 200);
-        assert_eq!(node.http("/startupz").await.unwrap().0, 200);
+        let error = node.app_sql("SELECT 1").await.unwrap_err();
+        assert!(error.contains("Connection refused"), "{error}");
+        assert_eq!(node.http_get("/readyz").await.unwrap().0, 503);
+        assert_eq!(node.http_get("/livez").await.unwrap().0, 200);
+        assert_eq!(node.http_get("/startupz").await.unwrap().0, 200);
 
-        bed.deaf(false);
-        bed.until_ready(1).await;
-        node.until_answers("/readyz", 200).await;
-        let entry = bed.entry(1);
+        fixture.block_api_writes(false);
+        fixture.wait_for_ready(1).await;
+        node.wait_for_http_status("/readyz", 200).await;
+        let entry = fixture.instance_status(1);
         assert_eq!(entry.role, Some(InstanceRole::Primary));
         assert_eq!(entry.message, None);
         let identifier = node
@@ -58,28 +58,28 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
             ("synchronous_standby_names", ""),
             ("password_encryption", "scram-sha-256"),
         ] {
-            let got = node
+            let actual = node
                 .sql(&format!("SELECT current_setting('{setting}')"))
                 .await;
-            assert_eq!(got, Ok(value.to_owned()), "{setting}");
+            assert_eq!(actual, Ok(value.to_owned()), "{setting}");
         }
 
         // Check client authentication.
         assert_eq!(node.app_sql("SELECT current_user").await, Ok("app".into()));
         node.app_sql("CREATE TABLE t (v int)").await.unwrap();
-        let wrong = psql_with(&node.app(""), "SELECT 1", "wrong")
+        let password_error = psql_with(&node.app_conninfo(""), "SELECT 1", "wrong")
             .await
             .unwrap_err();
-        assert!(wrong.contains("password authentication failed"), "{wrong}");
-        let plain = node
-            .app("")
+        assert!(password_error.contains("password authentication failed"), "{password_error}");
+        let without_tls = node
+            .app_conninfo("")
             .replace("sslmode=verify-full", "sslmode=disable");
-        let plain = psql(&plain, "SELECT 1").await.unwrap_err();
-        assert!(plain.contains("pg_hba.conf rejects"), "{plain}");
+        let without_tls = psql(&without_tls, "SELECT 1").await.unwrap_err();
+        assert!(without_tls.contains("pg_hba.conf rejects"), "{without_tls}");
         for user in ["postgres", "domicile_replication"] {
-            let other = node.app("").replace("user=app", &format!("user={user}"));
-            let refused = psql(&other, "SELECT 1").await.unwrap_err();
-            assert!(refused.contains("pg_hba.conf rejects"), "{refused}");
+            let other = node.app_conninfo("").replace("user=app", &format!("user={user}"));
+            let error = psql(&other, "SELECT 1").await.unwrap_err();
+            assert!(error.contains("pg_hba.conf rejects"), "{error}");
         }
         let verifier = node
             .sql("SELECT rolpassword FROM pg_authid WHERE rolname = 'app'")
@@ -89,7 +89,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
         // Replication requires the certificate of one of this store's instances.
         let replicate = |dir: std::path::PathBuf| {
             let conninfo = node
-                .app("")
+                .app_conninfo("")
                 .replace("user=app dbname=app", "user=domicile_replication");
             let conninfo = format!(
                 "{conninfo} replication=true sslcert={0}/tls.crt sslkey={0}/tls.key",
@@ -97,26 +97,26 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
             );
             async move { psql(&conninfo, "IDENTIFY_SYSTEM").await }
         };
-        let dir = |name: &str| bed.dir.path().join(name);
-        bed.authority.issue(&dir("right"), "s-7");
+        let dir = |name: &str| fixture.dir.path().join(name);
+        fixture.ca.write_tls_secret(&dir("right"), "s-7");
         assert!(replicate(dir("right")).await.is_ok());
         for (name, cn) in [("other", "x-1"), ("longer", "s-1-x"), ("client", "app")] {
-            bed.authority.issue(&dir(name), cn);
-            let refused = replicate(dir(name)).await.unwrap_err();
+            fixture.ca.write_tls_secret(&dir(name), cn);
+            let error = replicate(dir(name)).await.unwrap_err();
             assert!(
-                refused.contains("certificate authentication failed"),
-                "{refused}"
+                error.contains("certificate authentication failed"),
+                "{error}"
             );
         }
-        Authority::new().issue(&dir("foreign"), "s-1");
+        TestCa::new().write_tls_secret(&dir("foreign"), "s-1");
         assert!(replicate(dir("foreign")).await.is_err());
-        let none = replicate(dir("none")).await.unwrap_err();
-        assert!(!none.is_empty());
+        let missing_cert_error = replicate(dir("none")).await.unwrap_err();
+        assert!(!missing_cert_error.is_empty());
 
         // Rotate the password in the Secret.
         std::fs::write(node.config.app.join("password"), "another").unwrap();
-        until("the new password works", async || {
-            psql_with(&node.app(""), "SELECT 1", "another")
+        wait_until("the new password works", async || {
+            psql_with(&node.app_conninfo(""), "SELECT 1", "another")
                 .await
                 .is_ok()
         })
@@ -124,23 +124,23 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
         assert!(node.app_sql("SELECT 1").await.is_err());
 
         // Rotate the CA and the certificate.
-        let renewed = Authority::new();
-        renewed.issue(&node.config.tls, "s-1");
-        until("the new certificate is served", async || {
-            psql_with(&node.app(""), "SELECT 1", "another")
+        let new_ca = TestCa::new();
+        new_ca.write_tls_secret(&node.config.tls, "s-1");
+        wait_until("the new certificate is served", async || {
+            psql_with(&node.app_conninfo(""), "SELECT 1", "another")
                 .await
                 .is_ok()
         })
         .await;
 
-        let text = node.http("/metrics").await.unwrap().1;
+        let text = node.http_get("/metrics").await.unwrap().1;
         assert!(
             text.contains("domicile_instance_role{role=\"Primary\"} 1"),
             "{text}"
         );
         node.stop().await;
-        let data = bed.path(1, "volume/data");
-        let control = std::process::Command::new(bin().join("pg_controldata"))
+        let data = fixture.path(1, "volume/data");
+        let control = std::process::Command::new(postgres_bin_dir().join("pg_controldata"))
             .arg(data)
             .output()
             .unwrap();
@@ -149,7 +149,7 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
             control.contains("cluster state:               shut down\n"),
             "{control}"
         );
-        let log = logged();
+        let log = captured_logs();
         assert!(!log.contains(PASSWORD) && !log.contains("another\""));
         assert!(
             !log.contains("SCRAM-SHA-256$"),
@@ -160,11 +160,11 @@ async fn a_new_store_opens_to_clients_only_once_it_is_known() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_value_of_a_failing_statement_is_logged() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
+async fn does_not_log_values_of_failed_statements() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
         node.app_sql("CREATE TABLE t (mail text PRIMARY KEY, n int)").await.unwrap();
         for sql in [
             "INSERT INTO t VALUES ('jane.roe@example.com', 'jane.roe@example.com')",
@@ -175,14 +175,14 @@ async fn no_value_of_a_failing_statement_is_logged() {
         ] {
             let _ = node.app_sql(sql).await;
         }
-        until("the errors are counted", async || {
-            let text = node.http("/metrics").await.unwrap().1;
+        wait_until("the errors are counted", async || {
+            let text = node.http_get("/metrics").await.unwrap().1;
             text.lines()
                 .find_map(|l| l.strip_prefix("domicile_instance_client_errors_total "))
                 .is_some_and(|n| n.parse::<u64>().unwrap() >= 5)
         })
         .await;
-        let log = logged();
+        let log = captured_logs();
         assert!(log.contains("22007"), "the SQLSTATE is logged");
         assert!(!log.contains("jane.roe"), "the value must not be logged");
         node.stop().await;
@@ -191,11 +191,11 @@ async fn no_value_of_a_failing_statement_is_logged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crash_is_restarted_in_place_and_a_start_needs_no_api_server() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
+async fn restarts_after_crash_and_starts_without_api_server() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
         node.app_sql("CREATE TABLE t AS SELECT 1 AS v")
             .await
             .unwrap();
@@ -208,53 +208,53 @@ async fn a_crash_is_restarted_in_place_and_a_start_needs_no_api_server() {
         };
         // Kill the postmaster, then one of its children. There is no other instance to fail over
         // to.
-        let serves = "SELECT pg_is_in_recovery()";
-        let first = node.postmaster().unwrap();
+        let in_recovery_sql = "SELECT pg_is_in_recovery()";
+        let first = node.postmaster_pid().unwrap();
         kill(first);
-        until("a second postmaster accepts writes", async || {
-            node.postmaster().is_some_and(|p| p != first)
-                && node.app_sql(serves).await == Ok("f".into())
+        wait_until("a second postmaster accepts writes", async || {
+            node.postmaster_pid().is_some_and(|p| p != first)
+                && node.app_sql(in_recovery_sql).await == Ok("f".into())
         })
         .await;
         assert_eq!(node.app_sql("SELECT v FROM t").await, Ok("1".into()));
-        let second = node.postmaster().unwrap();
+        let second = node.postmaster_pid().unwrap();
         let walwriter =
             node.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
         kill(walwriter.await.unwrap().parse().unwrap());
-        until("a third postmaster accepts writes", async || {
-            node.postmaster().is_some_and(|p| p != second)
-                && node.app_sql(serves).await == Ok("f".into())
+        wait_until("a third postmaster accepts writes", async || {
+            node.postmaster_pid().is_some_and(|p| p != second)
+                && node.app_sql(in_recovery_sql).await == Ok("f".into())
         })
         .await;
-        let text = node.http("/metrics").await.unwrap().1;
+        let text = node.http_get("/metrics").await.unwrap().1;
         assert!(
             text.contains("domicile_instance_postgres_crashes_total 2"),
             "{text}"
         );
         node.kill().await;
 
-        let alone = bed.start_alone(1);
-        alone.until_answers("/readyz", 200).await;
-        assert_eq!(alone.app_sql("SELECT v FROM t").await, Ok("1".into()));
-        alone.stop().await;
+        let restarted = fixture.start_without_api(1);
+        restarted.wait_for_http_status("/readyz", 200).await;
+        assert_eq!(restarted.app_sql("SELECT v FROM t").await, Ok("1".into()));
+        restarted.stop().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_parameter_costs_itself_and_nothing_else() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
-        let postmaster = node.postmaster();
-        bed.parameters(&[
+async fn invalid_parameter_does_not_affect_the_others() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        let postmaster = node.postmaster_pid();
+        fixture.set_parameters(&[
             ("shared_buffers", "nonsense"),
             ("no_such_parameter", "1"),
             ("work_mem", "8MB"),
             ("fsync", "off"),
         ]);
-        let message = bed.until_message(1, "rejected these parameters").await;
+        let message = fixture.wait_for_message(1, "rejected these parameters").await;
         assert!(
             message.contains("no_such_parameter, shared_buffers"),
             "{message}"
@@ -263,22 +263,22 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
             message.contains("managed by Domicile and are ignored: fsync"),
             "{message}"
         );
-        until("the valid parameter is applied", async || {
+        wait_until("the valid parameter is applied", async || {
             node.app_sql("SHOW work_mem").await == Ok("8MB".into())
         })
         .await;
         assert_eq!(node.app_sql("SHOW fsync").await, Ok("on".into()));
-        let trouble = bed.entry(1).parameters_trouble.unwrap();
-        assert!(trouble.contains("no_such_parameter"), "{trouble}");
+        let problem = fixture.instance_status(1).parameters_trouble.unwrap();
+        assert!(problem.contains("no_such_parameter"), "{problem}");
 
         // A change that is reverted before a restart is no longer pending, although `pg_settings`
         // still flags it.
         let buffers = ("shared_buffers", "16MB");
-        bed.parameters(&[buffers, ("huge_pages", "on")]);
-        bed.until_message(1, "pending restart: huge_pages").await;
-        bed.parameters(&[buffers, ("work_mem", "8MB")]);
-        until("no restart is pending", async || {
-            let entry = bed.entry(1);
+        fixture.set_parameters(&[buffers, ("huge_pages", "on")]);
+        fixture.wait_for_message(1, "pending restart: huge_pages").await;
+        fixture.set_parameters(&[buffers, ("work_mem", "8MB")]);
+        wait_until("no restart is pending", async || {
+            let entry = fixture.instance_status(1);
             (entry.message, entry.pending_restart) == (None, None)
         })
         .await;
@@ -286,12 +286,12 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
         assert_eq!(node.sql(pending).await, Ok("t".into()));
 
         // The new fingerprint and the pending restart appear in the same status update.
-        let asked = bed.parameters(&[("shared_buffers", "24MB"), ("huge_pages", "on")]);
-        until("the parameters are loaded", async || {
-            bed.entry(1).parameters.as_ref() == Some(&asked)
+        let requested = fixture.set_parameters(&[("shared_buffers", "24MB"), ("huge_pages", "on")]);
+        wait_until("the parameters are loaded", async || {
+            fixture.instance_status(1).parameters.as_ref() == Some(&requested)
         })
         .await;
-        let entry = bed.entry(1);
+        let entry = fixture.instance_status(1);
         assert_eq!(
             (entry.pending_restart, entry.ready),
             (Some(true), Some(true))
@@ -302,16 +302,16 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
             message.contains("pending restart: huge_pages, shared_buffers"),
             "{message}"
         );
-        assert_eq!(node.postmaster(), postmaster, "nothing was restarted");
+        assert_eq!(node.postmaster_pid(), postmaster, "nothing was restarted");
 
         // `huge_pages = on` is valid, but PostgreSQL cannot start with it if the kernel has no huge
         // pages reserved.
         node.stop().await;
-        let node = bed.start(1);
-        bed.until_message(1, "is using the last working ones").await;
-        bed.until_ready(1).await;
+        let node = fixture.start(1);
+        fixture.wait_for_message(1, "is using the last working ones").await;
+        fixture.wait_for_ready(1).await;
         assert_eq!(node.app_sql("SHOW shared_buffers").await, Ok("16MB".into()));
-        let entry = bed.entry(1);
+        let entry = fixture.instance_status(1);
         assert_eq!(
             (entry.parameters.as_deref(), entry.pending_restart),
             (Some(""), None)
@@ -322,47 +322,47 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
                 .unwrap()
                 .contains("Cannot allocate memory")
         );
-        bed.parameters(&[("shared_buffers", "24MB")]);
-        until("the fallback message is cleared", async || {
-            bed.entry(1)
+        fixture.set_parameters(&[("shared_buffers", "24MB")]);
+        wait_until("the fallback message is cleared", async || {
+            fixture.instance_status(1)
                 .message
                 .is_none_or(|m| !m.contains("last working ones"))
         })
         .await;
         node.stop().await;
-        let mut node = bed.start(1);
-        until("the restart has applied shared_buffers", async || {
+        let mut node = fixture.start(1);
+        wait_until("the restart has applied shared_buffers", async || {
             node.app_sql("SHOW shared_buffers").await == Ok("24MB".into())
         })
         .await;
 
         // `max_connections` can be raised but not lowered.
-        for (asked, message) in [("120", None), ("110", Some("max_connections stays at 120"))] {
-            let fingerprint = bed.parameters(&[("max_connections", asked)]);
-            until("the value is in postgresql.conf", async || {
+        for (requested, message) in [("120", None), ("110", Some("max_connections stays at 120"))] {
+            let fingerprint = fixture.set_parameters(&[("max_connections", requested)]);
+            wait_until("the value is in postgresql.conf", async || {
                 let path = node.config.run_dir.join("conf/postgresql.conf");
-                let line = format!("max_connections = '{asked}'\n");
+                let line = format!("max_connections = '{requested}'\n");
                 std::fs::read_to_string(path).is_ok_and(|conf| conf.contains(&line))
             })
             .await;
-            until("the value is loaded", async || {
-                bed.entry(1).parameters.as_ref() == Some(&fingerprint)
+            wait_until("the value is loaded", async || {
+                fixture.instance_status(1).parameters.as_ref() == Some(&fingerprint)
             })
             .await;
             // No restart is requested for a change that a restart would not apply.
-            let waits = bed.entry(1).pending_restart;
-            assert_eq!(waits, message.is_none().then_some(true), "{asked}");
+            let pending_restart = fixture.instance_status(1).pending_restart;
+            assert_eq!(pending_restart, message.is_none().then_some(true), "{requested}");
             node.stop().await;
-            node = bed.start(1);
-            until("the higher value applies after the restart", async || {
+            node = fixture.start(1);
+            wait_until("the higher value applies after the restart", async || {
                 // The instance records the settings that it runs with only after its promotion.
-                let asked =
+                let requested =
                     "SELECT current_setting('max_connections') || ' ' || pg_is_in_recovery()";
-                node.app_sql(asked).await == Ok("120 false".into())
+                node.app_sql(requested).await == Ok("120 false".into())
             })
             .await;
             if let Some(message) = message {
-                bed.until_message(1, message).await;
+                fixture.wait_for_message(1, message).await;
             }
         }
         node.stop().await;
@@ -371,11 +371,11 @@ async fn a_bad_parameter_costs_itself_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_last_life_left_on_the_volume_delays_no_start() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
+async fn stale_pid_file_and_parameters_do_not_delay_startup() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
         node.kill().await;
         // Another process has reused the old postmaster's PID, and the spec has different
         // parameters.
@@ -383,21 +383,21 @@ async fn what_the_last_life_left_on_the_volume_delays_no_start() {
             .arg("300")
             .spawn()
             .unwrap();
-        let pid_file = bed.path(1, "volume/data/postmaster.pid");
-        let left = std::fs::read_to_string(&pid_file).unwrap();
-        let (_, rest) = left.split_once('\n').unwrap();
+        let pid_file = fixture.path(1, "volume/data/postmaster.pid");
+        let stale = std::fs::read_to_string(&pid_file).unwrap();
+        let (_, rest) = stale.split_once('\n').unwrap();
         std::fs::write(&pid_file, format!("{}\n{rest}", other.id())).unwrap();
-        let asked = bed.parameters(&[("shared_buffers", "24MB")]);
-        let node = bed.start(1);
-        until("the instance is ready with the new parameters", async || {
-            let entry = bed.entry(1);
-            entry.ready == Some(true) && entry.parameters.as_ref() == Some(&asked)
+        let fingerprint = fixture.set_parameters(&[("shared_buffers", "24MB")]);
+        let node = fixture.start(1);
+        wait_until("the instance is ready with the new parameters", async || {
+            let entry = fixture.instance_status(1);
+            entry.ready == Some(true) && entry.parameters.as_ref() == Some(&fingerprint)
         })
         .await;
-        let entry = bed.entry(1);
+        let entry = fixture.instance_status(1);
         assert_eq!((entry.pending_restart, entry.message), (None, None));
         assert_eq!(node.app_sql("SHOW shared_buffers").await, Ok("24MB".into()));
-        let text = node.http("/metrics").await.unwrap().1;
+        let text = node.http_get("/metrics").await.unwrap().1;
         assert!(
             text.contains("domicile_instance_postgres_crashes_total 0"),
             "{text}"
@@ -410,11 +410,11 @@ async fn what_the_last_life_left_on_the_volume_delays_no_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_somebody_does_to_the_roles_by_sql_is_put_back() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
+async fn reverts_manual_changes_to_managed_roles() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
         for sql in [
             "ALTER ROLE app PASSWORD 'known-to-me'",
             "ALTER ROLE app PASSWORD NULL",
@@ -422,62 +422,62 @@ async fn what_somebody_does_to_the_roles_by_sql_is_put_back() {
             "ALTER ROLE app NOLOGIN",
         ] {
             node.sql(sql).await.unwrap();
-            until(&format!("the application can log in after {sql}"), async || {
+            wait_until(&format!("the application can log in after {sql}"), async || {
                 node.app_sql("SELECT 1").await == Ok("1".into())
             })
             .await;
         }
-        let able = "SELECT rolcanlogin AND rolreplication FROM pg_roles WHERE rolname = 'domicile_replication'";
+        let can_replicate_sql = "SELECT rolcanlogin AND rolreplication FROM pg_roles WHERE rolname = 'domicile_replication'";
         node.sql("ALTER ROLE domicile_replication NOLOGIN NOREPLICATION")
             .await
             .unwrap();
-        until("the replication role is repaired", async || {
-            node.sql(able).await == Ok("t".into())
+        wait_until("the replication role is repaired", async || {
+            node.sql(can_replicate_sql).await == Ok("t".into())
         })
         .await;
         // An unchanged password must not be rewritten: each new verifier would force clients to
         // derive their SCRAM keys again.
-        let kept = "SELECT xmin::text || rolpassword FROM pg_authid WHERE rolname = 'app'";
-        let before = node.sql(kept).await;
+        let role_version_sql = "SELECT xmin::text || rolpassword FROM pg_authid WHERE rolname = 'app'";
+        let before = node.sql(role_version_sql).await;
         tokio::time::sleep(node.config.timing.file_poll_interval * 3).await;
-        assert_eq!(node.sql(kept).await, before);
-        assert!(!logged().contains("known-to-me"));
+        assert_eq!(node.sql(role_version_sql).await, before);
+        assert!(!captured_logs().contains("known-to-me"));
         node.stop().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_volume_that_does_not_fit_is_left_alone() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        let node = bed.start(1);
-        bed.until_ready(1).await;
+async fn leaves_mismatched_volume_untouched() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        let node = fixture.start(1);
+        fixture.wait_for_ready(1).await;
         node.stop().await;
-        let data = bed.path(1, "volume/data");
+        let data = fixture.path(1, "volume/data");
         let control = || std::fs::read(data.join("global/pg_control")).unwrap();
         let before = control();
-        let identifier = bed.entry(1).system_identifier;
+        let identifier = fixture.instance_status(1).system_identifier;
 
         // The volume is from another major version.
         let version = std::fs::read(data.join("PG_VERSION")).unwrap();
         std::fs::write(data.join("PG_VERSION"), "14\n").unwrap();
-        let node = bed.start(1);
-        bed.until_message(1, "initialized by PostgreSQL 14").await;
-        assert_eq!(bed.entry(1).role, Some(InstanceRole::Failed));
+        let node = fixture.start(1);
+        fixture.wait_for_message(1, "initialized by PostgreSQL 14").await;
+        assert_eq!(fixture.instance_status(1).role, Some(InstanceRole::Failed));
         node.stop().await;
         std::fs::write(data.join("PG_VERSION"), version).unwrap();
 
         // The volume is from another database cluster.
-        bed.change(|o| o.status.as_mut().unwrap().system_identifier = Some("1".into()));
-        let node = bed.start(1);
-        bed.until_message(1, "the system identifier on this volume")
+        fixture.update_store(|o| o.status.as_mut().unwrap().system_identifier = Some("1".into()));
+        let node = fixture.start(1);
+        fixture.wait_for_message(1, "the system identifier on this volume")
             .await;
-        assert_eq!(bed.entry(1).role, Some(InstanceRole::Failed));
-        assert_eq!(node.http("/readyz").await.unwrap().0, 503);
+        assert_eq!(fixture.instance_status(1).role, Some(InstanceRole::Failed));
+        assert_eq!(node.http_get("/readyz").await.unwrap().0, 503);
         node.stop().await;
         assert_eq!(control(), before, "nothing was touched");
-        bed.change(|o| {
+        fixture.update_store(|o| {
             o.status
                 .as_mut()
                 .unwrap()
@@ -486,15 +486,15 @@ async fn a_volume_that_does_not_fit_is_left_alone() {
         });
 
         // The volume has lost its data.
-        let aside = bed.path(1, "volume/elsewhere");
-        std::fs::rename(&data, &aside).unwrap();
-        let node = bed.start(1);
-        bed.until_message(1, "volume has lost its data").await;
-        assert_eq!(bed.entry(1).role, Some(InstanceRole::Starting));
+        let moved_data = fixture.path(1, "volume/elsewhere");
+        std::fs::rename(&data, &moved_data).unwrap();
+        let node = fixture.start(1);
+        fixture.wait_for_message(1, "volume has lost its data").await;
+        assert_eq!(fixture.instance_status(1).role, Some(InstanceRole::Starting));
         assert!(!data.exists());
         // The data returns while the instance is running.
-        std::fs::rename(&aside, &data).unwrap();
-        bed.until_ready(1).await;
+        std::fs::rename(&moved_data, &data).unwrap();
+        fixture.wait_for_ready(1).await;
         node.stop().await;
         assert!(matches!(
             data_directory::inspect(&data),
@@ -507,9 +507,9 @@ async fn a_volume_that_does_not_fit_is_left_alone() {
 /// OpenShift runs pods with an arbitrary UID that is not in the image's `/etc/passwd`, and with GID
 /// 0.
 #[test]
-fn postgresql_begins_as_whatever_user_the_platform_assigns() {
-    let folder = crate::servers::folder();
-    std::fs::copy(program(), folder.path().join("domicile")).unwrap();
+fn initdb_runs_under_arbitrary_uid() {
+    let dir = crate::servers::temp_dir();
+    std::fs::copy(domicile_binary(), dir.path().join("domicile")).unwrap();
     // Mount the files that the init container writes, as the pod does.
     let script = "set -e; ./domicile install bin; \
         mount --bind bin/passwd /etc/passwd; mount --bind bin/group /etc/group; \
@@ -518,16 +518,16 @@ fn postgresql_begins_as_whatever_user_the_platform_assigns() {
         .args(["--user", "--mount", "--keep-caps"])
         .args(["--map-user=1000660000", "--map-group=0"])
         .args(["sh", "-c", script])
-        .arg(bin().join("initdb"))
-        .current_dir(folder.path())
+        .arg(postgres_bin_dir().join("initdb"))
+        .current_dir(dir.path())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}{complaint}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stdout}{stderr}");
     assert!(
-        said.contains("uid=1000660000(postgres) gid=0(root)"),
-        "{said}"
+        stdout.contains("uid=1000660000(postgres) gid=0(root)"),
+        "{stdout}"
     );
-    assert!(said.contains("data is of 1000660000"), "{said}");
+    assert!(stdout.contains("data is of 1000660000"), "{stdout}");
 }

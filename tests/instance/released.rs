@@ -8,10 +8,10 @@ use domicile::failover::Message;
 use domicile::instance::agent::witness::{WitnessEvent, WitnessClient};
 use domicile::instance::clusters::bucket_witness::BucketWitness;
 
-use crate::backup::FOLDER;
-use crate::bed::until;
+use crate::backup::STORE_PREFIX;
+use crate::bed::wait_until;
 use crate::minio::Minio;
-use crate::servers::folder;
+use crate::servers::temp_dir;
 use crate::subnet::Subnet;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -19,7 +19,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Sends the request until the witness responds, as an instance does.
 async fn request(witness: &mut WitnessClient, voter: &str, request: Message<String>) -> Message<String> {
     let mut response = None;
-    until("the witness responds", async || {
+    wait_until("the witness responds", async || {
         witness.send(voter.to_owned(), request.clone());
         let event = tokio::time::timeout(RESPONSE_TIMEOUT, witness.next_event()).await;
         if let Ok(WitnessEvent::Response { message, .. }) = event {
@@ -32,17 +32,17 @@ async fn request(witness: &mut WitnessClient, voter: &str, request: Message<Stri
 }
 
 #[tokio::test]
-async fn a_bucket_witness_of_19dc5ed_keeps_its_promise() {
+async fn bucket_witness_from_19dc5ed_keeps_its_promise() {
     let object = include_str!("released/19dc5ed/witness.json");
     let minio = Minio::start(&Subnet::new(), 1).await;
     minio
-        .bucket(FOLDER)
+        .bucket(STORE_PREFIX)
         .put("witness.json", object.to_owned())
         .await
         .unwrap();
-    let secret = folder();
-    minio.mount(FOLDER, "", secret.path());
-    let api_server = Arc::new(crate::bed::witness::Witness::default());
+    let secret = temp_dir();
+    minio.write_backup_secret(STORE_PREFIX, "", secret.path());
+    let api_server = Arc::new(crate::bed::witness::FakeWitness::default());
     let storage = BucketWitness::start(secret.path().to_owned(), "s-101", api_server);
     let mut witness = WitnessClient::start("s-101/b".to_owned(), Arc::new(storage));
 

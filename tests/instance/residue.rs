@@ -6,21 +6,21 @@ use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
 
-use crate::bed::{Bed, Node, psql, until};
-use crate::rights::{WORKFLOW, ask, conninfo, table, wanted};
+use crate::bed::{Fixture, Node, psql, wait_until};
+use crate::rights::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
 
 /// The string to search for. Every value of an erased data subject contains it.
 const CANARY: &str = "Kanarkey";
 
 /// Lists the files under `dir` that contain the canary. Files that PostgreSQL removes during the
 /// search are ignored.
-async fn found(dir: &Path) -> Vec<String> {
+async fn files_with_canary(dir: &Path) -> Vec<String> {
     let mut grep = tokio::process::Command::new("grep");
     let output = grep.args(["-rlaF", CANARY, "."]).current_dir(dir).output();
     let output = String::from_utf8(output.await.unwrap().stdout).unwrap();
-    let mut all: Vec<String> = output.lines().map(str::to_owned).collect();
-    all.sort();
-    all
+    let mut files: Vec<String> = output.lines().map(str::to_owned).collect();
+    files.sort();
+    files
 }
 
 async fn checkpoint(nodes: &[&Node]) {
@@ -31,41 +31,41 @@ async fn checkpoint(nodes: &[&Node]) {
 
 /// Erases as a worker does: runs `sql` as the worker's role, then the replay check that triggers
 /// the cleanup.
-async fn erase(worker: &str, sql: &str) {
+async fn erase_as_worker(worker: &str, sql: &str) {
     psql(worker, sql).await.unwrap();
-    let asked = "SELECT standbys FROM domicile.replayed(pg_current_wal_lsn())";
-    psql(worker, asked).await.unwrap();
+    let replay_check = "SELECT standbys FROM domicile.replayed(pg_current_wal_lsn())";
+    psql(worker, replay_check).await.unwrap();
 }
 
 #[tokio::test]
-async fn erasures_are_tracked_for_a_worker_role_that_an_older_version_created() {
-    let bed = Bed::new(1, "Preferred");
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn tracks_erasures_of_worker_role_from_older_version() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     let worker = role(WORKFLOW, Role::Worker);
     let old_role = format!("CREATE ROLE \"{worker}\" LOGIN");
     node.sql(&old_role).await.unwrap();
     node.app_sql("CREATE TABLE customer (id int)")
         .await
         .unwrap();
-    ask(&bed, wanted(vec![table("customer", true, &[])]));
-    let worker = conninfo(&bed, &node, "app", &worker, Some(&worker));
-    until("the worker's function calls are tracked", async || {
+    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    let worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
+    wait_until("the worker's function calls are tracked", async || {
         psql(&worker, "SHOW track_functions").await.as_deref() == Ok("all")
     })
     .await;
 }
 
 #[tokio::test]
-async fn no_file_of_any_instance_keeps_what_was_erased() {
-    let bed = Bed::new(2, "Preferred").only_first();
-    let primary = bed.start(1);
-    bed.until_ready(1).await;
-    let standby = bed.start(2);
-    bed.until_ready(2).await;
+async fn erased_data_leaves_all_files_of_all_instances() {
+    let fixture = Fixture::new(2, "Preferred").with_fixed_primary();
+    let primary = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    let standby = fixture.start(2);
+    fixture.wait_for_ready(2).await;
     // Long values are stored in TOAST pages. The erased keys sort first in the email index, so none
     // becomes a page boundary key.
-    let fill = "CREATE TABLE customer (id int PRIMARY KEY, email text, name text, letter text); \
+    let setup_sql = "CREATE TABLE customer (id int PRIMARY KEY, email text, name text, letter text); \
         CREATE INDEX ON customer (email); ALTER TABLE customer ALTER letter SET STORAGE external; \
         CREATE TABLE visit (customer int REFERENCES customer ON DELETE CASCADE, note text) PARTITION BY HASH (customer); \
         CREATE TABLE visit_0 PARTITION OF visit FOR VALUES WITH (MODULUS 2, REMAINDER 0); \
@@ -77,112 +77,112 @@ async fn no_file_of_any_instance_keeps_what_was_erased() {
         CREATE MATERIALIZED VIEW names AS SELECT id, name FROM customer; CREATE UNIQUE INDEX ON names (id); \
         CREATE TABLE archive (id int, text text); ALTER TABLE archive ALTER text SET STORAGE external; \
         INSERT INTO archive SELECT g, repeat('x', 9000) FROM generate_series(1, 2500) g; ANALYZE";
-    primary.app_sql(fill).await.unwrap();
-    let large = "SELECT relfilenode, pg_stat_get_vacuum_count(oid) > 0 FROM pg_class WHERE relname = 'archive'";
-    let file = primary.app_sql(large).await.unwrap();
-    assert!(file.ends_with('f'), "{file}");
+    primary.app_sql(setup_sql).await.unwrap();
+    let large_table_sql = "SELECT relfilenode, pg_stat_get_vacuum_count(oid) > 0 FROM pg_class WHERE relname = 'archive'";
+    let initial_state = primary.app_sql(large_table_sql).await.unwrap();
+    assert!(initial_state.ends_with('f'), "{initial_state}");
     let worker = role(WORKFLOW, Role::Worker);
-    let worker = conninfo(&bed, &primary, "app", &worker, Some(&worker));
-    ask(
-        &bed,
-        wanted(vec![
-            table("customer", true, &[]),
-            table("letters", true, &[]),
-            table("names", true, &[]),
-            table("archive", true, &[]),
+    let worker = conninfo(&fixture, &primary, "app", &worker, Some(&worker));
+    request_access(
+        &fixture,
+        consumers_access(vec![
+            table_access("customer", true, &[]),
+            table_access("letters", true, &[]),
+            table_access("names", true, &[]),
+            table_access("archive", true, &[]),
         ]),
     );
-    let may = "SELECT count(*) FROM customer, domicile.replayed('0/0')";
-    until("the worker may erase", async || {
-        psql(&worker, may).await.is_ok()
+    let access_check = "SELECT count(*) FROM customer, domicile.replayed('0/0')";
+    wait_until("the worker may erase", async || {
+        psql(&worker, access_check).await.is_ok()
     })
     .await;
     checkpoint(&[&primary, &standby]).await;
-    let volumes = [1, 2].map(|i| bed.path(i, "volume"));
+    let volumes = [1, 2].map(|i| fixture.path(i, "volume"));
     for volume in &volumes {
-        let there = found(volume).await;
-        assert!(there.len() > 5, "{there:?}");
+        let files = files_with_canary(volume).await;
+        assert!(files.len() > 5, "{files:?}");
     }
     // An application may name a data subject in a SQL comment. `pg_stat_statements` keeps that text
     // outside the volume.
-    let forgotten = "SELECT count(*) FROM domicile.pg_stat_statements_info, pg_extension e \
+    let stats_reset_sql = "SELECT count(*) FROM domicile.pg_stat_statements_info, pg_extension e \
         WHERE split_part(obj_description(e.oid, 'pg_extension'), ' at ', 2)::timestamptz < stats_reset AND extname LIKE 'pg_stat%'";
     for node in [&primary, &standby] {
-        until("the initial statement statistics are reset", async || {
-            node.sql(forgotten).await.as_deref() == Ok("1")
+        wait_until("the initial statement statistics are reset", async || {
+            node.sql(stats_reset_sql).await.as_deref() == Ok("1")
         })
         .await;
     }
-    let texts = [1, 2].map(|i| bed.path(i, "run/statements"));
-    for (node, texts) in [&primary, &standby].into_iter().zip(&texts) {
-        let asks = "SELECT count(*) /* for Kanarkey */ FROM customer";
-        node.app_sql(asks).await.unwrap();
-        assert_eq!(found(texts).await, ["./pg_stat_tmp/pgss_query_texts.stat"]);
+    let query_text_dirs = [1, 2].map(|i| fixture.path(i, "run/statements"));
+    for (node, query_text_dirs) in [&primary, &standby].into_iter().zip(&query_text_dirs) {
+        let commented_query = "SELECT count(*) /* for Kanarkey */ FROM customer";
+        node.app_sql(commented_query).await.unwrap();
+        assert_eq!(files_with_canary(query_text_dirs).await, ["./pg_stat_tmp/pgss_query_texts.stat"]);
     }
 
-    let begun = Instant::now();
-    let wal = "SELECT pg_current_wal_lsn() - '0/0'";
-    let before: u64 = primary.sql(wal).await.unwrap().parse().unwrap();
-    erase(&worker, "DELETE FROM customer WHERE email LIKE 'Kanarkey%'").await;
-    for (volume, who) in volumes.iter().zip(["the primary", "the standby"]) {
-        let mut left = Vec::new();
-        until(&format!("no file of {who} contains the canary"), async || {
-            let now = found(volume).await;
-            if now != left {
-                println!("{who} after {:?}: {now:?}", begun.elapsed());
-                left = now;
+    let started = Instant::now();
+    let lsn_sql = "SELECT pg_current_wal_lsn() - '0/0'";
+    let before: u64 = primary.sql(lsn_sql).await.unwrap().parse().unwrap();
+    erase_as_worker(&worker, "DELETE FROM customer WHERE email LIKE 'Kanarkey%'").await;
+    for (volume, label) in volumes.iter().zip(["the primary", "the standby"]) {
+        let mut remaining = Vec::new();
+        wait_until(&format!("no file of {label} contains the canary"), async || {
+            let current = files_with_canary(volume).await;
+            if current != remaining {
+                println!("{label} after {:?}: {current:?}", started.elapsed());
+                remaining = current;
             }
-            left.is_empty()
+            remaining.is_empty()
         })
         .await;
     }
-    let after: u64 = primary.sql(wal).await.unwrap().parse().unwrap();
+    let after: u64 = primary.sql(lsn_sql).await.unwrap().parse().unwrap();
     println!("{} MiB of WAL were written", (after - before) >> 20);
     // A large table is vacuumed online and never rewritten.
-    let vacuumed = file.replace('f', "t");
-    until("the large table is vacuumed", async || {
-        primary.app_sql(large).await.as_deref() == Ok(vacuumed.as_str())
+    let vacuumed = initial_state.replace('f', "t");
+    wait_until("the large table is vacuumed", async || {
+        primary.app_sql(large_table_sql).await.as_deref() == Ok(vacuumed.as_str())
     })
     .await;
     // Flush the buffers, to show that no erased data was still in memory.
     checkpoint(&[&primary, &standby]).await;
     for volume in &volumes {
-        assert_eq!(found(volume).await, [""; 0]);
+        assert_eq!(files_with_canary(volume).await, [""; 0]);
     }
-    for texts in &texts {
-        until("no query text contains the canary", async || {
-            found(texts).await.is_empty()
+    for query_text_dirs in &query_text_dirs {
+        wait_until("no query text contains the canary", async || {
+            files_with_canary(query_text_dirs).await.is_empty()
         })
         .await;
     }
-    let told = bed.entry(1).rights_troubles;
+    let problems = fixture.instance_status(1).rights_troubles;
     assert!(
-        !told
+        !problems
             .iter()
             .any(|t| t.message.contains("erased data remains")),
-        "{told:?}"
+        "{problems:?}"
     );
 }
 
 /// An election needs the disk immediately.
 #[tokio::test]
-async fn a_standby_leaves_the_disk_alone_once_its_primary_is_dead() {
-    let mut bed = Bed::new(2, "Preferred").only_first();
-    bed.residue = Duration::from_secs(4);
-    let primary = bed.start(1);
-    bed.until_ready(1).await;
-    let standby = bed.start(2);
-    bed.until_ready(2).await;
-    let fill = "CREATE TABLE customer (id int, name text)";
-    primary.app_sql(fill).await.unwrap();
-    ask(&bed, wanted(vec![table("customer", true, &[])]));
+async fn standby_stops_restartpoints_after_primary_dies() {
+    let mut fixture = Fixture::new(2, "Preferred").with_fixed_primary();
+    fixture.residue_check_interval = Duration::from_secs(4);
+    let primary = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    let standby = fixture.start(2);
+    fixture.wait_for_ready(2).await;
+    let setup_sql = "CREATE TABLE customer (id int, name text)";
+    primary.app_sql(setup_sql).await.unwrap();
+    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
     let restartpoint = async || {
         let last = "SELECT redo_lsn FROM pg_control_checkpoint()";
         standby.sql(last).await.unwrap()
     };
     let write = "INSERT INTO customer SELECT g, 'somebody' FROM generate_series(1, 1000) g";
     let before = restartpoint().await;
-    until("the standby performs a restartpoint on its own", async || {
+    wait_until("the standby performs a restartpoint on its own", async || {
         primary.app_sql(write).await.unwrap();
         primary.sql("CHECKPOINT").await.unwrap();
         restartpoint().await != before
@@ -196,99 +196,99 @@ async fn a_standby_leaves_the_disk_alone_once_its_primary_is_dead() {
         "SELECT pg_last_wal_replay_lsn() >= '{}'::pg_lsn",
         end.unwrap()
     );
-    until("the standby has replayed the WAL", async || {
+    wait_until("the standby has replayed the WAL", async || {
         standby.sql(&replayed).await.as_deref() == Ok("t")
     })
     .await;
     primary.kill().await;
     let last = restartpoint().await;
     // Only waiting can show that no restartpoint happens.
-    tokio::time::sleep(2 * bed.residue).await;
+    tokio::time::sleep(2 * fixture.residue_check_interval).await;
     assert_eq!(restartpoint().await, last);
 }
 
 /// A slow cleanup is canceled when a session waits for the table's lock, because all other sessions
 /// would queue behind that one.
 #[tokio::test]
-async fn who_changes_a_table_needn_t_wait_until_it_is_clean() {
-    let mut bed = Bed::new(1, "Preferred");
-    bed.residue = Duration::from_secs(2);
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn cleanup_yields_to_session_waiting_for_lock() {
+    let mut fixture = Fixture::new(1, "Preferred");
+    fixture.residue_check_interval = Duration::from_secs(2);
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     // The index expression makes ANALYZE take an hour in every session but this one.
-    let fill = "SET shop.fast = 'on'; \
+    let setup_sql = "SET shop.fast = 'on'; \
         CREATE FUNCTION pause(id int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN \
           IF current_setting('shop.fast', true) IS NULL THEN PERFORM pg_sleep(3600); END IF; RETURN id; END $$; \
         CREATE TABLE archive (id int, text text) WITH (autovacuum_enabled = false); \
         ALTER TABLE archive ALTER text SET STORAGE external; CREATE INDEX ON archive (pause(id)); \
         INSERT INTO archive SELECT g, repeat('x', 9000) FROM generate_series(1, 2500) g";
-    node.app_sql(fill).await.unwrap();
-    ask(&bed, wanted(vec![table("archive", true, &[])]));
-    let works = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%ANALYZE public.archive'";
-    until("ANALYZE is running", async || {
-        node.sql(works).await.as_deref() == Ok("1")
+    node.app_sql(setup_sql).await.unwrap();
+    request_access(&fixture, consumers_access(vec![table_access("archive", true, &[])]));
+    let analyzing_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%ANALYZE public.archive'";
+    wait_until("ANALYZE is running", async || {
+        node.sql(analyzing_sql).await.as_deref() == Ok("1")
     })
     .await;
     let change = "SET lock_timeout = '20s'; ALTER TABLE archive ADD note text";
     node.app_sql(change).await.unwrap();
     // The cleanup backs off before it retries.
-    assert_eq!(node.sql(works).await.as_deref(), Ok("0"));
+    assert_eq!(node.sql(analyzing_sql).await.as_deref(), Ok("0"));
 }
 
 /// Rows that an open transaction can still see cannot be removed. The instance reports that
 /// transaction within a day.
 #[tokio::test]
 #[ignore = "make soak: the blocker is reported only after 240 checks"]
-async fn who_is_in_the_way_is_told_and_then_the_rows_go() {
-    let mut bed = Bed::new(1, "Preferred");
-    bed.residue = Duration::from_millis(250);
-    let node = bed.start(1);
-    bed.until_ready(1).await;
-    let fill = "CREATE TABLE customer (id int, name text); \
+async fn reports_blocking_transaction_and_cleans_up_after_it_ends() {
+    let mut fixture = Fixture::new(1, "Preferred");
+    fixture.residue_check_interval = Duration::from_millis(250);
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    let setup_sql = "CREATE TABLE customer (id int, name text); \
         INSERT INTO customer SELECT g, 'Kanarkey' || g FROM generate_series(1, 10) g";
-    node.app_sql(fill).await.unwrap();
-    ask(&bed, wanted(vec![table("customer", true, &[])]));
+    node.app_sql(setup_sql).await.unwrap();
+    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
     let worker = role(WORKFLOW, Role::Worker);
-    let worker = conninfo(&bed, &node, "app", &worker, Some(&worker));
-    let may = "SELECT count(*) FROM customer, domicile.replayed('0/0')";
-    until("the worker may erase", async || {
-        psql(&worker, may).await.is_ok()
+    let worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
+    let access_check = "SELECT count(*) FROM customer, domicile.replayed('0/0')";
+    wait_until("the worker may erase", async || {
+        psql(&worker, access_check).await.is_ok()
     })
     .await;
-    let (at, reads) = (
-        node.app(""),
+    let (reader_conninfo, long_transaction) = (
+        node.app_conninfo(""),
         "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM pg_class; SELECT pg_sleep(1000)",
     );
-    let reader = tokio::spawn(async move { psql(&at, reads).await });
-    let sleeps = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    until("the reader holds its snapshot", async || {
-        node.sql(sleeps).await.as_deref() == Ok("1")
+    let reader = tokio::spawn(async move { psql(&reader_conninfo, long_transaction).await });
+    let sleeping_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    wait_until("the reader holds its snapshot", async || {
+        node.sql(sleeping_sql).await.as_deref() == Ok("1")
     })
     .await;
-    erase(&worker, "DELETE FROM customer").await;
-    let says = "public.customer: a transaction of role app (PID ";
-    until("the blocker is reported", async || {
-        let troubles = bed.entry(1).rights_troubles;
+    erase_as_worker(&worker, "DELETE FROM customer").await;
+    let expected = "public.customer: a transaction of role app (PID ";
+    wait_until("the blocker is reported", async || {
+        let problems = fixture.instance_status(1).rights_troubles;
         let cause = "has been open since before the erasure";
-        troubles
+        problems
             .iter()
-            .any(|t| t.message.contains(says) && t.message.contains(cause))
+            .any(|t| t.message.contains(expected) && t.message.contains(cause))
     })
     .await;
-    let volume = bed.path(1, "volume");
-    assert!(!found(&volume).await.is_empty());
-    let end = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    node.sql(end).await.unwrap();
+    let volume = fixture.path(1, "volume");
+    assert!(!files_with_canary(&volume).await.is_empty());
+    let terminate_sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    node.sql(terminate_sql).await.unwrap();
     reader.await.unwrap().unwrap_err();
     // The table is empty now, but its planner statistics must be removed too.
-    until("no file contains the canary", async || {
-        let left = found(&volume).await;
-        println!("left: {left:?}");
-        left.is_empty()
+    wait_until("no file contains the canary", async || {
+        let remaining = files_with_canary(&volume).await;
+        println!("left: {remaining:?}");
+        remaining.is_empty()
     })
     .await;
-    until("the problem is cleared", async || {
-        bed.entry(1).rights_troubles.is_empty()
+    wait_until("the problem is cleared", async || {
+        fixture.instance_status(1).rights_troubles.is_empty()
     })
     .await;
 }

@@ -9,148 +9,148 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::backup::until_archived;
-use crate::bed::{Bed, Node};
-use crate::restore::{Backups, erase, time};
-use crate::rights::{ask, table, wanted};
+use crate::backup::wait_for_archive;
+use crate::bed::{Fixture, Node};
+use crate::restore::{BackupFixture, erase, current_time_target};
+use crate::rights::{request_access, table_access, consumers_access};
 
 /// The data subjects that the application can read.
-type People = BTreeSet<String>;
+type Subjects = BTreeSet<String>;
 
 /// A recovery target and the data subjects that existed at that point.
-struct Mark {
-    moment: RecoveryTarget,
-    people: People,
+struct RestorePoint {
+    recovery_target: RecoveryTarget,
+    subjects: Subjects,
 }
 
 /// The expected state of a store, and its changes since the base backup.
-struct Life {
-    now: People,
-    marks: Vec<Mark>,
+struct StoreModel {
+    current: Subjects,
+    restore_points: Vec<RestorePoint>,
     /// Each erased data subject, with the number of restore points that existed at the time.
     erased: Vec<(String, usize)>,
 }
 
-impl Life {
-    fn new(now: People) -> Self {
+impl StoreModel {
+    fn new(current: Subjects) -> Self {
         Self {
-            now,
-            marks: Vec::new(),
+            current,
+            restore_points: Vec::new(),
             erased: Vec::new(),
         }
     }
 
-    async fn mark(&mut self, node: &Node, by_place: bool) {
-        let moment = if by_place {
-            let place = node.sql("SELECT pg_current_wal_insert_lsn()").await;
-            RecoveryTarget::Position(parse_lsn(&place.unwrap()).unwrap())
+    async fn add_restore_point(&mut self, node: &Node, by_lsn: bool) {
+        let recovery_target = if by_lsn {
+            let lsn = node.sql("SELECT pg_current_wal_insert_lsn()").await;
+            RecoveryTarget::Position(parse_lsn(&lsn.unwrap()).unwrap())
         } else {
-            time(node).await
+            current_time_target(node).await
         };
-        let people = self.now.clone();
-        self.marks.push(Mark { moment, people });
+        let subjects = self.current.clone();
+        self.restore_points.push(RestorePoint { recovery_target, subjects });
     }
 
     /// Returns the subjects expected after a restore to the given point: those that existed then,
     /// minus those erased since.
-    fn at(&self, mark: usize) -> People {
-        let mut people = self.marks[mark].people.clone();
-        for (name, before) in &self.erased {
-            if *before > mark {
-                people.remove(name);
+    fn expected_at(&self, index: usize) -> Subjects {
+        let mut subjects = self.restore_points[index].subjects.clone();
+        for (name, points_before) in &self.erased {
+            if *points_before > index {
+                subjects.remove(name);
             }
         }
-        people
+        subjects
     }
 }
 
-async fn read(node: &Node) -> People {
+async fn read_subjects(node: &Node) -> Subjects {
     let names = "SELECT coalesce(string_agg(id, ','), '') FROM customer";
     let names = node.app_sql(names).await.unwrap();
     let names = names.split(',').filter(|name| !name.is_empty());
     names.map(str::to_owned).collect()
 }
 
-async fn live(random: &mut StdRng, node: &Node, life: &mut Life, next: &mut u32) {
-    for _ in 0..random.random_range(4..9) {
-        let there: Vec<String> = life.now.iter().cloned().collect();
-        let gone: Vec<String> = life.erased.iter().map(|(name, _)| name.clone()).collect();
+async fn apply_random_changes(rng: &mut StdRng, node: &Node, model: &mut StoreModel, next_id: &mut u32) {
+    for _ in 0..rng.random_range(4..9) {
+        let present: Vec<String> = model.current.iter().cloned().collect();
+        let erased: Vec<String> = model.erased.iter().map(|(name, _)| name.clone()).collect();
         match (
-            random.random_range(0..6),
-            there.choose(random),
-            gone.choose(random),
+            rng.random_range(0..6),
+            present.choose(rng),
+            erased.choose(rng),
         ) {
             (0 | 1, Some(name), _) => {
                 erase(node, "customer", name).await;
-                life.now.remove(name);
-                life.erased.push((name.clone(), life.marks.len()));
+                model.current.remove(name);
+                model.erased.push((name.clone(), model.restore_points.len()));
             }
             // An erased data subject registers again.
-            (2, _, Some(name)) if !life.now.contains(name) => {
+            (2, _, Some(name)) if !model.current.contains(name) => {
                 let add = format!("INSERT INTO customer VALUES ('{name}')");
                 node.app_sql(&add).await.unwrap();
-                life.now.insert(name.clone());
+                model.current.insert(name.clone());
             }
-            (3, _, _) => life.mark(node, random.random()).await,
+            (3, _, _) => model.add_restore_point(node, rng.random()).await,
             _ => {
-                *next += 1;
-                let add = format!("INSERT INTO customer VALUES ('person-{next}')");
+                *next_id += 1;
+                let add = format!("INSERT INTO customer VALUES ('person-{next_id}')");
                 node.app_sql(&add).await.unwrap();
-                life.now.insert(format!("person-{next}"));
+                model.current.insert(format!("person-{next_id}"));
             }
         }
     }
 }
 
-async fn restores(rounds: u32) {
+async fn run_restore_chain(rounds: u32) {
     let seed = rand::random();
     println!("seed {seed}");
-    let random = &mut StdRng::seed_from_u64(seed);
-    let mut bed = Bed::new(1, "Preferred");
-    let mut backups = Backups::new(&bed, 1).await;
-    let mut node = bed.start(1);
-    bed.until_ready(1).await;
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let mut fixture = Fixture::new(1, "Preferred");
+    let mut backups = BackupFixture::new(&fixture, 1).await;
+    let mut node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     node.app_sql("CREATE TABLE customer (id text)")
         .await
         .unwrap();
-    let (mut life, mut next) = (Life::new(People::new()), 0);
+    let (mut model, mut next_id) = (StoreModel::new(Subjects::new()), 0);
     for round in 1..=rounds {
-        ask(&bed, wanted(vec![table("customer", true, &[])]));
-        crate::bed::until("the erasure journal exists", async || {
+        request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+        crate::bed::wait_until("the erasure journal exists", async || {
             node.sql_in("app", "SELECT count(*) FROM domicile.erased")
                 .await
                 .is_ok()
         })
         .await;
-        live(random, &node, &mut life, &mut next).await;
-        let line = backups.make(&bed, "s-1").await;
-        life = Life::new(life.now);
-        life.mark(&node, false).await;
-        live(random, &node, &mut life, &mut next).await;
-        until_archived(&node, &line).await;
-        let mark = random.random_range(0..=life.marks.len());
-        let (moment, expected) = match life.marks.get(mark) {
-            Some(at) => (at.moment, life.at(mark)),
-            None => (RecoveryTarget::Latest, life.now.clone()),
+        apply_random_changes(rng, &node, &mut model, &mut next_id).await;
+        let lineage = backups.take_base_backup(&fixture, "s-1").await;
+        model = StoreModel::new(model.current);
+        model.add_restore_point(&node, false).await;
+        apply_random_changes(rng, &node, &mut model, &mut next_id).await;
+        wait_for_archive(&node, &lineage).await;
+        let index = rng.random_range(0..=model.restore_points.len());
+        let (recovery_target, expected) = match model.restore_points.get(index) {
+            Some(point) => (point.recovery_target, model.expected_at(index)),
+            None => (RecoveryTarget::Latest, model.current.clone()),
         };
         // All instances are lost.
         node.kill().await;
-        backups.next_store();
-        let restored = backups.store(moment, &[]).await;
-        (bed, node) = (restored.0, restored.1);
-        let people = read(&node).await;
-        assert_eq!(people, expected, "round {round}, {moment:?}, seed {seed}");
-        life = Life::new(people);
+        backups.next_generation();
+        let restored = backups.restore_and_start(recovery_target, &[]).await;
+        (fixture, node) = (restored.0, restored.1);
+        let subjects = read_subjects(&node).await;
+        assert_eq!(subjects, expected, "round {round}, {recovery_target:?}, seed {seed}");
+        model = StoreModel::new(subjects);
     }
 }
 
 #[tokio::test]
-async fn nobody_comes_back_by_a_chain_of_restores() {
-    restores(2).await;
+async fn erasures_survive_chain_of_restores() {
+    run_restore_chain(2).await;
 }
 
 #[tokio::test]
 #[ignore = "make soak: a hundred restores"]
-async fn nobody_comes_back_by_a_hundred_restores() {
-    restores(100).await;
+async fn erasures_survive_100_restores() {
+    run_restore_chain(100).await;
 }

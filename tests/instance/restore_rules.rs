@@ -1,17 +1,17 @@
 //! Tests that a restore replays the rules stored in the erasure journal, except those that
 //! contradict a foreign key.
 
-use crate::backup::until_archived;
-use crate::bed::{Bed, until};
-use crate::restore::{Backups, erase_by, time};
-use crate::rights::{ask, table, wanted};
+use crate::backup::wait_for_archive;
+use crate::bed::{Fixture, wait_until};
+use crate::restore::{BackupFixture, erase_with_rules, current_time_target};
+use crate::rights::{request_access, table_access, consumers_access};
 
 #[tokio::test]
-async fn a_restore_skips_and_reports_a_wrong_rule_and_replays_the_others() {
-    let bed = Bed::new(1, "Preferred");
-    let backups = Backups::new(&bed, 1).await;
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
+    let fixture = Fixture::new(1, "Preferred");
+    let backups = BackupFixture::new(&fixture, 1).await;
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     let schema = "CREATE TABLE address (id int PRIMARY KEY, street text); \
          CREATE TABLE card (id int PRIMARY KEY, holder text); \
          CREATE TABLE customer (id int PRIMARY KEY, home int CONSTRAINT home REFERENCES address, card int REFERENCES card); \
@@ -19,15 +19,15 @@ async fn a_restore_skips_and_reports_a_wrong_rule_and_replays_the_others() {
          INSERT INTO address VALUES (1, 'Bo'), (2, 'Una'); INSERT INTO card VALUES (1, 'Bo'), (2, 'Una'); \
          INSERT INTO customer VALUES (1, 2, 2), (2, 1, 1); INSERT INTO directions VALUES (1, 'Bo')";
     node.app_sql(schema).await.unwrap();
-    ask(&bed, wanted(vec![table("customer", true, &[])]));
-    until("the erasure journal exists", async || {
+    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    wait_until("the erasure journal exists", async || {
         node.sql_in("app", "SELECT count(*) FROM domicile.erased")
             .await
             .is_ok()
     })
     .await;
-    let line = backups.make(&bed, "s-1").await;
-    let recovery_target = time(&node).await;
+    let lineage = backups.take_base_backup(&fixture, "s-1").await;
+    let recovery_target = current_time_target(&node).await;
     // Without the foreign key the wrong rule runs, and is stored, as it was by an earlier release.
     node.app_sql("ALTER TABLE customer DROP CONSTRAINT home")
         .await
@@ -38,16 +38,16 @@ async fn a_restore_skips_and_reports_a_wrong_rule_and_replays_the_others() {
         {"table": "directions", "follow": {"place": "address"}},
         {"table": "card", "referencedBy": {"card": "customer"}}
     ]"#;
-    erase_by(&node, rules, &["1".to_owned()]).await;
-    until_archived(&node, &line).await;
+    erase_with_rules(&node, rules, &["1".to_owned()]).await;
+    wait_for_archive(&node, &lineage).await;
 
-    let (_bed, restored, record) = backups.store(recovery_target, &[]).await;
+    let (_fixture, restored, record) = backups.restore_and_start(recovery_target, &[]).await;
     assert_eq!(record.skipped_rules, ["address", "directions"]);
     assert_eq!((record.listed, record.erased), (1, 1));
-    let left = "SELECT concat_ws(' / ', (SELECT string_agg(id::text, ' ') FROM customer), (SELECT string_agg(holder, ' ') FROM card), \
+    let remaining_sql = "SELECT concat_ws(' / ', (SELECT string_agg(id::text, ' ') FROM customer), (SELECT string_agg(holder, ' ') FROM card), \
          (SELECT string_agg(street, ' ' ORDER BY id) FROM address), (SELECT string_agg(hint, ' ') FROM directions))";
     assert_eq!(
-        restored.app_sql(left).await.as_deref(),
+        restored.app_sql(remaining_sql).await.as_deref(),
         Ok("2 / Bo / Bo Una / Bo")
     );
 }

@@ -2,14 +2,14 @@
 
 use domicile::api::names::rights::{Role, role};
 
-use crate::bed::{Bed, psql, until};
-use crate::rights::{WORKFLOW, ask, conninfo, table, wanted};
+use crate::bed::{Fixture, psql, wait_until};
+use crate::rights::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
 
 #[tokio::test]
-async fn a_worker_bypasses_row_security_only_while_a_granted_table_has_it() {
-    let bed = Bed::new(1, "Preferred");
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+async fn worker_bypasses_rls_only_while_a_granted_table_has_it() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     let schema = "CREATE TABLE plain (id int); CREATE TABLE later (id int); \
         CREATE TABLE doc (tenant int, email text); INSERT INTO doc VALUES (1, 'eva'), (2, 'eva'), (2, 'bob'); \
         ALTER TABLE doc ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; \
@@ -20,37 +20,37 @@ async fn a_worker_bypasses_row_security_only_while_a_granted_table_has_it() {
         CREATE TABLE unlisted (id int); ALTER TABLE unlisted ENABLE ROW LEVEL SECURITY";
     node.app_sql(schema).await.unwrap();
     let worker = role(WORKFLOW, Role::Worker);
-    let as_worker = conninfo(&bed, &node, "app", &worker, Some(&worker));
+    let as_worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
     let run = async |sql: &str| psql(&as_worker, sql).await;
     // Waits until the last table is granted.
-    let list = async |names: &[&str]| {
-        let tables = names.iter().map(|name| table(name, true, &[]));
-        ask(&bed, wanted(tables.collect()));
+    let grant_tables = async |names: &[&str]| {
+        let tables = names.iter().map(|name| table_access(name, true, &[]));
+        request_access(&fixture, consumers_access(tables.collect()));
         let read = format!("SELECT FROM {}", names.last().unwrap());
-        until("the table is granted", async || run(&read).await.is_ok()).await;
+        wait_until("the table is granted", async || run(&read).await.is_ok()).await;
     };
-    let bypassing = async || {
+    let bypassrls_roles = async || {
         let roles =
             "SELECT string_agg(rolname, ',') FROM pg_authid WHERE rolbypassrls AND NOT rolsuper";
         node.sql(roles).await.unwrap()
     };
 
-    list(&["doc"]).await;
-    assert_eq!(bypassing().await, worker);
+    grant_tables(&["doc"]).await;
+    assert_eq!(bypassrls_roles().await, worker);
     run("DELETE FROM doc WHERE email = 'eva'").await.unwrap();
-    let left = node.sql_in("app", "SELECT email FROM doc").await;
-    assert_eq!(left.unwrap(), "bob");
+    let remaining = node.sql_in("app", "SELECT email FROM doc").await;
+    assert_eq!(remaining.unwrap(), "bob");
     let denied = run("SELECT FROM unlisted").await.unwrap_err();
     assert!(denied.contains("permission denied"), "{denied}");
 
     // The next reconciliation keeps the attribute.
-    list(&["doc", "later"]).await;
-    assert_eq!(bypassing().await, worker);
+    grant_tables(&["doc", "later"]).await;
+    assert_eq!(bypassrls_roles().await, worker);
 
-    list(&["plain"]).await;
-    assert_eq!(bypassing().await, "");
+    grant_tables(&["plain"]).await;
+    assert_eq!(bypassrls_roles().await, "");
 
     // Exports also read the tables that a deletion cascades to.
-    list(&["parent"]).await;
+    grant_tables(&["parent"]).await;
     assert_eq!(run("SELECT id FROM child").await.unwrap(), "1");
 }

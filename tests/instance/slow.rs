@@ -7,18 +7,18 @@ use domicile::instance::postgres::programs;
 use domicile::instance::postgres::reaper::ChildRegistry;
 use domicile::instance::postgres::statements::LIBRARY;
 
-use crate::bed::{Bed, bin, logged, until};
-use crate::blocked::{CANARY, asked};
-use crate::servers::folder;
+use crate::bed::{Fixture, postgres_bin_dir, captured_logs, wait_until};
+use crate::blocked::{CANARY, run_pod_query};
+use crate::servers::temp_dir;
 
 #[tokio::test]
-async fn the_slowest_statements_are_shown_and_nobody_in_them() {
-    let bed = Bed::new(1, "Preferred");
-    let node = bed.start(1);
-    bed.until_ready(1).await;
-    until("pg_stat_statements is available", async || {
-        let counting = asked(&node, STATS_DATABASE, STATS_AVAILABILITY_SQL).await;
-        ensure_available("s", serde_json::from_str(&counting).unwrap()).is_ok()
+async fn shows_slowest_statements_without_personal_data() {
+    let fixture = Fixture::new(1, "Preferred");
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
+    wait_until("pg_stat_statements is available", async || {
+        let state = run_pod_query(&node, STATS_DATABASE, STATS_AVAILABILITY_SQL).await;
+        ensure_available("s", serde_json::from_str(&state).unwrap()).is_ok()
     })
     .await;
     for sql in [
@@ -29,11 +29,11 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
     ] {
         node.app_sql(sql).await.unwrap();
     }
-    let answer = asked(&node, STATS_DATABASE, TOP_STATEMENTS_SQL).await;
+    let response = run_pod_query(&node, STATS_DATABASE, TOP_STATEMENTS_SQL).await;
     // Of the four canaries, `pg_stat_statements` keeps only the one in a SQL comment.
-    assert_eq!(answer.matches(CANARY).count(), 1, "{answer}");
-    assert!(answer.contains("Kanarkey 3"), "{answer}");
-    let text = render("s", &serde_json::from_str(&answer).unwrap());
+    assert_eq!(response.matches(CANARY).count(), 1, "{response}");
+    assert!(response.contains("Kanarkey 3"), "{response}");
+    let text = render("s", &serde_json::from_str(&response).unwrap());
     println!("{text}");
     let mut lines = text.lines().skip(3);
     let first = lines.next().unwrap();
@@ -42,28 +42,28 @@ async fn the_slowest_statements_are_shown_and_nobody_in_them() {
         "{text}"
     );
     assert!(!text.contains(CANARY), "{text}");
-    assert!(!logged().contains(CANARY));
+    assert!(!captured_logs().contains(CANARY));
 
     // The application cannot even see that other roles' statements exist.
-    let may = "SELECT has_schema_privilege('app', 'domicile', 'USAGE')";
-    assert_eq!(node.sql(may).await.as_deref(), Ok("f"));
+    let schema_usage_sql = "SELECT has_schema_privilege('app', 'domicile', 'USAGE')";
+    assert_eq!(node.sql(schema_usage_sql).await.as_deref(), Ok("f"));
     // The instance manager's own polling queries are not tracked.
-    let own =
+    let manager_queries_sql =
         "SELECT count(*) FROM domicile.pg_stat_statements WHERE query LIKE '%pg_stat_replication%'";
-    assert_eq!(node.sql(own).await.as_deref(), Ok("0"));
+    assert_eq!(node.sql(manager_queries_sql).await.as_deref(), Ok("0"));
 }
 
 /// PostgreSQL does not start if a preloaded library is missing.
 #[tokio::test]
-async fn an_image_says_which_libraries_it_has() {
-    let folder = folder();
-    for program in ["postgres", "initdb"] {
-        std::os::unix::fs::symlink(bin().join(program), folder.path().join(program)).unwrap();
+async fn detects_libraries_in_image() {
+    let bin_only = temp_dir();
+    for binary in ["postgres", "initdb"] {
+        std::os::unix::fs::symlink(postgres_bin_dir().join(binary), bin_only.path().join(binary)).unwrap();
     }
     let children = ChildRegistry::default();
-    let found = async |dir: &Path| programs::find(Some(dir), None, &children).await.unwrap();
-    let whole = found(&bin()).await;
-    assert!(whole.has_library(LIBRARY));
-    assert!(!whole.has_library("pg_nothing") && !whole.has_library("../lib/plpgsql"));
-    assert!(!found(folder.path()).await.has_library(LIBRARY));
+    let find_binaries = async |dir: &Path| programs::find(Some(dir), None, &children).await.unwrap();
+    let full_install = find_binaries(&postgres_bin_dir()).await;
+    assert!(full_install.has_library(LIBRARY));
+    assert!(!full_install.has_library("pg_nothing") && !full_install.has_library("../lib/plpgsql"));
+    assert!(!find_binaries(bin_only.path()).await.has_library(LIBRARY));
 }

@@ -2,18 +2,18 @@
 
 use domicile::instance::postgres::volume::Volume as InstanceVolume;
 
-use crate::bed::Bed;
-use crate::volume::Volume;
+use crate::bed::Fixture;
+use crate::volume::TmpfsVolume;
 
 #[tokio::test]
-async fn a_sort_larger_than_the_volume_fails_before_it_fills_the_volume() {
-    let bed = Bed::new(1, "Preferred");
-    let Some(_volume) = Volume::over(&bed.path(1, "volume"), 256) else {
+async fn oversized_sort_fails_before_filling_volume() {
+    let fixture = Fixture::new(1, "Preferred");
+    let Some(_volume) = TmpfsVolume::mount(&fixture.path(1, "volume"), 256) else {
         println!("skipped: mounting a small volume is not permitted here");
         return;
     };
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     let sort = "SELECT count(*) FROM (SELECT repeat('x', 1000) || g FROM generate_series(1, 900000) g ORDER BY 1 OFFSET 0) s";
     let error = node.app_sql(sort).await.unwrap_err();
     assert!(error.contains("temp_file_limit"), "{error}");
@@ -22,9 +22,9 @@ async fn a_sort_larger_than_the_volume_fails_before_it_fills_the_volume() {
 
 #[tokio::test]
 async fn temporary_files_do_not_count_towards_volume_growth() {
-    let dir = crate::servers::folder();
+    let dir = crate::servers::temp_dir();
     let root = dir.path().join("volume");
-    let Some(_mount) = Volume::over(&root, 64) else {
+    let Some(_mount) = TmpfsVolume::mount(&root, 64) else {
         println!("skipped: mounting a small volume is not permitted here");
         return;
     };

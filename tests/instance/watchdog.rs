@@ -13,8 +13,8 @@ use domicile::shared::clock::boottime_ms;
 use nix::sys::signal::Signal;
 
 use crate::bed::*;
-use crate::bounded;
-use crate::servers::folder;
+use crate::with_timeout;
+use crate::servers::temp_dir;
 
 /// Upper bound for killed processes to exit. It is generous because a process needs CPU time to
 /// exit, and compilers may be using all of it.
@@ -22,32 +22,32 @@ use crate::servers::folder;
 /// The tests print the actual time. On an idle machine it is milliseconds. It should stay below a
 /// third of the detection time (one second by default), after which the other instances have a new
 /// primary.
-const SOON: Duration = Duration::from_secs(120);
+const KILL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A shell with two children that stands in for a postmaster.
-struct Tree {
+struct FakePostmaster {
     child: Child,
-    all: BTreeSet<ProcessId>,
+    processes: BTreeSet<ProcessId>,
     _dir: tempfile::TempDir,
 }
 
-impl Tree {
+impl FakePostmaster {
     fn new() -> Self {
-        let dir = folder();
+        let dir = temp_dir();
         let mut child = Command::new("sh")
             .args(["-c", "sleep 1000 & sleep 1000 & echo up; wait"])
             .current_dir(dir.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut up = [0; 3];
-        child.stdout.as_mut().unwrap().read_exact(&mut up).unwrap();
+        let mut ready_line = [0; 3];
+        child.stdout.as_mut().unwrap().read_exact(&mut ready_line).unwrap();
         let root = ProcessId::from_pid(child.id()).unwrap();
-        let all = ProcessTree::new(root).live_processes().unwrap();
-        assert_eq!(all.len(), 3);
+        let processes = ProcessTree::new(root).live_processes().unwrap();
+        assert_eq!(processes.len(), 3);
         Self {
             child,
-            all,
+            processes,
             _dir: dir,
         }
     }
@@ -57,96 +57,96 @@ impl Tree {
     }
 
     fn signal(&self, signal: Signal) {
-        for p in &self.all {
+        for p in &self.processes {
             p.signal(signal).unwrap();
         }
     }
 
-    fn living(&self) -> usize {
-        self.all.iter().filter(|p| p.is_alive()).count()
+    fn live_count(&self) -> usize {
+        self.processes.iter().filter(|p| p.is_alive()).count()
     }
 
-    async fn until_gone(&self) -> Duration {
-        let begun = Instant::now();
-        while self.living() > 0 {
-            assert!(begun.elapsed() < PATIENCE, "the processes did not exit");
+    async fn wait_for_exit(&self) -> Duration {
+        let started = Instant::now();
+        while self.live_count() > 0 {
+            assert!(started.elapsed() < WAIT_TIMEOUT, "the processes did not exit");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        begun.elapsed()
+        started.elapsed()
     }
 }
 
-impl Drop for Tree {
+impl Drop for FakePostmaster {
     fn drop(&mut self) {
         self.signal(Signal::SIGKILL);
         let _ = self.child.wait();
     }
 }
 
-fn start() -> Watchdog {
-    Watchdog::start(&ChildRegistry::default(), &program()).unwrap()
+fn start_watchdog() -> Watchdog {
+    Watchdog::start(&ChildRegistry::default(), &domicile_binary()).unwrap()
 }
 
 /// Waits until the watchdog has killed all processes, and returns how many there were. Returns
 /// `None` if it needed a second attempt, which restarts the count.
-async fn killed(watchdog: &mut Watchdog) -> Option<u32> {
-    let mut again = false;
+async fn wait_for_kill(watchdog: &mut Watchdog) -> Option<u32> {
+    let mut retried = false;
     loop {
         match watchdog.next_event().await {
-            WatchdogEvent::Killed(count) => return (!again).then_some(count),
-            WatchdogEvent::StillAlive(_) => again = true,
-            WatchdogEvent::Exited(why) => panic!("the watchdog exited: {why}"),
+            WatchdogEvent::Killed(count) => return (!retried).then_some(count),
+            WatchdogEvent::StillAlive(_) => retried = true,
+            WatchdogEvent::Exited(reason) => panic!("the watchdog exited: {reason}"),
         }
     }
 }
 
 #[tokio::test]
-async fn a_renewed_deadline_lets_live_and_a_passed_one_ends_all() {
-    bounded(async {
-        let tree = Tree::new();
-        let mut watchdog = start();
+async fn kills_processes_only_after_deadline_expires() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
+        let mut watchdog = start_watchdog();
         let mut deadline = 0;
         for _ in 0..10 {
             deadline = boottime_ms() + 2000;
             watchdog.arm(tree.root(), deadline).unwrap();
             tokio::time::sleep(Duration::from_millis(250)).await;
-            assert_eq!(tree.living(), 3, "renewed in time");
+            assert_eq!(tree.live_count(), 3, "renewed in time");
         }
-        tree.until_gone().await;
-        let late = boottime_ms().saturating_sub(deadline);
-        println!("all gone {late} ms after the deadline");
-        assert!(Duration::from_millis(late) < SOON);
-        assert!(killed(&mut watchdog).await.is_none_or(|count| count == 3));
+        tree.wait_for_exit().await;
+        let delay_ms = boottime_ms().saturating_sub(deadline);
+        println!("all gone {delay_ms} ms after the deadline");
+        assert!(Duration::from_millis(delay_ms) < KILL_TIMEOUT);
+        assert!(wait_for_kill(&mut watchdog).await.is_none_or(|count| count == 3));
         assert!(watchdog.pid().is_some(), "the watchdog keeps running for the next postmaster");
 
-        let next = Tree::new();
+        let next = FakePostmaster::new();
         watchdog.arm(next.root(), boottime_ms() + 100).unwrap();
-        next.until_gone().await;
-        assert!(killed(&mut watchdog).await.is_none_or(|count| count == 3));
+        next.wait_for_exit().await;
+        assert!(wait_for_kill(&mut watchdog).await.is_none_or(|count| count == 3));
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_released_one_lives_on_also_when_the_manager_goes() {
-    bounded(async {
-        let tree = Tree::new();
-        let mut watchdog = start();
+async fn released_postmaster_survives_manager_exit() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
+        let mut watchdog = start_watchdog();
         watchdog.arm(tree.root(), boottime_ms() + 100).unwrap();
         watchdog.disarm().unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
         let process = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         drop(watchdog);
-        until("the watchdog has exited", async || !process.is_alive()).await;
-        assert_eq!(tree.living(), 3);
+        wait_until("the watchdog has exited", async || !process.is_alive()).await;
+        assert_eq!(tree.live_count(), 3);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_killed_manager_takes_the_primary_along() {
-    bounded(async {
-        let tree = Tree::new();
+async fn kills_primary_when_manager_is_killed() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
         let ProcessId { pid, start_time: started } = tree.root();
         let text = format!("serve {pid} {started} {}", boottime_ms() + 3_600_000);
         let record = String::from_utf8(process::encode_record(&text).to_vec()).unwrap();
@@ -156,18 +156,18 @@ async fn a_killed_manager_takes_the_primary_along() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let mut watchdog = Command::new(program())
+        let mut watchdog = Command::new(domicile_binary())
             .arg("watchdog")
             .stdin(manager.stdout.take().unwrap())
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
         tokio::time::sleep(Duration::from_millis(300)).await;
-        assert_eq!(tree.living(), 3);
+        assert_eq!(tree.live_count(), 3);
         manager.kill().unwrap();
-        let took = tree.until_gone().await;
-        println!("all gone {took:?} after the manager");
-        assert!(took < SOON);
+        let elapsed = tree.wait_for_exit().await;
+        println!("all gone {elapsed:?} after the manager");
+        assert!(elapsed < KILL_TIMEOUT);
         manager.wait().unwrap();
         assert!(watchdog.wait().unwrap().success());
     })
@@ -175,10 +175,10 @@ async fn a_killed_manager_takes_the_primary_along() {
 }
 
 #[tokio::test]
-async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
-    bounded(async {
-        let tree = Tree::new();
-        let mut watchdog = start();
+async fn kills_immediately_when_resumed_after_deadline() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
+        let mut watchdog = start_watchdog();
         let process = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         watchdog.arm(tree.root(), boottime_ms() + 2000).unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -187,17 +187,17 @@ async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
         // This renewal stays unread until the watchdog resumes, and has expired by then.
         watchdog.arm(tree.root(), boottime_ms() + 300).unwrap();
         tokio::time::sleep(Duration::from_millis(2500)).await;
-        assert_eq!(tree.living(), 3, "a frozen watchdog kills nothing");
+        assert_eq!(tree.live_count(), 3, "a frozen watchdog kills nothing");
         tree.signal(Signal::SIGCONT);
         process.signal(Signal::SIGCONT).unwrap();
-        let took = tree.until_gone().await;
-        println!("all gone {took:?} after the thaw");
-        assert!(took < SOON);
-        assert!(killed(&mut watchdog).await.is_none_or(|count| count == 3));
+        let elapsed = tree.wait_for_exit().await;
+        println!("all gone {elapsed:?} after the thaw");
+        assert!(elapsed < KILL_TIMEOUT);
+        assert!(wait_for_kill(&mut watchdog).await.is_none_or(|count| count == 3));
 
         // Only the watchdog is frozen and the manager keeps renewing. On resume, the watchdog
         // honors the pending renewal.
-        let tree = Tree::new();
+        let tree = FakePostmaster::new();
         watchdog.arm(tree.root(), boottime_ms() + 2000).unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
         process.signal(Signal::SIGSTOP).unwrap();
@@ -205,32 +205,32 @@ async fn frozen_past_the_deadline_and_thawed_it_ends_at_once() {
         watchdog.arm(tree.root(), boottime_ms() + 60_000).unwrap();
         process.signal(Signal::SIGCONT).unwrap();
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert_eq!(tree.living(), 3);
+        assert_eq!(tree.live_count(), 3);
     })
     .await;
 }
 
 #[tokio::test]
-async fn another_process_under_the_number_is_left_alone() {
-    bounded(async {
-        let tree = Tree::new();
-        let mut watchdog = start();
+async fn ignores_process_that_reused_the_pid() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
+        let mut watchdog = start_watchdog();
         let other = ProcessId {
             start_time: tree.root().start_time - 1,
             ..tree.root()
         };
         watchdog.arm(other, boottime_ms()).unwrap();
         assert_eq!(watchdog.next_event().await, WatchdogEvent::Killed(0));
-        assert_eq!(tree.living(), 3);
+        assert_eq!(tree.live_count(), 3);
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
-    bounded(async {
-        let tree = Tree::new();
-        let mut watchdog = start();
+async fn detects_and_replaces_hung_or_dead_watchdog() {
+    with_timeout(async {
+        let tree = FakePostmaster::new();
+        let mut watchdog = start_watchdog();
         let first = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         let renew = |w: &mut Watchdog| w.arm(tree.root(), boottime_ms() + 60_000);
         renew(&mut watchdog).unwrap();
@@ -240,11 +240,11 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
             .count();
         println!("noticed after {missed} renewals");
         assert!(missed < 200);
-        let full = renew(&mut watchdog).unwrap_err();
-        assert_eq!(full.kind(), std::io::ErrorKind::WouldBlock);
+        let error = renew(&mut watchdog).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
         watchdog.restart().unwrap();
-        until("the old watchdog has exited", async || !first.is_alive()).await;
-        assert_eq!(tree.living(), 3);
+        wait_until("the old watchdog has exited", async || !first.is_alive()).await;
+        assert_eq!(tree.live_count(), 3);
 
         let second = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         assert_ne!(first, second);
@@ -254,7 +254,7 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
         watchdog.restart().unwrap();
         // The replacement watchdog guards the same postmaster.
         let third = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
-        until("the new watchdog is waiting", async || {
+        wait_until("the new watchdog is waiting", async || {
             third.stat().is_some_and(|s| s.state == 'S')
         })
         .await;
@@ -265,17 +265,17 @@ async fn a_watchdog_that_hangs_or_dies_is_noticed_and_replaced() {
             .collect();
         println!("{rss:?}");
         drop(watchdog);
-        tree.until_gone().await;
+        tree.wait_for_exit().await;
     })
     .await;
 }
 
 /// Starts sessions that spin without ever waiting, so they do not notice when the postmaster dies.
-async fn busy(node: &Node, count: usize) {
+async fn start_busy_sessions(node: &Node, count: usize) {
     for _ in 0..count {
-        drop(commit(node, "DO $$ BEGIN LOOP END LOOP; END $$"));
+        drop(spawn_app_sql(node, "DO $$ BEGIN LOOP END LOOP; END $$"));
     }
-    until("the sessions are busy", async || {
+    wait_until("the sessions are busy", async || {
         let sql =
             "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'DO %' AND state = 'active'";
         node.sql(sql).await == Ok(count.to_string())
@@ -283,23 +283,23 @@ async fn busy(node: &Node, count: usize) {
     .await;
 }
 
-fn family(node: &Node) -> (ProcessId, BTreeSet<ProcessId>) {
-    let postmaster = ProcessId::from_pid(u32::try_from(node.postmaster().unwrap()).unwrap()).unwrap();
-    let all = ProcessTree::new(postmaster).live_processes().unwrap();
-    assert!(all.len() > 4);
-    (postmaster, all)
+fn postgres_processes(node: &Node) -> (ProcessId, BTreeSet<ProcessId>) {
+    let postmaster = ProcessId::from_pid(u32::try_from(node.postmaster_pid().unwrap()).unwrap()).unwrap();
+    let processes = ProcessTree::new(postmaster).live_processes().unwrap();
+    assert!(processes.len() > 4);
+    (postmaster, processes)
 }
 
 /// Lists the live processes whose working directory is PGDATA, independently of the code under
 /// test.
-fn remaining(node: &Node, but: &BTreeSet<ProcessId>) -> Vec<ProcessId> {
+fn processes_in_pgdata(node: &Node, excluded: &BTreeSet<ProcessId>) -> Vec<ProcessId> {
     let data = node.config.volume.join("data");
     proc::list_processes()
         .unwrap()
         .into_iter()
         .filter(|(p, stat)| {
             !stat.has_exited()
-                && !but.contains(p)
+                && !excluded.contains(p)
                 && std::fs::read_link(format!("/proc/{}/cwd", p.pid)).is_ok_and(|cwd| cwd == data)
         })
         .map(|(p, _)| p)
@@ -307,73 +307,73 @@ fn remaining(node: &Node, but: &BTreeSet<ProcessId>) -> Vec<ProcessId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_real_postgresql_ends_at_its_deadline_with_all_its_sessions() {
-    bounded(async {
-        let program = program();
-        let bed = Bed::new(1, "Preferred");
-        let primary = bed.start(1);
-        bed.until_ready(1).await;
-        busy(&primary, 3).await;
-        let (postmaster, all) = family(&primary);
-        let mut watchdog = Watchdog::start(&ChildRegistry::default(), &program).unwrap();
+async fn kills_postgres_and_all_backends_at_deadline() {
+    with_timeout(async {
+        let binary = domicile_binary();
+        let fixture = Fixture::new(1, "Preferred");
+        let primary = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        start_busy_sessions(&primary, 3).await;
+        let (postmaster, processes) = postgres_processes(&primary);
+        let mut watchdog = Watchdog::start(&ChildRegistry::default(), &binary).unwrap();
         let deadline = boottime_ms() + 300;
         watchdog.arm(postmaster, deadline).unwrap();
-        let count = killed(&mut watchdog).await;
-        let late = boottime_ms() - deadline;
-        println!("{count:?} processes killed, reported {late} ms after the deadline");
-        assert!(Duration::from_millis(late) < SOON);
+        let count = wait_for_kill(&mut watchdog).await;
+        let delay_ms = boottime_ms() - deadline;
+        println!("{count:?} processes killed, reported {delay_ms} ms after the deadline");
+        assert!(Duration::from_millis(delay_ms) < KILL_TIMEOUT);
         // Expect the three sessions, the postmaster and its background processes. The test's own
         // polling session may have exited.
         assert!(count.is_none_or(|count| count >= 7));
-        assert!(all.iter().all(|p| !p.is_alive()));
+        assert!(processes.iter().all(|p| !p.is_alive()));
         // The instance manager restarts PostgreSQL, and the watchdog leaves the new postmaster
         // alone.
-        until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
+        wait_until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
         primary.stop().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_of_postgresql_is_left_after_stop_now() {
-    bounded(async {
-        let bed = Bed::new(1, "Preferred");
-        for how in ["healthy", "frozen", "orphans"] {
-            let primary = bed.start(1);
-            bed.until_ready(1).await;
-            until("PostgreSQL accepts writes", async || {
+async fn immediate_stop_leaves_no_postgres_process() {
+    with_timeout(async {
+        let fixture = Fixture::new(1, "Preferred");
+        for scenario in ["healthy", "frozen", "orphans"] {
+            let primary = fixture.start(1);
+            fixture.wait_for_ready(1).await;
+            wait_until("PostgreSQL accepts writes", async || {
                 primary.app_sql("SELECT pg_is_in_recovery()").await == Ok("f".into())
             })
             .await;
-            busy(&primary, 2).await;
-            let (postmaster, all) = family(&primary);
-            let mut family = ProcessTree::new(postmaster);
-            match how {
+            start_busy_sessions(&primary, 2).await;
+            let (postmaster, processes) = postgres_processes(&primary);
+            let mut process_tree = ProcessTree::new(postmaster);
+            match scenario {
                 "frozen" => postmaster.signal(Signal::SIGSTOP).unwrap(),
                 "orphans" => {
                     postmaster.signal(Signal::SIGKILL).unwrap();
                     // The busy backends do not notice. The instance manager kills them before it
                     // reports that PostgreSQL has exited.
-                    let begun = Instant::now();
-                    until("all PostgreSQL processes have exited", async || {
-                        all.iter().all(|p| !p.is_alive())
+                    let started = Instant::now();
+                    wait_until("all PostgreSQL processes have exited", async || {
+                        processes.iter().all(|p| !p.is_alive())
                     })
                     .await;
                     println!(
                         "the last process outlived the postmaster by {:?}",
-                        begun.elapsed()
+                        started.elapsed()
                     );
                 }
                 _ => {}
             }
-            let took = stop_immediately(&mut family, SOON).await.unwrap();
-            println!("{how}: nothing left after {took:?}");
-            assert!(all.iter().all(|p| !p.is_alive()), "{how}");
+            let elapsed = stop_immediately(&mut process_tree, KILL_TIMEOUT).await.unwrap();
+            println!("{scenario}: nothing left after {elapsed:?}");
+            assert!(processes.iter().all(|p| !p.is_alive()), "{scenario}");
             // Newer processes belong to the postmaster that the instance manager has started since.
-            let mut left = remaining(&primary, &BTreeSet::new());
-            left.retain(|p| p.start_time <= postmaster.start_time || all.contains(p));
-            assert_eq!(left, Vec::new(), "{how}");
-            until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
+            let mut survivors = processes_in_pgdata(&primary, &BTreeSet::new());
+            survivors.retain(|p| p.start_time <= postmaster.start_time || processes.contains(p));
+            assert_eq!(survivors, Vec::new(), "{scenario}");
+            wait_until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
             primary.stop().await;
         }
     })

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::manual::pages_below;
-use super::packaging::read;
+use super::manual::markdown_files_in;
+use super::packaging::read_repo_file;
 
-const FOLDER: &str = "docs/api";
+const REFERENCE_DIR: &str = "docs/api";
 
 /// Schema keywords that limit a value, and the text before and after the limit.
 const LIMITS: [(&str, &str, &str); 7] = [
@@ -23,7 +23,7 @@ const LIMITS: [(&str, &str, &str); 7] = [
     ("maxProperties", "At most ", " entries"),
 ];
 
-fn text(value: &Value) -> &str {
+fn as_text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
@@ -32,7 +32,7 @@ fn anchor(path: &str) -> String {
 }
 
 /// Escapes text for one table cell. Outside code spans, `<` would start an HTML tag and `*` emphasis.
-fn cell(description: &str) -> String {
+fn escape_cell(description: &str) -> String {
     let parts = description.split('`').enumerate().map(|(index, part)| {
         if index % 2 == 0 {
             part.replace('<', "&lt;").replace('*', "\\*")
@@ -48,11 +48,11 @@ fn cell(description: &str) -> String {
 }
 
 /// Returns the path and schema of a list's items or a map's values, or else of the schema itself.
-fn element<'a>(path: &str, schema: &'a Value) -> (String, &'a Value) {
+fn element_schema<'a>(path: &str, schema: &'a Value) -> (String, &'a Value) {
     if schema["items"].is_object() {
-        element(&format!("{path}[]"), &schema["items"])
+        element_schema(&format!("{path}[]"), &schema["items"])
     } else if schema["additionalProperties"].is_object() {
-        element(&format!("{path}.*"), &schema["additionalProperties"])
+        element_schema(&format!("{path}.*"), &schema["additionalProperties"])
     } else {
         (path.to_owned(), schema)
     }
@@ -68,28 +68,28 @@ fn type_name(schema: &Value) -> String {
     } else if schema["format"] == "date-time" {
         "timestamp".to_owned()
     } else {
-        text(&schema["type"]).to_owned()
+        as_text(&schema["type"]).to_owned()
     }
 }
 
 fn constraints(schema: &Value) -> Vec<String> {
-    let mut all = Vec::new();
-    if let Some(values) = element("", schema).1["enum"].as_array() {
+    let mut constraints = Vec::new();
+    if let Some(values) = element_schema("", schema).1["enum"].as_array() {
         let values = values.iter().filter_map(Value::as_str);
         let values: Vec<_> = values.map(|value| format!("`{value}`")).collect();
-        all.push(format!("One of {}", values.join(", ")));
+        constraints.push(format!("One of {}", values.join(", ")));
     }
     match &schema["default"] {
         Value::Null | Value::Object(_) => {}
-        Value::String(default) => all.push(format!("Default: `{default}`")),
-        default => all.push(format!("Default: `{default}`")),
+        Value::String(default) => constraints.push(format!("Default: `{default}`")),
+        default => constraints.push(format!("Default: `{default}`")),
     }
     for (keyword, before, after) in LIMITS {
         if let Some(limit) = schema[keyword].as_f64() {
-            all.push(format!("{before}{limit}{after}"));
+            constraints.push(format!("{before}{limit}{after}"));
         }
     }
-    all
+    constraints
 }
 
 /// Appends a table of an object's fields, then one for each object below it.
@@ -108,7 +108,7 @@ fn write_object(page: &mut String, path: &str, schema: &Value) {
     let required = schema["required"].as_array();
     let mut nested = Vec::new();
     for (name, field) in fields {
-        let (inner_path, inner) = element(&format!("{path}.{name}"), field);
+        let (inner_path, inner) = element_schema(&format!("{path}.{name}"), field);
         let mut kind = type_name(field);
         if inner["properties"].is_object() {
             kind = format!("[{kind}](#{})", anchor(&inner_path));
@@ -117,7 +117,7 @@ fn write_object(page: &mut String, path: &str, schema: &Value) {
         if required.is_some_and(|names| names.contains(&json!(name))) {
             kind.push_str(", required");
         }
-        let mut description = cell(text(&field["description"]));
+        let mut description = escape_cell(as_text(&field["description"]));
         // The limits of status fields constrain only the operator.
         let constraints = constraints(field);
         if path.starts_with("spec") && !constraints.is_empty() {
@@ -131,48 +131,48 @@ fn write_object(page: &mut String, path: &str, schema: &Value) {
 }
 
 /// Returns the path and the content of a CRD's page.
-fn page(crd: &Value) -> (String, String) {
+fn render_page(crd: &Value) -> (String, String) {
     let spec = &crd["spec"];
     let (names, version) = (&spec["names"], &spec["versions"][0]);
     let schema = &version["schema"]["openAPIV3Schema"];
     let mut page = format!(
         "<!-- Generated from src/api by `make generate`. Do not edit. -->\n\n# {}\n\n{}\n\n\
          | API version | Scope | Plural | Short name |\n|---|---|---|---|\n| `{}/{}` | {} | `{}` | `{}` |\n",
-        text(&names["kind"]),
-        cell(text(&schema["description"])),
-        text(&spec["group"]),
-        text(&version["name"]),
-        text(&spec["scope"]),
-        text(&names["plural"]),
-        text(&names["shortNames"][0]),
+        as_text(&names["kind"]),
+        escape_cell(as_text(&schema["description"])),
+        as_text(&spec["group"]),
+        as_text(&version["name"]),
+        as_text(&spec["scope"]),
+        as_text(&names["plural"]),
+        as_text(&names["shortNames"][0]),
     );
     for root in ["spec", "status"] {
         write_object(&mut page, root, &schema["properties"][root]);
     }
-    (format!("{FOLDER}/{}.md", text(&names["singular"])), page)
+    (format!("{REFERENCE_DIR}/{}.md", as_text(&names["singular"])), page)
 }
 
 /// `scripts/generate` selects this test by name.
 #[test]
 fn the_api_reference_matches_the_crds() {
     let crds = domicile_api::crds::all().expect("the CRDs");
-    let pages: Vec<_> = crds.iter().map(|crd| page(&json!(crd))).collect();
+    let pages: Vec<_> = crds.iter().map(|crd| render_page(&json!(crd))).collect();
     if let Some(checkout) = std::env::var_os("DOMICILE_GENERATE_INTO") {
         let checkout = Path::new(&checkout);
-        std::fs::create_dir_all(checkout.join(FOLDER)).expect("the directory is writable");
+        std::fs::create_dir_all(checkout.join(REFERENCE_DIR)).expect("the directory is writable");
         for (path, page) in &pages {
             std::fs::write(checkout.join(path), page).expect("the page is writable");
         }
         return;
     }
-    assert_eq!(pages_below(FOLDER).len(), pages.len(), "pages in {FOLDER}");
+    assert_eq!(markdown_files_in(REFERENCE_DIR).len(), pages.len(), "pages in {REFERENCE_DIR}");
     for (path, page) in pages {
-        assert!(read(&path) == page, "{path} is stale: run `make generate`");
+        assert!(read_repo_file(&path) == page, "{path} is stale: run `make generate`");
     }
 }
 
 #[test]
-fn a_field_is_listed_with_its_type_default_and_limits() {
+fn lists_field_with_type_default_and_limits() {
     let schema = json!({"required": ["rules"], "properties": {
         "port": {"type": "integer", "description": "A port | <n>, as in `<host>`.", "default": 5432, "maximum": 65535.0},
         "rules": {"type": "array", "description": "Rules.", "items": {"type": "object", "properties": {

@@ -12,11 +12,11 @@ use domicile::instance::clusters::word::ClusterReport;
 use regex::Regex;
 use serde_json::Value;
 
-use super::manual::{code_below, pages_below, root};
-use super::packaging::read;
+use super::manual::{rust_sources_in, markdown_files_in, repo_root};
+use super::packaging::read_repo_file;
 
 const GOLDEN_FILE: &str = "tests/manifests/released/public-names.txt";
-const RECORD_VARIABLE: &str = "DOMICILE_RECORD_NAMES";
+const RECORD_ENV_VAR: &str = "DOMICILE_RECORD_NAMES";
 
 /// Subcommands that pods run, which `help` does not list.
 const HIDDEN_COMMANDS: [&str; 10] = [
@@ -172,16 +172,16 @@ fn add_commands(names: &mut Names) {
 /// Many metrics are only served while they have samples. A metric therefore counts if the manual lists it and the code registers it; unit
 /// tests next to each registry check that the manual lists everything that is served.
 fn add_metrics(names: &mut Names) {
-    let sources = code_below(&root().join("src"))
+    let sources = rust_sources_in(&repo_root().join("src"))
         .into_iter()
         .map(|(_, code)| code);
     let registries: String = sources
         .filter(|code| code.contains("prometheus_client"))
         .collect();
     let literals = BTreeSet::from_iter(captures(r#""([a-z_]+)""#, &registries));
-    let manual: String = pages_below("docs")
+    let manual: String = markdown_files_in("docs")
         .iter()
-        .map(|page| read(&page.to_string_lossy()))
+        .map(|page| read_repo_file(&page.to_string_lossy()))
         .collect();
     for metric in captures(r"`((?:domicile|rights)_[a-z_]+)", &manual) {
         let prefixes = [
@@ -214,10 +214,10 @@ fn add_metrics(names: &mut Names) {
 
 fn add_chart(names: &mut Names) {
     let schema =
-        serde_json::from_str(&read("charts/domicile/values.schema.json")).expect("valid JSON");
+        serde_json::from_str(&read_repo_file("charts/domicile/values.schema.json")).expect("valid JSON");
     add_schema(names, "chart-value ", &schema, &schema);
-    let mut rules = read("charts/domicile/templates/prometheusrule.yaml");
-    for file in std::fs::read_dir(root().join("charts/domicile/files/alerts")).expect("a directory") {
+    let mut rules = read_repo_file("charts/domicile/templates/prometheusrule.yaml");
+    for file in std::fs::read_dir(repo_root().join("charts/domicile/files/alerts")).expect("a directory") {
         rules += &std::fs::read_to_string(file.expect("a file").path()).expect("a text file");
     }
     names.extend(
@@ -231,14 +231,14 @@ fn add_chart(names: &mut Names) {
 fn add_literals(names: &mut Names) {
     let constant = r#"pub const \w+: &str =\s+"([^"]+)";"#;
     let module = |file: &str, name: &str| {
-        captures(&format!(r"(?s)pub mod {name} \{{(.*?)\n\}}"), &read(file)).concat()
+        captures(&format!(r"(?s)pub mod {name} \{{(.*?)\n\}}"), &read_repo_file(file)).concat()
     };
     let conditions = "src/api/conditions.rs";
-    let desk = code_below(&root().join("src/desk"))
+    let desk = rust_sources_in(&repo_root().join("src/desk"))
         .into_iter()
         .map(|(_, code)| code);
     for (kind, pattern, code) in [
-        ("condition", &*format!("(?m)^{constant}"), read(conditions)),
+        ("condition", &*format!("(?m)^{constant}"), read_repo_file(conditions)),
         ("reason", constant, module(conditions, "reasons")),
         ("event", constant, module(conditions, "event_reasons")),
         (
@@ -246,7 +246,7 @@ fn add_literals(names: &mut Names) {
             constant,
             module("src/api/privacy_data_store/status.rs", "failover_reasons"),
         ),
-        ("label-or-annotation", constant, read("src/api/labels.rs")),
+        ("label-or-annotation", constant, read_repo_file("src/api/labels.rs")),
         ("desk-route", r#"\.route\(\s*"([^"]+)""#, desk.collect()),
     ] {
         names.extend(
@@ -270,7 +270,7 @@ fn add_json_keys(names: &mut Names, path: &str, value: &Value) {
 
 /// Decodes one sample of each message that released instances send, and adds the keys with which the current code encodes it.
 fn add_peer_messages(names: &mut Names) {
-    for sample in read("tests/manifests/released/peer-messages.jsonl").lines() {
+    for sample in read_repo_file("tests/manifests/released/peer-messages.jsonl").lines() {
         let encoded = match ClusterReport::decode(sample.as_bytes()) {
             Some(cluster_status) => cluster_status.encode(),
             None => {
@@ -289,7 +289,7 @@ fn current_names() -> Names {
     let gateway =
         serde_json::to_value(domicile::rights::gateway::api::openapi_document()).expect("valid JSON");
     add_openapi(&mut names, "gateway", &gateway);
-    let webhook = serde_yaml::from_str(&read("docs/webhook/openapi.yaml")).expect("valid YAML");
+    let webhook = serde_yaml::from_str(&read_repo_file("docs/webhook/openapi.yaml")).expect("valid YAML");
     add_openapi(&mut names, "webhook", &webhook);
     add_crds(&mut names);
     add_commands(&mut names);
@@ -323,7 +323,7 @@ fn compare(file: &Path, current: &Names, record: bool) -> Result<(), String> {
     }
     if !added.is_empty() {
         return Err(format!(
-            "record these new public names with `{RECORD_VARIABLE}=1 scripts/cargo test --test manifests -- public_names`:\n{}",
+            "record these new public names with `{RECORD_ENV_VAR}=1 scripts/cargo test --test manifests -- public_names`:\n{}",
             lines(&added)
         ));
     }
@@ -331,10 +331,10 @@ fn compare(file: &Path, current: &Names, record: bool) -> Result<(), String> {
 }
 
 #[test]
-fn no_name_is_removed_and_new_names_are_recorded() {
+fn public_names_match_golden_file() {
     // The scripts build in a copy of the checkout, which the next build overwrites.
-    let checkout = std::env::var_os("CHECKOUT").map_or_else(|| root().to_owned(), PathBuf::from);
-    let record = std::env::var_os(RECORD_VARIABLE).is_some();
+    let checkout = std::env::var_os("CHECKOUT").map_or_else(|| repo_root().to_owned(), PathBuf::from);
+    let record = std::env::var_os(RECORD_ENV_VAR).is_some();
     if let Err(message) = compare(&checkout.join(GOLDEN_FILE), &current_names(), record) {
         panic!("{message}");
     }

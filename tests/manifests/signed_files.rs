@@ -7,14 +7,14 @@ use std::path::Path;
 
 use domicile::cli::attest::{VerifyArgs, verify};
 
-use super::manual::root;
-use super::packaging::read;
+use super::manual::repo_root;
+use super::packaging::read_repo_file;
 
-const FOLDER: &str = "tests/manifests/released";
+const RELEASED_DIR: &str = "tests/manifests/released";
 
 #[test]
 fn files_signed_by_earlier_releases_verify_unless_modified() {
-    let index = read(&format!("{FOLDER}/signed-files.txt"));
+    let index = read_repo_file(&format!("{RELEASED_DIR}/signed-files.txt"));
     assert!(index.lines().count() >= 4, "{index}");
     for line in index.lines() {
         let [name, key, head] = Vec::from_iter(line.split(' '))[..] else {
@@ -32,14 +32,14 @@ fn files_signed_by_earlier_releases_verify_unless_modified() {
                 .map_err(|error| format!("{error:#}"))
         };
         assert_eq!(
-            verify_file(&root().join(FOLDER).join(name)),
+            verify_file(&repo_root().join(RELEASED_DIR).join(name)),
             Ok(()),
             "{name}"
         );
 
         // Every payload is a JSON object in Base64, so it starts with `eyJ`.
         let modified = tempfile::NamedTempFile::new().expect("a file");
-        let text = read(&format!("{FOLDER}/{name}")).replacen("\"eyJ", "\"eyK", 1);
+        let text = read_repo_file(&format!("{RELEASED_DIR}/{name}")).replacen("\"eyJ", "\"eyK", 1);
         std::fs::write(modified.path(), text).expect("the file is writable");
         assert!(verify_file(modified.path()).is_err(), "{name}");
     }

@@ -9,24 +9,24 @@ use std::process::Command;
 
 use regex::Regex;
 
-use super::manual::{pages_below, root, straightened};
+use super::manual::{markdown_files_in, repo_root, normalize_path};
 
 #[test]
-fn the_site_builds_with_search_and_without_broken_links() {
+fn site_builds_with_search_and_without_broken_links() {
     let site = tempfile::tempdir().expect("a directory");
-    let built = Command::new("mdbook")
+    let output = Command::new("mdbook")
         .arg("build")
-        .arg(root().join("docs"))
+        .arg(repo_root().join("docs"))
         .arg("--dest-dir")
         .arg(site.path())
         .output()
         .expect("mdbook is on the PATH: run `make setup`");
-    let log = String::from_utf8_lossy(&built.stderr);
+    let log = String::from_utf8_lossy(&output.stderr);
     // mdBook only warns about an unclosed HTML tag, which hides text such as <name>.
-    assert!(built.status.success() && !log.contains("WARN"), "{log}");
+    assert!(output.status.success() && !log.contains("WARN"), "{log}");
 
     let mut pages = BTreeMap::<PathBuf, String>::new();
-    for source in pages_below("docs") {
+    for source in markdown_files_in("docs") {
         let source = source.strip_prefix("docs").expect("a page of the manual");
         let page = match source.to_str() {
             Some("SUMMARY.md") => continue,
@@ -42,18 +42,18 @@ fn the_site_builds_with_search_and_without_broken_links() {
         .expect("a pattern");
     let (mut checked, mut broken) = (0, Vec::new());
     for (page, html) in &pages {
-        for found in link.captures_iter(html) {
-            let target = match &found[1] {
+        for captures in link.captures_iter(html) {
+            let target = match &captures[1] {
                 "" => page.clone(),
-                file => straightened(&page.with_file_name(file)),
+                file => normalize_path(&page.with_file_name(file)),
             };
-            let resolves = match (found.get(2), pages.get(&target)) {
+            let resolves = match (captures.get(2), pages.get(&target)) {
                 (Some(anchor), Some(html)) => html.contains(&format!("id=\"{}\"", anchor.as_str())),
                 _ => site.path().join(&target).is_file(),
             };
             checked += 1;
             if !resolves {
-                broken.push(format!("{}: {}", page.display(), &found[0]));
+                broken.push(format!("{}: {}", page.display(), &captures[0]));
             }
         }
     }

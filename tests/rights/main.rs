@@ -39,23 +39,23 @@ use nix::unistd::User;
 use tracing::level_filters::LevelFilter;
 
 /// Sets up the test process before it drops root privileges to `user`.
-fn prepare(user: Option<&User>) {
+fn init_test_process(user: Option<&User>) {
     // Benchmarks log only errors, so that logging does not distort their results.
-    let measuring = measures::prepare();
-    log::start(if measuring {
+    let is_benchmark = measures::prepare();
+    log::init(if is_benchmark {
         LevelFilter::ERROR
     } else {
         LevelFilter::TRACE
     });
-    desk::browser::prepare();
+    desk::browser::load_axe_script();
     if let Some(user) = user {
-        volume::prepare(user.uid.as_raw(), user.gid.as_raw());
+        volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());
     }
 }
 
 /// Fails the test if it does not finish within 240 seconds.
-fn bounded<'a>(test: impl Future<Output = ()> + 'a) -> LocalBoxFuture<'a, ()> {
+fn with_timeout<'a>(test: impl Future<Output = ()> + 'a) -> LocalBoxFuture<'a, ()> {
     let test = tokio::time::timeout(Duration::from_secs(240), Box::pin(test));
-    test.map(|done| done.expect("the test timed out"))
+    test.map(|result| result.expect("the test timed out"))
         .boxed_local()
 }

@@ -13,43 +13,43 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// The captured output by Tokio runtime. Each test has its own runtime; `None` holds output from
 /// outside any runtime.
-static LOG: LazyLock<Mutex<HashMap<Option<Id>, String>>> = LazyLock::new(Mutex::default);
+static CAPTURED_LOGS: LazyLock<Mutex<HashMap<Option<Id>, String>>> = LazyLock::new(Mutex::default);
 
-fn runtime() -> Option<Id> {
+fn current_runtime_id() -> Option<Id> {
     Handle::try_current().ok().map(|h| h.id())
 }
 
 /// Installs the global subscriber, which captures and prints every event up to `level`.
-pub fn start(level: LevelFilter) {
+pub fn init(level: LevelFilter) {
     tracing_subscriber::fmt()
-        .with_writer(|| Tee)
+        .with_writer(|| TeeWriter)
         .with_ansi(false)
         .with_max_level(level)
         .finish()
-        .with(filter_fn(|line| is_safe_to_log(line) && !is_handshake(line)))
+        .with(filter_fn(|metadata| is_safe_to_log(metadata) && !is_rustls_trace(metadata)))
         .init();
 }
 
 /// Matches rustls trace events. They dump whole certificates, which takes longer than the handshake
 /// itself.
-fn is_handshake(line: &Metadata<'_>) -> bool {
-    *line.level() == Level::TRACE && line.target().starts_with("rustls")
+fn is_rustls_trace(metadata: &Metadata<'_>) -> bool {
+    *metadata.level() == Level::TRACE && metadata.target().starts_with("rustls")
 }
 
 /// Returns the output logged so far by the current test and from outside any runtime.
-pub fn logged() -> String {
-    let log = LOG.lock().unwrap();
-    let own = [None, Some(runtime().expect("a test with a runtime"))];
-    own.iter().filter_map(|of| log.get(of)).cloned().collect()
+pub fn captured_logs() -> String {
+    let log = CAPTURED_LOGS.lock().unwrap();
+    let runtime_ids = [None, Some(current_runtime_id().expect("a test with a runtime"))];
+    runtime_ids.iter().filter_map(|id| log.get(id)).cloned().collect()
 }
 
-struct Tee;
+struct TeeWriter;
 
-impl std::io::Write for Tee {
+impl std::io::Write for TeeWriter {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
-        let mut log = LOG.lock().unwrap();
-        log.entry(runtime()).or_default().push_str(&text);
+        let mut log = CAPTURED_LOGS.lock().unwrap();
+        log.entry(current_runtime_id()).or_default().push_str(&text);
         drop(log);
         print!("{text}");
         Ok(bytes.len())

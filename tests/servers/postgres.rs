@@ -11,60 +11,60 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, Config, Error, NoTls};
 
 use crate::clusters;
-use crate::servers::{Authority, bin, folder, until};
+use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 pub const PORT: u16 = 15433;
 
 /// A PostgreSQL server process, shut down on drop.
-pub struct Server {
+pub struct PostgresServer {
     pub address: String,
     pub dir: TempDir,
     process: Mutex<Option<Child>>,
 }
 
-impl Drop for Server {
+impl Drop for PostgresServer {
     fn drop(&mut self) {
         self.signal(Signal::SIGCONT);
         // Unlike SIGKILL, SIGQUIT makes the postmaster wait for its children, which could otherwise
         // still write to the directory being removed.
-        self.end(Signal::SIGQUIT);
+        self.terminate(Signal::SIGQUIT);
     }
 }
 
-impl Server {
+impl PostgresServer {
     /// Allocates an address and issues a certificate for it. Does not create the data directory or
     /// start the process.
-    pub fn new(authority: &Authority) -> Self {
+    pub fn new(ca: &TestCa) -> Self {
         let server = Self {
-            address: Subnet::new().at(1).to_string(),
-            dir: folder(),
+            address: Subnet::new().address(1).to_string(),
+            dir: temp_dir(),
             process: Mutex::new(None),
         };
-        authority.issue(&server.path("tls"), &server.address);
+        ca.write_tls_secret(&server.path("tls"), &server.address);
         server
     }
 
     /// Starts a server on an empty cluster. `settings` becomes `postgresql.auto.conf`, and `hba`
     /// becomes `pg_hba.conf`.
-    pub async fn start(authority: &Authority, settings: &str, hba: &str) -> Self {
-        let server = Self::new(authority);
-        clusters::empty(&server.data());
+    pub async fn start(ca: &TestCa, settings: &str, hba: &str) -> Self {
+        let server = Self::new(ca);
+        clusters::copy_template(&server.data_dir());
         server.configure(settings, hba);
-        server.run().await;
+        server.start_process().await;
         server
     }
 
     pub fn configure(&self, settings: &str, hba: &str) {
-        std::fs::write(self.data().join("postgresql.auto.conf"), settings).unwrap();
-        std::fs::write(self.data().join("pg_hba.conf"), hba).unwrap();
+        std::fs::write(self.data_dir().join("postgresql.auto.conf"), settings).unwrap();
+        std::fs::write(self.data_dir().join("pg_hba.conf"), hba).unwrap();
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    pub fn data(&self) -> PathBuf {
+    pub fn data_dir(&self) -> PathBuf {
         self.path("data")
     }
 
@@ -75,8 +75,8 @@ impl Server {
             .open(self.path("log"))
             .unwrap();
         let tls = self.path("tls");
-        let mut command = Command::new(bin().join("postgres"));
-        command.arg("-D").arg(self.data());
+        let mut command = Command::new(postgres_bin_dir().join("postgres"));
+        command.arg("-D").arg(self.data_dir());
         // These settings are passed as arguments so that a copy of the data directory does not
         // inherit them.
         for setting in [
@@ -99,8 +99,8 @@ impl Server {
     }
 
     /// Starts the process and waits until it accepts queries.
-    pub async fn run(&self) {
-        until("PostgreSQL accepts queries", async || {
+    pub async fn start_process(&self) {
+        wait_until("PostgreSQL accepts queries", async || {
             {
                 let mut process = self.process.lock().unwrap();
                 // Right after a kill, the remaining processes of the previous server can make
@@ -112,7 +112,7 @@ impl Server {
                     *process = Some(self.command().spawn().unwrap());
                 }
             }
-            let connected = connect(&self.as_superuser("postgres")).await;
+            let connected = connect(&self.superuser_config("postgres")).await;
             match connected {
                 Ok(client) => client.simple_query("SELECT 1").await.is_ok(),
                 Err(_) => false,
@@ -140,15 +140,15 @@ impl Server {
         {
             std::thread::yield_now();
         }
-        for child in children(pid) {
+        for child in child_pids(pid) {
             let _ = kill(child, signal);
         }
     }
 
-    fn end(&self, signal: Signal) {
+    fn terminate(&self, signal: Signal) {
         if let Some(mut process) = self.process.lock().unwrap().take() {
             let pid = i32::try_from(process.id()).unwrap();
-            let children = children(pid);
+            let children = child_pids(pid);
             let _ = kill(Pid::from_raw(pid), signal);
             process.wait().unwrap();
             if signal == Signal::SIGKILL {
@@ -161,12 +161,12 @@ impl Server {
 
     /// Performs a fast shutdown.
     pub fn stop(&self) {
-        self.end(Signal::SIGINT);
+        self.terminate(Signal::SIGINT);
     }
 
     /// Sends SIGKILL to the postmaster and all its children.
     pub fn kill(&self) {
-        self.end(Signal::SIGKILL);
+        self.terminate(Signal::SIGKILL);
     }
 
     /// Returns the server log.
@@ -175,7 +175,7 @@ impl Server {
     }
 
     /// Returns the configuration for connecting as the superuser over the Unix socket.
-    pub fn as_superuser(&self, database: &str) -> Config {
+    pub fn superuser_config(&self, database: &str) -> Config {
         let mut config = Config::new();
         config
             .host_path(self.dir.path())
@@ -186,11 +186,11 @@ impl Server {
     }
 }
 
-fn children(pid: i32) -> Vec<Pid> {
+fn child_pids(pid: i32) -> Vec<Pid> {
     let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let children = children.unwrap_or_default();
-    let numbers = children.split_whitespace().map(|c| c.parse().unwrap());
-    numbers.map(Pid::from_raw).collect()
+    let pids = children.split_whitespace().map(|c| c.parse().unwrap());
+    pids.map(Pid::from_raw).collect()
 }
 
 /// Connects without TLS, as on the Unix socket, and drives the connection in a background task.

@@ -4,11 +4,11 @@ use std::process::{Output, Stdio};
 
 use tokio::process::Command;
 
-use crate::servers::bin;
+use crate::servers::postgres_bin_dir;
 
 /// Runs `sql` and returns the trimmed stdout, or the stderr if `psql` fails.
 pub async fn psql(conninfo: &str, sql: &str, password: &str) -> Result<String, String> {
-    let output: Output = Command::new(bin().join("psql"))
+    let output: Output = Command::new(postgres_bin_dir().join("psql"))
         .args(["-X", "-A", "-t", "-q", "-w", "-v", "ON_ERROR_STOP=1"])
         .args(["-d", conninfo, "-c", sql])
         .env_clear()

@@ -13,22 +13,22 @@ impl Subnet {
         Self(NEXT.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub fn at(&self, host: u8) -> Ipv4Addr {
-        Ipv4Addr::new(127, PROCESS.0, self.0, host)
+    pub fn address(&self, host: u8) -> Ipv4Addr {
+        Ipv4Addr::new(127, PROCESS_OCTET.0, self.0, host)
     }
 }
 
 /// The second octet that this process has reserved. The listener is the lock: it reserves the whole
 /// /16 until the process exits.
-static PROCESS: LazyLock<(u8, TcpListener)> = LazyLock::new(|| {
+static PROCESS_OCTET: LazyLock<(u8, TcpListener)> = LazyLock::new(|| {
     // Vary the first candidate, because a killed test process may have left servers running in its
     // range.
     let first = std::process::id() % 128;
     (first..first + 128)
         .map(|n| 64 + u8::try_from(n % 128).unwrap())
-        .find_map(|process| {
-            let sign = TcpListener::bind((Ipv4Addr::new(127, process, 0, 1), 15431)).ok()?;
-            Some((process, sign))
+        .find_map(|octet| {
+            let lock = TcpListener::bind((Ipv4Addr::new(127, octet, 0, 1), 15431)).ok()?;
+            Some((octet, lock))
         })
         .expect("one of the 128 address ranges is free")
 });

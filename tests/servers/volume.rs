@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
 
-const SCRIPT: &str = r#"
+const MOUNT_HELPER_SCRIPT: &str = r#"
 trap '' INT TERM HUP QUIT
 mounted=
 while read -r what size dir; do
@@ -25,15 +25,15 @@ done
 "#;
 
 /// The helper process with its stdin and stdout.
-type Root = (Child, ChildStdin, BufReader<ChildStdout>);
+type MountHelper = (Child, ChildStdin, BufReader<ChildStdout>);
 
-static ROOT: Mutex<Option<Root>> = Mutex::new(None);
+static MOUNT_HELPER: Mutex<Option<MountHelper>> = Mutex::new(None);
 
 /// Starts the helper. Must be called while the process is still root. `uid` and `gid` will own the
 /// mounted volumes.
-pub fn prepare(uid: u32, gid: u32) {
+pub fn start_mount_helper(uid: u32, gid: u32) {
     let mut child = Command::new("sh")
-        .args(["-c", SCRIPT, "volumes", &uid.to_string(), &gid.to_string()])
+        .args(["-c", MOUNT_HELPER_SCRIPT, "volumes", &uid.to_string(), &gid.to_string()])
         // Use a separate process group, so that a signal to the test's group, such as Ctrl-C, does
         // not kill the helper before it cleans up.
         .process_group(0)
@@ -43,54 +43,54 @@ pub fn prepare(uid: u32, gid: u32) {
         .spawn()
         .unwrap();
     let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-    *ROOT.lock().unwrap() = Some((child, input, BufReader::new(output)));
+    *MOUNT_HELPER.lock().unwrap() = Some((child, input, BufReader::new(output)));
 }
 
 /// Sends a command to the helper. Returns false if the command fails or no helper is running.
-fn ask(what: &str, megabytes: u32, dir: &Path) -> bool {
-    let mut root = ROOT.lock().unwrap();
-    let Some((_, input, output)) = root.as_mut() else {
+fn send_command(command: &str, size_mib: u32, dir: &Path) -> bool {
+    let mut helper = MOUNT_HELPER.lock().unwrap();
+    let Some((_, input, output)) = helper.as_mut() else {
         return false;
     };
-    writeln!(input, "{what} {megabytes} {}", dir.display()).unwrap();
-    let mut answer = String::new();
-    output.read_line(&mut answer).unwrap();
-    answer.trim() == "done"
+    writeln!(input, "{command} {size_mib} {}", dir.display()).unwrap();
+    let mut response = String::new();
+    output.read_line(&mut response).unwrap();
+    response.trim() == "done"
 }
 
 /// A mounted tmpfs, unmounted on drop.
-pub struct Volume {
+pub struct TmpfsVolume {
     dir: PathBuf,
-    megabytes: u32,
+    size_mib: u32,
 }
 
-impl Volume {
+impl TmpfsVolume {
     /// Mounts a volume on an empty directory. Returns `None` if mounting is not permitted in this
     /// environment.
-    pub fn over(dir: &Path, megabytes: u32) -> Option<Self> {
+    pub fn mount(dir: &Path, size_mib: u32) -> Option<Self> {
         std::fs::create_dir_all(dir).unwrap();
-        ask("mount", megabytes, dir).then(|| Self {
+        send_command("mount", size_mib, dir).then(|| Self {
             dir: dir.to_owned(),
-            megabytes,
+            size_mib,
         })
     }
 
     /// Writes a filler file until the volume is full.
     pub fn fill(&self) {
         let mut file = std::fs::File::create(self.dir.join("fill")).unwrap();
-        let much = vec![0; 1 << 20];
-        while file.write_all(&much).is_ok() {}
+        let chunk = vec![0; 1 << 20];
+        while file.write_all(&chunk).is_ok() {}
         while file.write_all(&[0; 4096]).is_ok() {}
     }
 
     /// Removes the filler file.
-    pub fn empty(&self) {
+    pub fn free_space(&self) {
         let _ = std::fs::remove_file(self.dir.join("fill"));
     }
 }
 
-impl Drop for Volume {
+impl Drop for TmpfsVolume {
     fn drop(&mut self) {
-        ask("release", self.megabytes, &self.dir);
+        send_command("release", self.size_mib, &self.dir);
     }
 }

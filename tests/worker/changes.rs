@@ -9,102 +9,102 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::bed::{Bed, REGION, cache, redis_target, shop, workflow};
-use crate::people::{Person, file, people, plant, targets};
-use crate::servers::until;
-use crate::{ALONE, drained, only};
+use crate::bed::{WorkerFixture, REGION, cache_target, redis_target, shop_target, workflow_config};
+use crate::people::{TestSubject, submit_to_ledger, generate_subjects, seed_data, parse_targets};
+use crate::servers::wait_until;
+use crate::{CPU_LOCK, wait_for_requests_to_end, first_request_id};
 
-impl Bed {
+impl WorkerFixture {
     /// Atomically replaces the workflow configuration with the given revision.
-    fn revise(&self, revision: i64, targets: &Value, keys_lost_at: Option<Timestamp>) {
-        let mut workflow = workflow(self.to_ledger.port, targets);
+    fn write_revision(&self, revision: i64, targets: &Value, keys_lost_at: Option<Timestamp>) {
+        let mut workflow = workflow_config(self.ledger_relay.port, targets);
         workflow["revision"] = revision.into();
         workflow["keysLostAt"] = json!(keys_lost_at);
-        let new = self.config.with_extension("new");
-        std::fs::write(&new, workflow.to_string()).unwrap();
-        std::fs::rename(&new, &self.config).unwrap();
+        let temp_path = self.config_path.with_extension("new");
+        std::fs::write(&temp_path, workflow.to_string()).unwrap();
+        std::fs::rename(&temp_path, &self.config_path).unwrap();
     }
 
-    async fn view(&self, id: Uuid) -> RequestView {
-        self.filer.get_request(id).await.unwrap().unwrap()
+    async fn read_request(&self, id: Uuid) -> RequestView {
+        self.ledger_client.get_request(id).await.unwrap().unwrap()
     }
 
     /// Waits until the requests have ended and returns the first one.
-    async fn ended(&self, asked: &BTreeMap<Uuid, Person>) -> RequestView {
-        drained(self, asked).await;
-        self.view(only(asked)).await
+    async fn wait_for_end(&self, requests: &BTreeMap<Uuid, TestSubject>) -> RequestView {
+        wait_for_requests_to_end(self, requests).await;
+        self.read_request(first_request_id(requests)).await
     }
 }
 
-fn outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<FinalOutcome> {
+fn step_outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<FinalOutcome> {
     let step = view.steps.iter().find(|step| step.target == target);
     &step.unwrap().outcome
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
-    let _alone = ALONE.read().await;
-    let wrong = json!({"name": "shop", "regions": [REGION], "system": {"type": "PostgreSQL", "erase": [
+async fn open_requests_follow_workflow_changes_and_report_blockers() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let misconfigured_shop = json!({"name": "shop", "regions": [REGION], "system": {"type": "PostgreSQL", "erase": [
         {"table": "clients", "where": {"id": "customerId"}}]}});
     // The connector cannot be initialized, because the key pattern has an unclosed placeholder.
-    let old = redis_target("old", 0, &["old:{customerId"]);
-    let first = json!([wrong, old]);
-    let bed = Bed::new(1, &first).await;
-    bed.revise(1, &first, None);
-    let (asks, _) = people("follow", 1);
-    let (db, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&db, &mut redis, &asks[..1]).await;
-    bed.start();
+    let broken_cache = redis_target("old", 0, &["old:{customerId"]);
+    let initial_targets = json!([misconfigured_shop, broken_cache]);
+    let fixture = WorkerFixture::new(1, &initial_targets).await;
+    fixture.write_revision(1, &initial_targets, None);
+    let (subjects, _) = generate_subjects("follow", 1);
+    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&db, &mut redis, &subjects[..1]).await;
+    fixture.start_workers();
 
     // The step's detail names the missing table.
-    let asked = file(&bed, &targets(&first), &asks[..1]).await;
-    let id = only(&asked);
-    until("both steps report why they are blocked", async || {
-        let view = bed.view(id).await;
-        let why = |target: &str| {
+    let requests = submit_to_ledger(&fixture, &parse_targets(&initial_targets), &subjects[..1]).await;
+    let id = first_request_id(&requests);
+    wait_until("both steps report why they are blocked", async || {
+        let view = fixture.read_request(id).await;
+        let blocker_detail = |target: &str| {
             let step = view.steps.iter().find(|step| step.target == target);
             let step = step.unwrap();
-            let held_up = step.target_failure.as_ref().map(|h| h.detail.clone());
-            held_up.or(step.detail.clone()).unwrap_or_default()
+            let blocker = step.target_failure.as_ref().map(|h| h.detail.clone());
+            blocker.or(step.detail.clone()).unwrap_or_default()
         };
-        why("shop").contains("clients") && why("old").contains("failed to initialize the connector")
+        blocker_detail("shop").contains("clients") && blocker_detail("old").contains("failed to initialize the connector")
     })
     .await;
 
     // Correct the table name, remove the old cache and add a new one.
-    let second = json!([shop(), cache(0)]);
-    bed.revise(2, &second, None);
-    until(
+    let corrected_targets = json!([shop_target(), cache_target(0)]);
+    fixture.write_revision(2, &corrected_targets, None);
+    wait_until(
         "the corrected target is done and the removed one is marked retired",
         async || {
-            let view = bed.view(id).await;
-            outcome(&view, "shop").is_some() && view.steps.iter().any(|step| step.retired)
+            let view = fixture.read_request(id).await;
+            step_outcome(&view, "shop").is_some() && view.steps.iter().any(|step| step.retired)
         },
     )
     .await;
-    let view = bed.view(id).await;
+    let view = fixture.read_request(id).await;
     assert_eq!(view.state, RequestState::Open);
-    let left: Vec<_> = view.steps.iter().filter(|s| s.retired).collect();
-    assert_eq!((left.len(), left[0].target.as_str()), (1, "old"));
-    assert_ne!(left[0].state, StepState::Done);
-    let retired = bed.filer.retire_target("old", "switched-off", "desk").await;
+    let retired_steps: Vec<_> = view.steps.iter().filter(|s| s.retired).collect();
+    assert_eq!((retired_steps.len(), retired_steps[0].target.as_str()), (1, "old"));
+    assert_ne!(retired_steps[0].state, StepState::Done);
+    let retired = fixture.ledger_client.retire_target("old", "switched-off", "desk").await;
     assert_eq!(retired, Ok(Some(1)));
-    let view = bed.ended(&asked).await;
+    let view = fixture.wait_for_end(&requests).await;
     assert_eq!(view.state, RequestState::Closed);
-    assert_eq!(outcome(&view, "old"), &Some(FinalOutcome::Retired));
+    assert_eq!(step_outcome(&view, "old"), &Some(FinalOutcome::Retired));
     assert!(
-        outcome(&view, "cache").is_some(),
+        step_outcome(&view, "cache").is_some(),
         "the added target must have a step"
     );
-    let held = crate::checker::held(&db, &mut redis, &asks[0]).await;
-    assert_eq!(held, (0, 0));
+    let remaining = crate::checker::count_subject_data(&db, &mut redis, &subjects[0]).await;
+    assert_eq!(remaining, (0, 0));
 
     // After the API server is restored from a backup, the ledger can hold a newer revision than any
     // worker. That revision must eventually be replaced.
-    let ledger = bed.ledger_admin().await;
-    let later = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
-    ledger.execute(later, &[]).await.unwrap();
-    until("the worker has recorded its own revision again", async || {
+    let ledger = fixture.ledger_admin().await;
+    let set_stale_revision = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
+    ledger.execute(set_stale_revision, &[]).await.unwrap();
+    wait_until("the worker has recorded its own revision again", async || {
         let sql = "SELECT revision FROM ledger.revision";
         ledger.query_one(sql, &[]).await.unwrap().get::<_, i64>(0) == 2
     })
@@ -114,30 +114,30 @@ async fn open_requests_follow_the_workflow_and_say_why_they_wait() {
 /// A table that no rule covers references the subject and blocks the erasure. The table is dropped
 /// while the step's next retry is an hour away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_somebody_mends_is_tried_again_at_once() {
-    let _alone = ALONE.read().await;
-    let wanted = json!([shop()]);
-    let bed = Bed::new(1, &wanted).await;
-    bed.revise(1, &wanted, None);
-    let (asks, _) = people("mend", 1);
-    let (db, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&db, &mut redis, &asks[..1]).await;
+async fn retries_step_immediately_after_schema_is_fixed() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([shop_target()]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    fixture.write_revision(1, &target_specs, None);
+    let (subjects, _) = generate_subjects("mend", 1);
+    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&db, &mut redis, &subjects[..1]).await;
     db.batch_execute(
         "CREATE TABLE loans (customer text REFERENCES customers); INSERT INTO loans SELECT id FROM customers",
     )
     .await
     .unwrap();
-    bed.start();
-    let asked = file(&bed, &targets(&wanted), &asks[..1]).await;
-    let id = only(&asked);
-    until("the step names the blocking table", async || {
-        let view = bed.view(id).await;
+    fixture.start_workers();
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    let id = first_request_id(&requests);
+    wait_until("the step names the blocking table", async || {
+        let view = fixture.read_request(id).await;
         let detail = view.steps[0].detail.as_deref();
-        detail.is_some_and(|words| words.contains("loans"))
+        detail.is_some_and(|message| message.contains("loans"))
     })
     .await;
-    let ledger = bed.ledger_admin().await;
-    until(
+    let ledger = fixture.ledger_admin().await;
+    wait_until(
         "the target's findings also name the table",
         async || {
             let sql = "SELECT findings::text FROM ledger.finding WHERE target = 'shop'";
@@ -147,91 +147,91 @@ async fn what_somebody_mends_is_tried_again_at_once() {
         },
     )
     .await;
-    until("the retry is postponed, as after many failures", async || {
+    wait_until("the retry is postponed, as after many failures", async || {
         let sql =
             "UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'";
         ledger.execute(sql, &[]).await.unwrap() == 1
     })
     .await;
     db.batch_execute("DROP TABLE loans").await.unwrap();
-    assert_eq!(bed.ended(&asked).await.state, RequestState::Closed);
+    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Closed);
 }
 
 /// The Secret with the workflow's keys is lost permanently, and an administrator confirms the loss
 /// in order to continue with new keys.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_that_nobody_can_read_end_by_a_persons_word() {
-    let _alone = ALONE.read().await;
-    let wanted = json!([cache(0)]);
-    let bed = Bed::new(1, &wanted).await;
-    let (asks, _) = people("lost", 1);
-    let asked = file(&bed, &targets(&wanted), &asks[..1]).await;
-    for key in std::fs::read_dir(bed.dir.path().join("keys")).unwrap() {
+async fn ends_unreadable_requests_only_after_key_loss_is_confirmed() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let (subjects, _) = generate_subjects("lost", 1);
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    for key in std::fs::read_dir(fixture.dir.path().join("keys")).unwrap() {
         std::fs::write(key.unwrap().path(), rand::random::<[u8; 32]>()).unwrap();
     }
-    bed.start();
-    let id = only(&asked);
-    until("the step reports unreadable identifiers", async || {
-        let view = bed.view(id).await;
+    fixture.start_workers();
+    let id = first_request_id(&requests);
+    wait_until("the step reports unreadable identifiers", async || {
+        let view = fixture.read_request(id).await;
         let detail = view.steps[0].detail.as_deref();
-        detail.is_some_and(|words| words.contains("failed to read the request's identifiers"))
+        detail.is_some_and(|message| message.contains("failed to read the request's identifiers"))
     })
     .await;
     // The key may still be recovered, so the request cannot be superseded by a new one yet.
-    let superseded = bed.filer.apply_action(id, "desk", &RequestAction::Supersede).await;
+    let superseded = fixture.ledger_client.apply_action(id, "desk", &RequestAction::Supersede).await;
     assert_eq!(superseded, Ok(ActionOutcome::TooLate));
-    assert_eq!(bed.view(id).await.state, RequestState::Open);
-    let lost = Timestamp::now() + Duration::from_secs(1);
-    bed.revise(2, &wanted, Some(lost));
-    assert_eq!(bed.ended(&asked).await.state, RequestState::Unreadable);
+    assert_eq!(fixture.read_request(id).await.state, RequestState::Open);
+    let keys_lost_at = Timestamp::now() + Duration::from_secs(1);
+    fixture.write_revision(2, &target_specs, Some(keys_lost_at));
+    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Unreadable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_keeps_only_the_contact_address_in_a_workflow_with_a_desk() {
-    let _alone = ALONE.read().await;
-    let wanted = json!([cache(0)]);
-    let bed = Bed::new(1, &wanted).await;
-    let mut config = workflow(bed.to_ledger.port, &wanted);
+async fn keeps_only_contact_address_when_workflow_has_desk() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let mut config = workflow_config(fixture.ledger_relay.port, &target_specs);
     config["revision"] = 1.into();
     config["hasDesk"] = true.into();
-    std::fs::write(&bed.config, config.to_string()).unwrap();
-    let (subjects, _) = people("contact", 1);
-    let requests = file(&bed, &targets(&wanted), &subjects[..1]).await;
-    bed.start();
-    let id = bed.ended(&requests).await.id;
+    std::fs::write(&fixture.config_path, config.to_string()).unwrap();
+    let (subjects, _) = generate_subjects("contact", 1);
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    fixture.start_workers();
+    let id = fixture.wait_for_end(&requests).await.id;
     // A restart avoids waiting for the next poll.
-    bed.workers[0].process.kill();
-    bed.workers[0].process.start();
-    let ledger = bed.ledger_admin().await;
-    until("the contact address is re-encrypted", async || {
+    fixture.workers[0].process.kill();
+    fixture.workers[0].process.start();
+    let ledger = fixture.ledger_admin().await;
+    wait_until("the contact address is re-encrypted", async || {
         let sql = "SELECT epoch, wrapped_key, sealed FROM ledger.contact";
         let row = ledger.query_one(sql, &[]).await.unwrap();
-        let stored = bed.keyring.decrypt_identifiers(id, row.get(0), row.get(1), row.get(2));
+        let stored = fixture.keyring.decrypt_identifiers(id, row.get(0), row.get(1), row.get(2));
         stored.unwrap().iter().eq([("email", &*subjects[0].email)])
     })
     .await;
-    assert!(!bed.workers[0].logged().contains(&subjects[0].email));
+    assert!(!fixture.workers[0].logs().contains(&subjects[0].email));
 }
 
 /// The first subject has no data in any target. While the second subject's request is open, a
 /// forgotten table with their data is added to the rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
-    let _alone = ALONE.read().await;
-    let all = json!([shop(), cache(0)]);
-    let bed = Bed::new(1, &all).await;
-    bed.revise(1, &all, None);
-    let (asks, _) = people("stranger", 2);
-    let (db, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&db, &mut redis, &asks[1..2]).await;
-    bed.start();
-    let asked = file(&bed, &targets(&all), &asks[..1]).await;
-    let view = bed.ended(&asked).await;
+async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([shop_target(), cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    fixture.write_revision(1, &target_specs, None);
+    let (subjects, _) = generate_subjects("stranger", 2);
+    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&db, &mut redis, &subjects[1..2]).await;
+    fixture.start_workers();
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    let view = fixture.wait_for_end(&requests).await;
     assert_eq!(view.state, RequestState::NobodyFound);
     for step in &view.steps {
         assert_eq!(step.evidence.as_ref().unwrap().found(), Some(false));
     }
-    assert_eq!(bed.view(only(&asked)).await.decision, None);
+    assert_eq!(fixture.read_request(first_request_id(&requests)).await.decision, None);
 
     // Add a table to the shop's rules after its step is done, while the cache's settle time keeps
     // the request open.
@@ -240,29 +240,29 @@ async fn a_stranger_ends_as_nobody_found_and_a_table_listed_late_is_read() {
     )
     .await
     .unwrap();
-    let person = &asks[1];
-    db.execute("INSERT INTO parcel VALUES ($1)", &[&person.id])
+    let subject = &subjects[1];
+    db.execute("INSERT INTO parcel VALUES ($1)", &[&subject.id])
         .await
         .unwrap();
-    let slow = json!([shop(), cache(5)]);
-    bed.revise(2, &slow, None);
-    let ledger = bed.ledger_admin().await;
-    until("the worker has loaded the settle time", async || {
+    let settling_targets = json!([shop_target(), cache_target(5)]);
+    fixture.write_revision(2, &settling_targets, None);
+    let ledger = fixture.ledger_admin().await;
+    wait_until("the worker has loaded the settle time", async || {
         let sql = "SELECT revision FROM ledger.revision";
         let row = ledger.query_one(sql, &[]).await.unwrap();
         row.get::<_, i64>(0) == 2
     })
     .await;
-    let asked = file(&bed, &targets(&slow), &asks[1..2]).await;
-    until("the shop's step is done", async || {
-        outcome(&bed.view(only(&asked)).await, "shop").is_some()
+    let requests = submit_to_ledger(&fixture, &parse_targets(&settling_targets), &subjects[1..2]).await;
+    wait_until("the shop's step is done", async || {
+        step_outcome(&fixture.read_request(first_request_id(&requests)).await, "shop").is_some()
     })
     .await;
-    let mut wider = slow.clone();
-    let rules = wider[0]["system"]["erase"].as_array_mut().unwrap();
+    let mut extended_targets = settling_targets.clone();
+    let rules = extended_targets[0]["system"]["erase"].as_array_mut().unwrap();
     rules.push(json!({"table": "parcel", "where": {"id": "customerId"}}));
-    bed.revise(3, &wider, None);
-    assert_eq!(bed.ended(&asked).await.state, RequestState::Closed);
-    let left = db.query("SELECT FROM parcel", &[]).await.unwrap();
-    assert!(left.is_empty(), "the request is closed, but a row remains");
+    fixture.write_revision(3, &extended_targets, None);
+    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Closed);
+    let remaining = db.query("SELECT FROM parcel", &[]).await.unwrap();
+    assert!(remaining.is_empty(), "the request is closed, but a row remains");
 }

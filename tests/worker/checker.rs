@@ -13,11 +13,11 @@ use uuid::Uuid;
 
 use domicile::api::names::rights::database;
 
-use crate::bed::{Bed, WORKFLOW};
-use crate::people::Person;
+use crate::bed::{WorkerFixture, WORKFLOW};
+use crate::people::TestSubject;
 
 /// Records every update of a step, from any connection.
-const HISTORY: &str = "
+const STEP_HISTORY_SQL: &str = "
     CREATE SCHEMA checker;
     CREATE TABLE checker.history (n bigint GENERATED ALWAYS AS IDENTITY, at timestamptz, caller text,
         request uuid, lane integer, old_state text, state text, old_worker text, worker text,
@@ -33,7 +33,7 @@ const HISTORY: &str = "
 
 /// Records every deleted customer and order, with the time at which its statement reached the
 /// server and the role that sent it.
-const EFFECTS: &str = "
+const DELETION_LOG_SQL: &str = "
     CREATE SCHEMA checker;
     CREATE TABLE checker.effects (at timestamptz, who text, id text);
     CREATE FUNCTION checker.write() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
@@ -43,32 +43,32 @@ const EFFECTS: &str = "
     CREATE TRIGGER checker BEFORE DELETE ON customers FOR EACH ROW EXECUTE FUNCTION checker.write('id');
     CREATE TRIGGER checker BEFORE DELETE ON orders FOR EACH ROW EXECUTE FUNCTION checker.write('customer_id');";
 
-pub async fn install(bed: &Bed) {
-    bed.ledger_admin()
+pub async fn install(fixture: &WorkerFixture) {
+    fixture.ledger_admin()
         .await
-        .batch_execute(HISTORY)
+        .batch_execute(STEP_HISTORY_SQL)
         .await
         .unwrap();
-    bed.shop_admin().await.batch_execute(EFFECTS).await.unwrap();
+    fixture.shop_admin().await.batch_execute(DELETION_LOG_SQL).await.unwrap();
 }
 
 /// Returns the number of rows and the number of Redis keys that the targets hold for a subject.
-pub async fn held(
+pub async fn count_subject_data(
     shop: &Client,
     redis: &mut redis::aio::MultiplexedConnection,
-    person: &Person,
+    subject: &TestSubject,
 ) -> (i64, i64) {
     let rows: i64 = shop
         .query_one(
             "SELECT (SELECT count(*) FROM customers WHERE id = $1) + (SELECT count(*) FROM orders WHERE customer_id = $1)
                   + (SELECT count(*) FROM mails WHERE address = $2)",
-            &[&person.id, &person.email],
+            &[&subject.id, &subject.email],
         )
         .await
         .unwrap()
         .get(0);
     let keys: i64 = redis::cmd("EXISTS")
-        .arg(person.keys())
+        .arg(subject.redis_keys())
         .query_async(redis)
         .await
         .unwrap();
@@ -76,7 +76,7 @@ pub async fn held(
 }
 
 /// Returns how many of the requests are still open.
-pub async fn open(ledger: &Client, ids: &[Uuid]) -> Result<i64, tokio_postgres::Error> {
+pub async fn count_open_requests(ledger: &Client, ids: &[Uuid]) -> Result<i64, tokio_postgres::Error> {
     let row = ledger
         .query_one(
             "SELECT count(*) FROM ledger.request WHERE id = ANY ($1)",
@@ -88,34 +88,34 @@ pub async fn open(ledger: &Client, ids: &[Uuid]) -> Result<i64, tokio_postgres::
 
 /// Asserts all invariants for the acknowledged `requests`, after they have ended. `bystanders` are
 /// subjects who submitted no request.
-pub async fn check(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &[Person]) {
-    check_ends(bed, asked, bystanders).await;
-    check_silence(bed, asked).await;
+pub async fn assert_invariants(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>, bystanders: &[TestSubject]) {
+    assert_erasures_complete(fixture, requests, bystanders).await;
+    assert_no_identifier_leaks(fixture, requests).await;
 }
 
 /// Like [`assert_invariants`], but does not search for leaked identifiers.
-pub async fn check_ends(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &[Person]) {
-    let (ledger, shop) = (bed.ledger_admin().await, bed.shop_admin().await);
-    let mut redis = bed.redis().await.unwrap();
-    let ids: Vec<Uuid> = asked.keys().copied().collect();
+pub async fn assert_erasures_complete(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>, bystanders: &[TestSubject]) {
+    let (ledger, shop) = (fixture.ledger_admin().await, fixture.shop_admin().await);
+    let mut redis = fixture.connect_redis().await.unwrap();
+    let ids: Vec<Uuid> = requests.keys().copied().collect();
     let text = |row: &tokio_postgres::Row, i: usize| row.get::<_, Option<String>>(i);
 
     // No acknowledged request is lost, and the open row with its key and ciphertext is deleted.
-    let ended = ledger
+    let closed_rows = ledger
         .query(
             "SELECT id, state, steps::text FROM ledger.closed WHERE id = ANY ($1)",
             &[&ids],
         )
         .await
         .unwrap();
-    let found: BTreeSet<Uuid> = ended.iter().map(|row| row.get(0)).collect();
+    let closed_ids: BTreeSet<Uuid> = closed_rows.iter().map(|row| row.get(0)).collect();
     assert_eq!(
-        found.len(),
-        asked.len(),
+        closed_ids.len(),
+        requests.len(),
         "requests were lost, or are still open"
     );
-    assert_eq!(open(&ledger, &ids).await.unwrap(), 0);
-    let left: i64 = ledger
+    assert_eq!(count_open_requests(&ledger, &ids).await.unwrap(), 0);
+    let remaining_steps: i64 = ledger
         .query_one(
             "SELECT count(*) FROM ledger.step WHERE request = ANY ($1)",
             &[&ids],
@@ -123,10 +123,10 @@ pub async fn check_ends(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &
         .await
         .unwrap()
         .get(0);
-    assert_eq!(left, 0);
+    assert_eq!(remaining_steps, 0);
 
     // Every request was closed with evidence, and the data is really gone.
-    for row in &ended {
+    for row in &closed_rows {
         let id: Uuid = row.get(0);
         assert_eq!(text(row, 1).as_deref(), Some("closed"));
         let steps: Vec<serde_json::Value> = serde_json::from_str(&text(row, 2).unwrap()).unwrap();
@@ -146,30 +146,30 @@ pub async fn check_ends(bed: &Bed, asked: &BTreeMap<Uuid, Person>, bystanders: &
             );
         }
         assert_eq!(
-            held(&shop, &mut redis, &asked[&id]).await,
+            count_subject_data(&shop, &mut redis, &requests[&id]).await,
             (0, 0),
             "the request is closed, but data remains"
         );
     }
 
     // No data of other subjects was erased.
-    for person in bystanders {
+    for subject in bystanders {
         assert_eq!(
-            held(&shop, &mut redis, person).await,
-            person.planted(),
+            count_subject_data(&shop, &mut redis, subject).await,
+            subject.seeded_counts(),
             "data of another subject was erased"
         );
     }
 
-    check_leases(&ledger, &shop, asked).await;
+    assert_leases_respected(&ledger, &shop, requests).await;
 }
 
 /// Asserts that each step's result was recorded once, and that each step ran once. A step may run
 /// again only after its lease expired, as happens when the machine stalls for seconds.
-pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
-    let ledger = bed.ledger_admin().await;
-    let ids: Vec<Uuid> = asked.keys().copied().collect();
-    let twice: i64 = ledger
+pub async fn assert_executed_once(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>) {
+    let ledger = fixture.ledger_admin().await;
+    let ids: Vec<Uuid> = requests.keys().copied().collect();
+    let duplicate_results: i64 = ledger
         .query_one(
             "SELECT count(*) FROM (SELECT FROM checker.history WHERE state = 'done' AND old_state <> 'done'
                                    GROUP BY request, lane HAVING count(*) > 1) t",
@@ -178,7 +178,7 @@ pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
         .await
         .unwrap()
         .get(0);
-    assert_eq!(twice, 0, "results were recorded twice");
+    assert_eq!(duplicate_results, 0, "results were recorded twice");
     let steps = ledger
         .query(
             "SELECT s FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.id = ANY ($1)",
@@ -186,12 +186,12 @@ pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
         )
         .await
         .unwrap();
-    assert_eq!(steps.len(), 2 * asked.len());
-    let mut ran_out = 0;
+    assert_eq!(steps.len(), 2 * requests.len());
+    let mut expired_leases = 0;
     for row in steps {
         let step: serde_json::Value = row.get(0);
         if step["last_failure"] == "lease-expired" {
-            ran_out += 1;
+            expired_leases += 1;
             continue;
         }
         assert_eq!(
@@ -206,13 +206,13 @@ pub async fn check_once(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
         );
         assert_eq!(evidence["erased"].as_array().unwrap().len(), 1, "{step}");
     }
-    println!("expired leases: {ran_out}");
+    println!("expired leases: {expired_leases}");
 }
 
 /// Asserts that only the lease holder recorded a step's result, and that every deletion happened
 /// under a lease.
-async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Person>) {
-    let wrong = ledger
+async fn assert_leases_respected(ledger: &Client, shop: &Client, requests: &BTreeMap<Uuid, TestSubject>) {
+    let violations = ledger
         .query(
             "SELECT h::text FROM checker.history h
              WHERE CASE
@@ -225,12 +225,12 @@ async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Per
         )
         .await
         .unwrap();
-    let wrong: Vec<String> = wrong.iter().map(|row| row.get(0)).collect();
+    let violations: Vec<String> = violations.iter().map(|row| row.get(0)).collect();
     assert!(
-        wrong.is_empty(),
-        "results recorded by a worker without the lease: {wrong:?}"
+        violations.is_empty(),
+        "results recorded by a worker without the lease: {violations:?}"
     );
-    let taken: i64 = ledger
+    let stolen_leases: i64 = ledger
         .query_one(
             "SELECT count(*) FROM checker.history WHERE state = 'leased' AND old_state = 'leased' AND lease <> old_lease",
             &[],
@@ -238,9 +238,9 @@ async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Per
         .await
         .unwrap()
         .get(0);
-    assert_eq!(taken, 0, "a lease was taken over before it had ended");
+    assert_eq!(stolen_leases, 0, "a lease was taken over before it had ended");
 
-    let by_id: BTreeMap<&str, Uuid> = asked.iter().map(|(id, p)| (p.id.as_str(), *id)).collect();
+    let request_by_subject: BTreeMap<&str, Uuid> = requests.iter().map(|(id, p)| (p.id.as_str(), *id)).collect();
     let mut leases: BTreeMap<(Uuid, String), Vec<(Timestamp, Timestamp)>> = BTreeMap::new();
     let rows = ledger
         .query(
@@ -257,55 +257,55 @@ async fn check_leases(ledger: &Client, shop: &Client, asked: &BTreeMap<Uuid, Per
             .or_default()
             .push((row.get(2), row.get(3)));
     }
-    let effects = shop
+    let deletions = shop
         .query("SELECT at, who, id FROM checker.effects", &[])
         .await
         .unwrap();
-    for row in effects {
-        let (at, who, id): (Timestamp, String, String) = (row.get(0), row.get(1), row.get(2));
-        let Some(request) = by_id.get(id.as_str()) else {
+    for row in deletions {
+        let (deleted_at, role, id): (Timestamp, String, String) = (row.get(0), row.get(1), row.get(2));
+        let Some(request) = request_by_subject.get(id.as_str()) else {
             continue;
         };
-        let worker = who.strip_prefix("eraser_").unwrap().to_owned();
-        let held = leases.get(&(*request, worker.clone()));
+        let worker = role.strip_prefix("eraser_").unwrap().to_owned();
+        let lease_periods = leases.get(&(*request, worker.clone()));
         assert!(
-            held.is_some_and(|held| held.iter().any(|(from, to)| *from <= at && at <= *to)),
-            "worker {worker} erased at {at} without a lease; its leases were {held:?}"
+            lease_periods.is_some_and(|lease_periods| lease_periods.iter().any(|(from, to)| *from <= deleted_at && deleted_at <= *to)),
+            "worker {worker} erased at {deleted_at} without a lease; its leases were {lease_periods:?}"
         );
     }
 }
 
 /// Asserts that no identifier appears in the logs, the metrics or a dump of the ledger, either as
 /// text or in hexadecimal.
-async fn check_silence(bed: &Bed, asked: &BTreeMap<Uuid, Person>) {
-    let mut places = vec![
-        ("the logs".to_owned(), bed.logged_since()),
-        ("the ledger's server log".to_owned(), bed.ledger.log()),
+async fn assert_no_identifier_leaks(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>) {
+    let mut sources = vec![
+        ("the logs".to_owned(), fixture.new_logs()),
+        ("the ledger's server log".to_owned(), fixture.ledger.log()),
     ];
-    for worker in &bed.workers {
+    for worker in &fixture.workers {
         if let Some((_, text)) = worker.get("/metrics").await {
-            places.push(("metrics".to_owned(), text));
+            sources.push(("metrics".to_owned(), text));
         }
     }
-    let dump = std::process::Command::new(crate::servers::bin().join("pg_dump"))
+    let dump = std::process::Command::new(crate::servers::postgres_bin_dir().join("pg_dump"))
         .args(["-U", "postgres", "-h"])
-        .arg(&bed.ledger.dir)
-        .args(["-p", &bed.ledger.port.to_string(), &database(WORKFLOW)])
+        .arg(&fixture.ledger.dir)
+        .args(["-p", &fixture.ledger.port.to_string(), &database(WORKFLOW)])
         .output()
         .unwrap();
     assert!(dump.status.success());
-    places.push((
+    sources.push((
         "pg_dump".to_owned(),
         String::from_utf8(dump.stdout).unwrap(),
     ));
-    for person in asked.values() {
-        for word in [&person.id, &person.email] {
-            let hex: String = word.bytes().map(|b| format!("{b:02x}")).collect();
-            for (place, text) in &places {
-                assert!(!text.contains(word.as_str()), "an identifier is in {place}");
+    for subject in requests.values() {
+        for identifier in [&subject.id, &subject.email] {
+            let hex: String = identifier.bytes().map(|b| format!("{b:02x}")).collect();
+            for (source, text) in &sources {
+                assert!(!text.contains(identifier.as_str()), "an identifier is in {source}");
                 assert!(
                     !text.contains(&hex),
-                    "an identifier is in {place}, in hexadecimal"
+                    "an identifier is in {source}, in hexadecimal"
                 );
             }
         }

@@ -6,13 +6,13 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::seq::IndexedRandom as _;
 
-use crate::bed::Bed;
+use crate::bed::WorkerFixture;
 use crate::relay::Relay;
 
 /// A fault to inject. Each lasts for [`Fault::duration`] and is then reverted. A `usize` is the
 /// index of the affected worker.
 #[derive(Clone, Copy, Debug)]
-pub enum What {
+pub enum FaultKind {
     /// Kills a worker.
     KillWorker(usize),
     /// Suspends a worker, possibly for longer than its leases. It then resumes, unaware of the
@@ -26,15 +26,15 @@ pub enum What {
     /// Kills the gateway while clients submit requests.
     KillGateway,
     /// Holds back all traffic to and from the ledger, and delivers it when the fault ends.
-    CutLedger,
+    PartitionLedger,
     /// Holds back the traffic between one worker and the shop.
-    CutShop(usize),
+    PartitionShop(usize),
     /// Holds back the traffic between one worker and Redis.
-    CutRedis(usize),
+    PartitionRedis(usize),
     /// Fills the ledger's volume.
-    FillLedger,
+    FillLedgerDisk,
     /// Restarts a worker with its wall clock one hour ahead (`true`) or behind (`false`).
-    SetClock(usize, bool),
+    SkewClock(usize, bool),
     /// Suspends Redis.
     FreezeRedis,
     /// Holds an exclusive lock on a target table.
@@ -45,45 +45,45 @@ pub enum What {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Fault {
-    pub what: What,
+    pub kind: FaultKind,
     /// The delay from the start of the schedule.
-    pub begins: Duration,
-    pub lasts: Duration,
+    pub start_delay: Duration,
+    pub duration: Duration,
 }
 
 /// Returns one to six random faults, which may overlap in time.
-pub fn draw(rng: &mut impl Rng) -> Vec<Fault> {
-    let all = [
-        What::KillWorker(0),
-        What::KillWorker(1),
-        What::FreezeWorker(0),
-        What::FreezeWorker(1),
-        What::KillLedger,
-        What::KillShop,
-        What::KillRedis,
-        What::FreezeRedis,
-        What::LockTable,
-        What::RenameTable,
-        What::KillGateway,
-        What::CutLedger,
-        What::CutShop(0),
-        What::CutShop(1),
-        What::CutRedis(0),
-        What::CutRedis(1),
-        What::FillLedger,
-        What::SetClock(0, true),
-        What::SetClock(1, false),
+pub fn generate_schedule(rng: &mut impl Rng) -> Vec<Fault> {
+    let kinds = [
+        FaultKind::KillWorker(0),
+        FaultKind::KillWorker(1),
+        FaultKind::FreezeWorker(0),
+        FaultKind::FreezeWorker(1),
+        FaultKind::KillLedger,
+        FaultKind::KillShop,
+        FaultKind::KillRedis,
+        FaultKind::FreezeRedis,
+        FaultKind::LockTable,
+        FaultKind::RenameTable,
+        FaultKind::KillGateway,
+        FaultKind::PartitionLedger,
+        FaultKind::PartitionShop(0),
+        FaultKind::PartitionShop(1),
+        FaultKind::PartitionRedis(0),
+        FaultKind::PartitionRedis(1),
+        FaultKind::FillLedgerDisk,
+        FaultKind::SkewClock(0, true),
+        FaultKind::SkewClock(1, false),
     ];
-    let number = rng.random_range(1..=6);
+    let count = rng.random_range(1..=6);
     // Use each fault at most once, because killing a server while it restarts is out of scope.
-    let drawn: Vec<What> = all.choose_multiple(rng, number).copied().collect();
-    drawn
+    let chosen: Vec<FaultKind> = kinds.choose_multiple(rng, count).copied().collect();
+    chosen
         .into_iter()
-        .map(|what| Fault {
-            what,
-            begins: Duration::from_millis(rng.random_range(0..3_000)),
-            lasts: Duration::from_millis(match what {
-                What::FreezeWorker(_) | What::CutLedger | What::CutShop(_) => {
+        .map(|kind| Fault {
+            kind,
+            start_delay: Duration::from_millis(rng.random_range(0..3_000)),
+            duration: Duration::from_millis(match kind {
+                FaultKind::FreezeWorker(_) | FaultKind::PartitionLedger | FaultKind::PartitionShop(_) => {
                     rng.random_range(500..7_000)
                 }
                 _ => rng.random_range(100..3_500),
@@ -93,106 +93,106 @@ pub fn draw(rng: &mut impl Rng) -> Vec<Fault> {
 }
 
 /// Waits for the fault's start time, injects the fault, and reverts it after its duration.
-pub async fn happen(bed: &Bed, fault: Fault) {
-    tokio::time::sleep(fault.begins).await;
-    let lasts = tokio::time::sleep(fault.lasts);
-    match fault.what {
-        What::KillWorker(n) => {
-            bed.workers[n].process.kill();
-            lasts.await;
-            bed.workers[n].process.start();
+pub async fn inject(fixture: &WorkerFixture, fault: Fault) {
+    tokio::time::sleep(fault.start_delay).await;
+    let fault_end = tokio::time::sleep(fault.duration);
+    match fault.kind {
+        FaultKind::KillWorker(n) => {
+            fixture.workers[n].process.kill();
+            fault_end.await;
+            fixture.workers[n].process.start();
         }
-        What::FreezeWorker(n) => {
-            bed.workers[n].process.signal(Signal::SIGSTOP);
-            lasts.await;
-            bed.workers[n].process.signal(Signal::SIGCONT);
+        FaultKind::FreezeWorker(n) => {
+            fixture.workers[n].process.signal(Signal::SIGSTOP);
+            fault_end.await;
+            fixture.workers[n].process.signal(Signal::SIGCONT);
         }
-        What::KillLedger => {
-            bed.ledger.process.kill();
-            lasts.await;
-            bed.ledger.up().await;
+        FaultKind::KillLedger => {
+            fixture.ledger.process.kill();
+            fault_end.await;
+            fixture.ledger.ensure_running().await;
         }
-        What::KillShop => {
-            bed.shop.process.kill();
-            lasts.await;
-            bed.shop.up().await;
+        FaultKind::KillShop => {
+            fixture.shop.process.kill();
+            fault_end.await;
+            fixture.shop.ensure_running().await;
         }
-        What::KillRedis => {
-            bed.redis.kill();
-            lasts.await;
-            bed.redis.start();
+        FaultKind::KillRedis => {
+            fixture.redis.kill();
+            fault_end.await;
+            fixture.redis.start();
         }
-        What::KillGateway => {
-            bed.gateway.kill();
-            lasts.await;
-            bed.gateway.start();
+        FaultKind::KillGateway => {
+            fixture.gateway.kill();
+            fault_end.await;
+            fixture.gateway.start();
         }
-        What::CutLedger => cut(&bed.to_ledger, lasts).await,
-        What::CutShop(n) => cut(&bed.to_shop[n], lasts).await,
-        What::CutRedis(n) => cut(&bed.to_redis[n], lasts).await,
-        What::FillLedger => {
-            let Some(volume) = &bed.volume else {
+        FaultKind::PartitionLedger => partition(&fixture.ledger_relay, fault_end).await,
+        FaultKind::PartitionShop(n) => partition(&fixture.shop_relays[n], fault_end).await,
+        FaultKind::PartitionRedis(n) => partition(&fixture.redis_relays[n], fault_end).await,
+        FaultKind::FillLedgerDisk => {
+            let Some(volume) = &fixture.volume else {
                 println!("  skipped filling the ledger's volume: mounting is not permitted here");
                 return;
             };
             tokio::task::block_in_place(|| volume.fill());
-            lasts.await;
-            volume.empty();
+            fault_end.await;
+            volume.free_space();
             // PostgreSQL shuts down when it cannot write WAL.
-            bed.ledger.up().await;
+            fixture.ledger.ensure_running().await;
         }
-        What::SetClock(n, ahead) => {
-            let process = &bed.workers[n].process;
-            process.set_clock(if ahead { 3_600 } else { -3_600 });
+        FaultKind::SkewClock(n, ahead) => {
+            let process = &fixture.workers[n].process;
+            process.set_clock_skew(if ahead { 3_600 } else { -3_600 });
             process.kill();
             process.start();
-            lasts.await;
-            process.set_clock(0);
+            fault_end.await;
+            process.set_clock_skew(0);
             process.kill();
             process.start();
         }
-        What::FreezeRedis => {
-            bed.redis.signal(Signal::SIGSTOP);
-            lasts.await;
-            bed.redis.signal(Signal::SIGCONT);
+        FaultKind::FreezeRedis => {
+            fixture.redis.signal(Signal::SIGSTOP);
+            fault_end.await;
+            fixture.redis.signal(Signal::SIGCONT);
         }
-        What::LockTable => {
-            let shop = bed.shop_admin().await;
+        FaultKind::LockTable => {
+            let shop = fixture.shop_admin().await;
             // Another fault may kill the server meanwhile, which also releases the lock.
             let locked = shop
                 .batch_execute("BEGIN; LOCK TABLE orders IN ACCESS EXCLUSIVE MODE")
                 .await;
-            lasts.await;
+            fault_end.await;
             if locked.is_ok() {
                 let _ = shop.batch_execute("COMMIT").await;
             }
         }
-        What::RenameTable => {
-            rename(bed, "orders", "orders_away").await;
-            lasts.await;
-            rename(bed, "orders_away", "orders").await;
+        FaultKind::RenameTable => {
+            rename_table(fixture, "orders", "orders_away").await;
+            fault_end.await;
+            rename_table(fixture, "orders_away", "orders").await;
         }
     }
 }
 
-async fn cut(way: &Relay, lasts: tokio::time::Sleep) {
-    way.cut(true);
-    lasts.await;
-    way.cut(false);
+async fn partition(relay: &Relay, fault_end: tokio::time::Sleep) {
+    relay.set_partitioned(true);
+    fault_end.await;
+    relay.set_partitioned(false);
 }
 
 /// Renames a table, retrying until the rename is confirmed, because another fault may kill the
 /// server.
-async fn rename(bed: &Bed, from: &str, to: &str) {
+async fn rename_table(fixture: &WorkerFixture, from: &str, to: &str) {
     loop {
-        let shop = bed.shop_admin().await;
-        let done = shop
+        let shop = fixture.shop_admin().await;
+        let renamed = shop
             .batch_execute(&format!("ALTER TABLE IF EXISTS {from} RENAME TO {to}"))
             .await;
-        let there = shop
+        let exists = shop
             .query_one("SELECT to_regclass($1) IS NOT NULL", &[&to])
             .await;
-        if done.is_ok() && there.is_ok_and(|row| row.get(0)) {
+        if renamed.is_ok() && exists.is_ok_and(|row| row.get(0)) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -10,59 +10,59 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::bed::{Bed, WORKFLOW, cache, redis_target, shop};
+use crate::bed::{WorkerFixture, WORKFLOW, cache_target, redis_target, shop_target};
 use crate::client::{Client as Desk, post};
-use crate::copies::{ask as ask_for_copy, ready};
-use crate::people::{Person, ask, plant};
-use crate::servers::until;
-use crate::{ALONE, drained, only};
+use crate::copies::{submit_access_request as ask_for_copy, wait_for_export};
+use crate::people::{TestSubject, submit_to_gateway, seed_data};
+use crate::servers::wait_until;
+use crate::{CPU_LOCK, wait_for_requests_to_end, first_request_id};
 
 /// A marker that is part of every identifier in these tests.
 const CANARY: &str = "kanarienvogel";
 /// A subject identifier that looks like a request ID.
-const NUMBER: &str = "0198a5c2-7d1e-7b40-9c55-3f0e6a81d2b7";
+const UUID_IDENTIFIER: &str = "0198a5c2-7d1e-7b40-9c55-3f0e6a81d2b7";
 
 /// Returns the lowercased `needle` as plain text, in hexadecimal, URL-escaped, JSON-escaped and as
 /// a list of bytes.
-fn spellings(word: &str) -> Vec<String> {
-    let each = |write: fn(u8) -> String, between: &str| {
-        let all: Vec<String> = word.to_lowercase().bytes().map(write).collect();
-        all.join(between)
+fn text_encodings(needle: &str) -> Vec<String> {
+    let encode = |encode_byte: fn(u8) -> String, separator: &str| {
+        let parts: Vec<String> = needle.to_lowercase().bytes().map(encode_byte).collect();
+        parts.join(separator)
     };
     vec![
-        word.to_lowercase(),
-        each(|b| format!("{b:02x}"), ""),
-        each(|b| format!("%{b:02x}"), ""),
-        each(|b| format!("\\u{b:04x}"), ""),
-        each(|b| b.to_string(), ","),
-        each(|b| b.to_string(), ", "),
+        needle.to_lowercase(),
+        encode(|b| format!("{b:02x}"), ""),
+        encode(|b| format!("%{b:02x}"), ""),
+        encode(|b| format!("\\u{b:04x}"), ""),
+        encode(|b| b.to_string(), ","),
+        encode(|b| b.to_string(), ", "),
     ]
 }
 
 /// Returns the Base64 substrings that `needle` produces at each of the three byte alignments, in
 /// both alphabets.
-fn in_base64(word: &str) -> Vec<String> {
-    let at = |before: usize| {
-        let text = format!("{}{word}", " ".repeat(before));
-        let own = (before * 8).div_ceil(6)..text.len() * 8 / 6;
+fn base64_encodings(needle: &str) -> Vec<String> {
+    let encode_at = |offset: usize| {
+        let text = format!("{}{needle}", " ".repeat(offset));
+        let stable_range = (offset * 8).div_ceil(6)..text.len() * 8 / 6;
         [STANDARD_NO_PAD.encode(&text), URL_SAFE_NO_PAD.encode(&text)]
-            .map(|all| all[own.clone()].to_owned())
+            .map(|encoded| encoded[stable_range.clone()].to_owned())
     };
-    (0..3).flat_map(at).collect()
+    (0..3).flat_map(encode_at).collect()
 }
 
 /// Returns the lines that contain `needle` in any encoding.
-fn telling<'a>(log: &'a str, word: &str) -> Vec<&'a str> {
-    let (plain, encoded) = (spellings(word), in_base64(word));
-    let tells = |line: &&str| {
-        let small = line.to_lowercase();
-        plain.iter().any(|s| small.contains(s)) || encoded.iter().any(|s| line.contains(s))
+fn lines_containing<'a>(log: &'a str, needle: &str) -> Vec<&'a str> {
+    let (plain, encoded) = (text_encodings(needle), base64_encodings(needle));
+    let contains_needle = |line: &&str| {
+        let lowercase = line.to_lowercase();
+        plain.iter().any(|s| lowercase.contains(s)) || encoded.iter().any(|s| line.contains(s))
     };
-    log.lines().filter(tells).collect()
+    log.lines().filter(contains_needle).collect()
 }
 
 #[test]
-fn a_word_is_found_however_it_is_written() {
+fn finds_canary_in_every_encoding() {
     for line in [
         r#"{"message":"no such row: Kanarienvogel"}"#,
         "GET /%6B%61%6E%61%72%69%65%6E%76%6F%67%65%6C",
@@ -74,45 +74,45 @@ fn a_word_is_found_however_it_is_written() {
         "IHsiY3VzdG9tZXJJZCI6ImthbmFyaWVudm9nZWwifQ==",
         "ICB7ImN1c3RvbWVySWQiOiJrYW5hcmllbnZvZ2VsIn0=",
     ] {
-        assert_eq!(telling(line, CANARY), [line]);
+        assert_eq!(lines_containing(line, CANARY), [line]);
     }
-    assert!(telling("kanarien, vogel", CANARY).is_empty());
+    assert!(lines_containing("kanarien, vogel", CANARY).is_empty());
 }
 
 /// Sends the canary in every part of a request where a client might put an identifier by mistake.
-async fn write_in_wrong_places(bed: &Bed, desk: &mut Desk) {
-    let bare = |method: &str, path: &str| {
+async fn send_misplaced_identifiers(fixture: &WorkerFixture, client: &mut Desk) {
+    let without_body = |method: &str, path: &str| {
         Request::builder()
             .method(method)
             .uri(path)
             .body(Body::empty())
             .unwrap()
     };
-    let with = |name: &str, value: &str| {
+    let with_header = |name: &str, value: &str| {
         let request = Request::get("/v1/requests").header(name, value);
         request.body(Body::empty()).unwrap()
     };
-    let body = |kind: &str, text: String| {
-        let request = Request::post("/v1/requests").header("content-type", kind);
+    let with_body = |content_type: &str, text: String| {
+        let request = Request::post("/v1/requests").header("content-type", content_type);
         request.body(Body::from(text)).unwrap()
     };
-    let in_base64 = URL_SAFE_NO_PAD.encode(CANARY);
+    let canary_base64 = URL_SAFE_NO_PAD.encode(CANARY);
     for request in [
-        bare("GET", &format!("/{CANARY}")),
-        bare("GET", &format!("/v1/requests/{CANARY}")),
-        bare("GET", &format!("/v1/requests/{NUMBER}")),
-        bare("GET", &format!("/v1/requests/{NUMBER}/archive")),
-        bare(
+        without_body("GET", &format!("/{CANARY}")),
+        without_body("GET", &format!("/v1/requests/{CANARY}")),
+        without_body("GET", &format!("/v1/requests/{UUID_IDENTIFIER}")),
+        without_body("GET", &format!("/v1/requests/{UUID_IDENTIFIER}/archive")),
+        without_body(
             "GET",
             &format!("/v1/requests?state={CANARY}%40mail.example"),
         ),
-        bare("GET", &format!("/v1/requests?{CANARY}=1")),
-        bare("GET", &format!("/v1/requests?after={in_base64}")),
-        bare("POST", &format!("/v1/requests/{NUMBER}/withdraw")),
-        bare("POST", &format!("/v1/requests/{CANARY}/approve")),
-        bare(CANARY, "/v1/requests"),
-        with("authorization", &format!("Bearer {CANARY}")),
-        with("authorization", CANARY),
+        without_body("GET", &format!("/v1/requests?{CANARY}=1")),
+        without_body("GET", &format!("/v1/requests?after={canary_base64}")),
+        without_body("POST", &format!("/v1/requests/{UUID_IDENTIFIER}/withdraw")),
+        without_body("POST", &format!("/v1/requests/{CANARY}/approve")),
+        without_body(CANARY, "/v1/requests"),
+        with_header("authorization", &format!("Bearer {CANARY}")),
+        with_header("authorization", CANARY),
         post(
             "/v1/targets/kanarienvogel/retire",
             None,
@@ -131,24 +131,24 @@ async fn write_in_wrong_places(bed: &Bed, desk: &mut Desk) {
             &json!({"kind": "deletion"}),
         ),
         post("/v1/requests/bulk", None, &json!({"requests": CANARY})),
-        body(
+        with_body(
             "application/json",
             format!(r#"{{"identifiers": {{"email": "{CANARY}"#),
         ),
-        body(CANARY, "{}".to_owned()),
+        with_body(CANARY, "{}".to_owned()),
     ] {
-        let what = format!("{request:?}");
-        let answer = desk.ask(request).await;
-        assert!(answer.status >= 400, "{what}: {answer:?}");
+        let description = format!("{request:?}");
+        let response = client.ask(request).await;
+        assert!(response.status >= 400, "{description}: {response:?}");
     }
     // Send bytes that are not HTTP, then bytes that are not TLS. It does not matter how the gateway
     // closes these connections.
-    let mut stream = desk.raw().await.unwrap();
+    let mut stream = client.raw().await.unwrap();
     let _ = stream
         .write_all(format!("{CANARY}\r\n\r\n").as_bytes())
         .await;
     let _ = stream.read_to_end(&mut Vec::new()).await;
-    let mut stream = TcpStream::connect(("127.0.0.1", bed.gateway_port))
+    let mut stream = TcpStream::connect(("127.0.0.1", fixture.gateway_port))
         .await
         .unwrap();
     let _ = stream.write_all(CANARY.as_bytes()).await;
@@ -157,7 +157,7 @@ async fn write_in_wrong_places(bed: &Bed, desk: &mut Desk) {
 }
 
 /// Parses the JSON log lines, skipping one that is only partly written.
-fn lines(log: &str) -> Vec<Value> {
+fn parse_log_lines(log: &str) -> Vec<Value> {
     let lines = log.lines();
     lines
         .filter_map(|line| serde_json::from_str(line).ok())
@@ -165,20 +165,20 @@ fn lines(log: &str) -> Vec<Value> {
 }
 
 /// Returns the log lines that mention the request `id`.
-fn about(bed: &Bed, id: &str) -> Vec<Value> {
-    let mut lines = lines(&bed.logged());
+fn request_log_lines(fixture: &WorkerFixture, id: &str) -> Vec<Value> {
+    let mut lines = parse_log_lines(&fixture.logs());
     lines.retain(|line| {
         let requests = line["request"].as_str().unwrap_or_default();
-        requests.split(' ').any(|one| one == id)
+        requests.split(' ').any(|request_id| request_id == id)
     });
     lines
 }
 
-async fn says(bed: &Bed, id: &str, message: &str, target: &str) {
-    until(
+async fn wait_for_log_line(fixture: &WorkerFixture, id: &str, message: &str, target: &str) {
+    wait_until(
         &format!("{message} is logged for request {id} and target {target}"),
         async || {
-            let mut lines = about(bed, id).into_iter();
+            let mut lines = request_log_lines(fixture, id).into_iter();
             lines.any(|line| line["message"] == message && line["target"] == target)
         },
     )
@@ -186,20 +186,20 @@ async fn says(bed: &Bed, id: &str, message: &str, target: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_is_followed_by_its_id_and_nobody_is_named() {
-    let _alone = ALONE.read().await;
-    let nowhere = redis_target("nowhere", 0, &["x:{customerId}"]);
-    let bed = Bed::new(1, &json!([shop(), cache(1), nowhere])).await;
-    let person = |name: &str| Person {
+async fn logs_trace_request_by_id_without_identifiers() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let unreachable_target = redis_target("nowhere", 0, &["x:{customerId}"]);
+    let fixture = WorkerFixture::new(1, &json!([shop_target(), cache_target(1), unreachable_target])).await;
+    let subject = |name: &str| TestSubject {
         id: format!("{name} \"{CANARY}\" 7/é"),
         email: format!("{name}+{CANARY}@mail.example"),
     };
-    let (refused, erased, copied) = (person("zoe"), person("eva"), person("max"));
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(
+    let (rejected, erased, exported) = (subject("zoe"), subject("eva"), subject("max"));
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(
         &shop,
         &mut redis,
-        &[refused.clone(), erased.clone(), copied.clone()],
+        &[rejected.clone(), erased.clone(), exported.clone()],
     )
     .await;
     // One target is unreachable. Another rejects the deletion for this subject, and quotes the
@@ -208,68 +208,68 @@ async fn a_request_is_followed_by_its_id_and_nobody_is_named() {
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
              RAISE EXCEPTION 'no: %', OLD.id USING DETAIL = OLD.email; END $$;
          CREATE TRIGGER refuse BEFORE DELETE ON customers FOR EACH ROW WHEN (OLD.id = '{}') EXECUTE FUNCTION refuse();",
-        refused.id
+        rejected.id
     ))
     .await
     .unwrap();
 
-    bed.gateway.start();
-    let mut desk = bed.desk();
-    let copy = ask_for_copy(&mut desk, &copied).await;
-    let copy_id = copy.rsplit('/').next().unwrap().to_owned();
-    let mut asked = ask(&mut desk, std::slice::from_ref(&refused)).await;
-    let id = only(&asked).to_string();
-    asked.extend(ask(&mut desk, &[erased]).await);
-    write_in_wrong_places(&bed, &mut desk).await;
-    bed.start();
-    says(
-        &bed,
+    fixture.gateway.start();
+    let mut client = fixture.gateway_client();
+    let export_path = ask_for_copy(&mut client, &exported).await;
+    let export_id = export_path.rsplit('/').next().unwrap().to_owned();
+    let mut deletions = submit_to_gateway(&mut client, std::slice::from_ref(&rejected)).await;
+    let id = first_request_id(&deletions).to_string();
+    deletions.extend(submit_to_gateway(&mut client, &[erased]).await);
+    send_misplaced_identifiers(&fixture, &mut client).await;
+    fixture.start_workers();
+    wait_for_log_line(
+        &fixture,
         &id,
         "request accepted",
         "domicile_rights::gateway::group_commit",
     )
     .await;
-    says(&bed, &id, "step failed", "shop").await;
-    says(
-        &bed,
+    wait_for_log_line(&fixture, &id, "step failed", "shop").await;
+    wait_for_log_line(
+        &fixture,
         &id,
         "the target is failing; its steps are paused until it recovers",
         "nowhere",
     )
     .await;
-    says(&bed, &copy_id, "export failed", "nowhere").await;
+    wait_for_log_line(&fixture, &export_id, "export failed", "nowhere").await;
 
-    let url = format!("redis://:r-secret@127.0.0.1:{}", bed.redis_port);
-    std::fs::write(bed.dir.path().join("targets-a/nowhere/url"), url).unwrap();
+    let url = format!("redis://:r-secret@127.0.0.1:{}", fixture.redis_port);
+    std::fs::write(fixture.dir.path().join("targets-a/nowhere/url"), url).unwrap();
     shop.batch_execute("DROP TRIGGER refuse ON customers")
         .await
         .unwrap();
-    drained(&bed, &asked).await;
-    ready(&mut desk, &copy).await;
-    assert_eq!(desk.get(&format!("{copy}/archive")).await.status, 200);
-    let late = Request::post(format!("/v1/requests/{id}/withdraw")).body(Body::empty());
-    assert_eq!(desk.ask(late.unwrap()).await.status, 409);
+    wait_for_requests_to_end(&fixture, &deletions).await;
+    wait_for_export(&mut client, &export_path).await;
+    assert_eq!(client.get(&format!("{export_path}/archive")).await.status, 200);
+    let late_withdrawal = Request::post(format!("/v1/requests/{id}/withdraw")).body(Body::empty());
+    assert_eq!(client.ask(late_withdrawal.unwrap()).await.status, 409);
     for target in ["shop", "cache", "nowhere"] {
-        says(&bed, &id, "step completed", target).await;
-        says(&bed, &copy_id, "export completed", target).await;
+        wait_for_log_line(&fixture, &id, "step completed", target).await;
+        wait_for_log_line(&fixture, &export_id, "export completed", target).await;
     }
-    says(
-        &bed,
-        &copy_id,
+    wait_for_log_line(
+        &fixture,
+        &export_id,
         "export archive downloaded",
         "domicile_rights::gateway::api::archive",
     )
     .await;
-    let too_late = |line: &Value| {
+    let is_rejected_withdrawal = |line: &Value| {
         line["route"] == "/v1/requests/{id}/withdraw"
             && line["status"] == 409
             && line["problem"] == "wrong-state"
     };
-    assert!(about(&bed, &id).iter().any(too_late));
+    assert!(request_log_lines(&fixture, &id).iter().any(is_rejected_withdrawal));
 
-    let lines = lines(&bed.workers[0].logged());
-    let ids: Vec<String> = asked.keys().map(Uuid::to_string).chain([copy_id]).collect();
-    let of_steps = [
+    let lines = parse_log_lines(&fixture.workers[0].logs());
+    let ids: Vec<String> = deletions.keys().map(Uuid::to_string).chain([export_id]).collect();
+    let step_messages = [
         "step failed",
         "call to the target failed",
         "step not completed; it will be retried",
@@ -278,34 +278,34 @@ async fn a_request_is_followed_by_its_id_and_nobody_is_named() {
         "export failed",
         "export completed",
     ];
-    for message in of_steps {
-        let mut all = lines.iter().filter(|line| line["message"] == message);
-        assert!(all.clone().next().is_some(), "{message} isn't in the log");
-        let whole = |line: &Value| {
+    for message in step_messages {
+        let mut matching = lines.iter().filter(|line| line["message"] == message);
+        assert!(matching.clone().next().is_some(), "{message} isn't in the log");
+        let has_context = |line: &Value| {
             let target = line["target"].as_str().unwrap();
             let requests = line["request"].as_str().unwrap_or_default();
             line["workflow"] == WORKFLOW
                 && ["shop", "cache", "nowhere"].contains(&target)
                 && requests
                     .split(' ')
-                    .all(|one| ids.iter().any(|id| id == one))
+                    .all(|request_id| ids.iter().any(|id| id == request_id))
         };
-        let lacks = all.find(|line| !whole(line));
-        assert_eq!(lacks, None, "a log line lacks the workflow, the target or the request ID");
+        let incomplete = matching.find(|line| !has_context(line));
+        assert_eq!(incomplete, None, "a log line lacks the workflow, the target or the request ID");
     }
 
-    let log = bed.logged();
-    for word in [CANARY, NUMBER, &NUMBER.replace('-', "")] {
-        assert_eq!(telling(&log, word), Vec::<&str>::new());
+    let log = fixture.logs();
+    for needle in [CANARY, UUID_IDENTIFIER, &UUID_IDENTIFIER.replace('-', "")] {
+        assert_eq!(lines_containing(&log, needle), Vec::<&str>::new());
     }
     // The malformed requests were logged too, so the search above covers them.
-    for said in [
+    for expected in [
         "malformed-request",
         "\"route\":\"unknown\"",
         "\"method\":\"other\"",
         "malformed HTTP request",
         "TLS handshake failed",
     ] {
-        assert!(log.contains(said), "{said} isn't in the log");
+        assert!(log.contains(expected), "{expected} isn't in the log");
     }
 }

@@ -45,36 +45,36 @@ use rand::rngs::StdRng;
 use tokio::sync::RwLock;
 use uuid::Uuid;
 
-use bed::{Bed, cache, redis_target, shop, shop_and_cache};
-use checker::held;
-use people::{Person, ask, file, people, plant, targets};
-use servers::until;
+use bed::{WorkerFixture, cache_target, redis_target, shop_target, shop_and_cache_targets};
+use checker::count_subject_data;
+use people::{TestSubject, submit_to_gateway, submit_to_ledger, generate_subjects, seed_data, parse_targets};
+use servers::wait_until;
 
 /// Tests that assert on durations take the write lock, so that they have the CPU to themselves. All
 /// others take the read lock.
-static ALONE: RwLock<()> = RwLock::const_new(());
+static CPU_LOCK: RwLock<()> = RwLock::const_new(());
 
 /// Starts the mount helper before the process drops root. Logging is not set up, because the tests
 /// only inspect the logs of the gateway and the workers.
-fn prepare(user: Option<&User>) {
+fn init_test_process(user: Option<&User>) {
     if let Some(user) = user {
-        volume::prepare(user.uid.as_raw(), user.gid.as_raw());
+        volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());
     }
 }
 
 /// Waits until none of the requests is open, and returns the time that took.
-async fn drained(bed: &Bed, asked: &BTreeMap<Uuid, Person>) -> Duration {
-    let ids: Vec<Uuid> = asked.keys().copied().collect();
-    let ledger = bed.ledger_admin().await;
-    until("no request is open", async || {
-        checker::open(&ledger, &ids).await.unwrap() == 0
+async fn wait_for_requests_to_end(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>) -> Duration {
+    let ids: Vec<Uuid> = requests.keys().copied().collect();
+    let ledger = fixture.ledger_admin().await;
+    wait_until("no request is open", async || {
+        checker::count_open_requests(&ledger, &ids).await.unwrap() == 0
     })
     .await
 }
 
 /// Returns the target, state and failure count of each step of a request, ordered by target.
-async fn state(bed: &Bed, id: Uuid) -> Vec<(String, String, i32)> {
-    let rows = bed
+async fn step_states(fixture: &WorkerFixture, id: Uuid) -> Vec<(String, String, i32)> {
+    let rows = fixture
         .ledger_admin()
         .await
         .query(
@@ -89,43 +89,43 @@ async fn state(bed: &Bed, id: Uuid) -> Vec<(String, String, i32)> {
         .collect()
 }
 
-fn only(asked: &BTreeMap<Uuid, Person>) -> Uuid {
-    *asked.keys().next().unwrap()
+fn first_request_id(requests: &BTreeMap<Uuid, TestSubject>) -> Uuid {
+    *requests.keys().next().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_person_is_gone_with_proof_at_once() {
-    let _alone = ALONE.read().await;
-    let wanted = serde_json::json!([shop(), cache(0)]);
-    let bed = Bed::new(1, &wanted).await;
-    checker::install(&bed).await;
-    bed.start();
-    let (asks, others) = people("one", 12);
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&shop, &mut redis, &asks).await;
-    plant(&shop, &mut redis, &others).await;
-    until("the worker is ready", async || {
-        bed.workers[0]
+async fn erases_subjects_one_at_a_time_with_evidence() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = serde_json::json!([shop_target(), cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    checker::install(&fixture).await;
+    fixture.start_workers();
+    let (subjects, bystanders) = generate_subjects("one", 12);
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&shop, &mut redis, &subjects).await;
+    seed_data(&shop, &mut redis, &bystanders).await;
+    wait_until("the worker is ready", async || {
+        fixture.workers[0]
             .get("/readyz")
             .await
             .is_some_and(|(s, _)| s == 200)
     })
     .await;
-    let wanted = targets(&wanted);
-    let mut all = BTreeMap::new();
-    let mut took = Vec::new();
-    for person in &asks {
-        let asked = file(&bed, &wanted, std::slice::from_ref(person)).await;
-        took.push(drained(&bed, &asked).await);
-        all.extend(asked);
+    let target_specs = parse_targets(&target_specs);
+    let mut all_requests = BTreeMap::new();
+    let mut durations = Vec::new();
+    for subject in &subjects {
+        let requests = submit_to_ledger(&fixture, &target_specs, std::slice::from_ref(subject)).await;
+        durations.push(wait_for_requests_to_end(&fixture, &requests).await);
+        all_requests.extend(requests);
     }
-    took.sort();
-    println!("accepted -> closed, one at a time: {took:?}");
-    checker::check(&bed, &all, &others).await;
-    let worker = &bed.workers[0];
+    durations.sort();
+    println!("accepted -> closed, one at a time: {durations:?}");
+    checker::assert_invariants(&fixture, &all_requests, &bystanders).await;
+    let worker = &fixture.workers[0];
     assert_eq!(
         worker.metric("rights_propagation_seconds_count", "").await,
-        2.0 * all.len() as f64
+        2.0 * all_requests.len() as f64
     );
     assert_eq!(worker.get("/livez").await.unwrap().0, 200);
 }
@@ -133,65 +133,65 @@ async fn one_person_is_gone_with_proof_at_once() {
 /// A late writer repopulates the cache after the worker has erased it and verified that it is
 /// empty.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cache_that_is_filled_again_is_erased_again() {
-    let _alone = ALONE.read().await;
-    let wanted = serde_json::json!([shop(), cache(2)]);
-    let bed = Bed::new(1, &wanted).await;
-    checker::install(&bed).await;
-    bed.start();
-    let (asks, others) = people("late", 3);
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&shop, &mut redis, &asks).await;
-    let asked = file(&bed, &targets(&wanted), &asks).await;
-    let late = &asks[1];
-    until("the cache is empty", async || {
-        held(&shop, &mut redis, late).await.1 == 0
+async fn erases_cache_again_after_late_write() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = serde_json::json!([shop_target(), cache_target(2)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    checker::install(&fixture).await;
+    fixture.start_workers();
+    let (subjects, bystanders) = generate_subjects("late", 3);
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&shop, &mut redis, &subjects).await;
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
+    let repopulated_subject = &subjects[1];
+    wait_until("the cache is empty", async || {
+        count_subject_data(&shop, &mut redis, repopulated_subject).await.1 == 0
     })
     .await;
-    let key = &late.keys()[0];
+    let key = &repopulated_subject.redis_keys()[0];
     redis::cmd("SET")
         .arg(key)
         .arg("stale")
         .exec_async(&mut redis)
         .await
         .unwrap();
-    drained(&bed, &asked).await;
-    let resurrections = bed.workers[0]
+    wait_for_requests_to_end(&fixture, &requests).await;
+    let resurrections = fixture.workers[0]
         .metric("rights_resurrections_total", "sink=\"cache\"")
         .await;
     assert_eq!(resurrections, 1.0);
-    checker::check(&bed, &asked, &[]).await;
-    drop(others);
+    checker::assert_invariants(&fixture, &requests, &[]).await;
+    drop(bystanders);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_target_that_is_away_starves_nobody_and_is_found_again_at_once() {
-    let _alone = ALONE.write().await;
-    let nowhere = redis_target("nowhere", 0, &["x:{customerId}"]);
-    let wanted = serde_json::json!([shop(), cache(0), nowhere]);
-    let bed = Bed::new(1, &wanted).await;
-    bed.start();
-    let (asks, _) = people("away", 40);
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&shop, &mut redis, &asks).await;
-    let asked = file(&bed, &targets(&wanted), &asks).await;
-    let ledger = bed.ledger_admin().await;
-    let done = async |target: &'static str| -> i64 {
+async fn unreachable_target_does_not_block_others_and_recovers_promptly() {
+    let _cpu_lock = CPU_LOCK.write().await;
+    let unreachable_target = redis_target("nowhere", 0, &["x:{customerId}"]);
+    let target_specs = serde_json::json!([shop_target(), cache_target(0), unreachable_target]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    fixture.start_workers();
+    let (subjects, _) = generate_subjects("away", 40);
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&shop, &mut redis, &subjects).await;
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
+    let ledger = fixture.ledger_admin().await;
+    let count_done = async |target: &'static str| -> i64 {
         let sql = "SELECT count(*) FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
                    WHERE l.target = $1 AND s.state = 'done'";
         ledger.query_one(sql, &[&target]).await.unwrap().get(0)
     };
-    let people = i64::try_from(asked.len()).unwrap();
-    let took = until("the reachable targets are done", async || {
-        done("shop").await + done("cache").await == 2 * people
+    let subject_count = i64::try_from(requests.len()).unwrap();
+    let elapsed = wait_until("the reachable targets are done", async || {
+        count_done("shop").await + count_done("cache").await == 2 * subject_count
     })
     .await;
     println!(
-        "{people} subjects erased from two targets, with a third unreachable, in {} ms",
-        took.as_millis()
+        "{subject_count} subjects erased from two targets, with a third unreachable, in {} ms",
+        elapsed.as_millis()
     );
-    assert_eq!(done("nowhere").await, 0);
-    let worker = &bed.workers[0];
+    assert_eq!(count_done("nowhere").await, 0);
+    let worker = &fixture.workers[0];
     assert!(
         worker
             .metric("rights_breaker_state", "sink=\"nowhere\"")
@@ -207,128 +207,128 @@ async fn a_target_that_is_away_starves_nobody_and_is_found_again_at_once() {
         failures, 0,
         "an unreachable target must not count as a step failure"
     );
-    let why = "SELECT trouble || ': ' || detail FROM ledger.lane
+    let select_error = "SELECT trouble || ': ' || detail FROM ledger.lane
                WHERE target = 'nowhere' AND troubled_until > now()";
-    until("the ledger records why the steps are waiting", async || {
-        let rows = ledger.query(why, &[]).await.unwrap();
+    wait_until("the ledger records why the steps are waiting", async || {
+        let rows = ledger.query(select_error, &[]).await.unwrap();
         rows.first()
             .is_some_and(|row| row.get::<_, String>(0).starts_with("unreachable: "))
     })
     .await;
     // Correct the URL to make the target reachable. The worker reads the credentials for every new
     // connection.
-    let url = format!("redis://:r-secret@127.0.0.1:{}", bed.redis_port);
-    std::fs::write(bed.dir.path().join("targets-a/nowhere/url"), url).unwrap();
-    let took = drained(&bed, &asked).await;
+    let url = format!("redis://:r-secret@127.0.0.1:{}", fixture.redis_port);
+    std::fs::write(fixture.dir.path().join("targets-a/nowhere/url"), url).unwrap();
+    let elapsed = wait_for_requests_to_end(&fixture, &requests).await;
     println!(
         "all closed {} ms after the target became reachable",
-        took.as_millis()
+        elapsed.as_millis()
     );
-    assert!(took < Duration::from_secs(15));
+    assert!(elapsed < Duration::from_secs(15));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_who_makes_the_target_fail_holds_up_nobody() {
-    let _alone = ALONE.read().await;
-    let wanted = serde_json::json!([shop()]);
-    let bed = Bed::new(1, &wanted).await;
-    let (asks, _) = people("poison", 60);
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&shop, &mut redis, &asks).await;
-    let poison = &asks[17];
+async fn failing_subject_does_not_block_other_requests() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = serde_json::json!([shop_target()]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let (subjects, _) = generate_subjects("poison", 60);
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&shop, &mut redis, &subjects).await;
+    let poison_subject = &subjects[17];
     shop.batch_execute(&format!(
         "CREATE FUNCTION refuse() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
              IF OLD.id = '{}' THEN RAISE EXCEPTION 'no: %', OLD.id; END IF; RETURN OLD; END $$;
          CREATE TRIGGER refuse BEFORE DELETE ON customers FOR EACH ROW EXECUTE FUNCTION refuse();",
-        poison.id
+        poison_subject.id
     ))
     .await
     .unwrap();
-    let asked = file(&bed, &targets(&wanted), &asks).await;
-    bed.start();
-    let (bad, good): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        asked.into_iter().partition(|(_, p)| p.id == poison.id);
-    let took = drained(&bed, &good).await;
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
+    fixture.start_workers();
+    let (failing_requests, other_requests): (BTreeMap<_, _>, BTreeMap<_, _>) =
+        requests.into_iter().partition(|(_, p)| p.id == poison_subject.id);
+    let elapsed = wait_for_requests_to_end(&fixture, &other_requests).await;
     println!(
         "{} subjects erased despite one failing subject, in {} ms",
-        good.len(),
-        took.as_millis()
+        other_requests.len(),
+        elapsed.as_millis()
     );
-    let id = only(&bad);
-    until(
+    let id = first_request_id(&failing_requests);
+    wait_until(
         "the failing step has failed more than once",
-        async || state(&bed, id).await[0].2 > 1,
+        async || step_states(&fixture, id).await[0].2 > 1,
     )
     .await;
     assert!(
-        !bed.logged().contains(&poison.id),
+        !fixture.logs().contains(&poison_subject.id),
         "the worker logged an identifier that the server's error quoted"
     );
     // The failing step does not block later requests either.
-    let (more, _) = people("after", 5);
-    plant(&shop, &mut redis, &more).await;
-    let asked = file(&bed, &targets(&wanted), &more).await;
-    drained(&bed, &asked).await;
+    let (later_subjects, _) = generate_subjects("after", 5);
+    seed_data(&shop, &mut redis, &later_subjects).await;
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &later_subjects).await;
+    wait_for_requests_to_end(&fixture, &requests).await;
     shop.batch_execute("DROP TRIGGER refuse ON customers")
         .await
         .unwrap();
-    drained(&bed, &bad).await;
+    wait_for_requests_to_end(&fixture, &failing_requests).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn targets_come_and_go_without_a_restart() {
-    let _alone = ALONE.read().await;
-    let late = redis_target("late", 0, &["late:{customerId}"]);
-    let both = serde_json::json!([cache(0), late]);
-    let one = serde_json::json!([cache(0)]);
-    let elsewhere = {
-        let mut late = late.clone();
-        late["regions"] = serde_json::json!(["there"]);
-        serde_json::json!([cache(0), late])
+async fn reloads_targets_without_restart() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let late_target = redis_target("late", 0, &["late:{customerId}"]);
+    let both_targets = serde_json::json!([cache_target(0), late_target]);
+    let cache_only = serde_json::json!([cache_target(0)]);
+    let late_in_other_region = {
+        let mut late_target = late_target.clone();
+        late_target["regions"] = serde_json::json!(["there"]);
+        serde_json::json!([cache_target(0), late_target])
     };
-    let bed = Bed::new(1, &one).await;
-    bed.start();
-    let (asks, _) = people("come", 3);
-    let asked = file(&bed, &targets(&both), &asks[..1]).await;
-    let id = only(&asked);
-    until("the step for the configured target is done", async || {
-        state(&bed, id).await[0].1 == "done"
+    let fixture = WorkerFixture::new(1, &cache_only).await;
+    fixture.start_workers();
+    let (subjects, _) = generate_subjects("come", 3);
+    let requests = submit_to_ledger(&fixture, &parse_targets(&both_targets), &subjects[..1]).await;
+    let id = first_request_id(&requests);
+    wait_until("the step for the configured target is done", async || {
+        step_states(&fixture, id).await[0].1 == "done"
     })
     .await;
-    assert_eq!(state(&bed, id).await[1].1, "ready");
-    bed.targets(&both);
-    drained(&bed, &asked).await;
+    assert_eq!(step_states(&fixture, id).await[1].1, "ready");
+    fixture.set_targets(&both_targets);
+    wait_for_requests_to_end(&fixture, &requests).await;
 
     // Move the target to another region. The worker must not process steps that are submitted for
     // that region.
-    bed.targets(&elsewhere);
-    until("the worker stops processing the target", async || {
-        bed.logged().contains("stopped processing the target")
+    fixture.set_targets(&late_in_other_region);
+    wait_until("the worker stops processing the target", async || {
+        fixture.logs().contains("stopped processing the target")
     })
     .await;
-    let asked = file(&bed, &targets(&elsewhere), &asks[1..2]).await;
-    let id = only(&asked);
-    until("the step for the remaining target is done", async || {
-        state(&bed, id).await[0].1 == "done"
+    let requests = submit_to_ledger(&fixture, &parse_targets(&late_in_other_region), &subjects[1..2]).await;
+    let id = first_request_id(&requests);
+    wait_until("the step for the remaining target is done", async || {
+        step_states(&fixture, id).await[0].1 == "done"
     })
     .await;
     // The worker polls every second, so it would have claimed the step within this time.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
-    assert_eq!(state(&bed, id).await[1].1, "ready");
+    assert_eq!(step_states(&fixture, id).await[1].1, "ready");
     // An invalid configuration is logged once, and the previous configuration stays in effect.
-    std::fs::write(&bed.config, "{").unwrap();
-    until("the configuration error is logged", async || {
-        bed.logged().contains("failed to load the configuration")
+    std::fs::write(&fixture.config_path, "{").unwrap();
+    wait_until("the configuration error is logged", async || {
+        fixture.logs().contains("failed to load the configuration")
     })
     .await;
-    let asked = file(&bed, &targets(&one), &asks[2..]).await;
-    let id = only(&asked);
-    until("the step is done despite the invalid configuration", async || {
-        state(&bed, id).await[0].1 == "done"
+    let requests = submit_to_ledger(&fixture, &parse_targets(&cache_only), &subjects[2..]).await;
+    let id = first_request_id(&requests);
+    wait_until("the step is done despite the invalid configuration", async || {
+        step_states(&fixture, id).await[0].1 == "done"
     })
     .await;
     assert_eq!(
-        bed.logged()
+        fixture.logs()
             .matches("failed to load the configuration")
             .count(),
         1
@@ -337,190 +337,190 @@ async fn targets_come_and_go_without_a_restart() {
 
 /// A worker releases its leases on SIGTERM, so that other workers need not wait for them to expire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_is_asked_to_end_holds_nothing() {
-    let _alone = ALONE.read().await;
-    let wanted = serde_json::json!([shop()]);
-    let bed = Bed::new(1, &wanted).await;
-    let (asks, _) = people("stop", 200);
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&shop, &mut redis, &asks).await;
+async fn releases_leases_on_sigterm() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = serde_json::json!([shop_target()]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let (subjects, _) = generate_subjects("stop", 200);
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&shop, &mut redis, &subjects).await;
     // Lock a table so that steps are still in progress when the signal arrives.
     shop.batch_execute("BEGIN; LOCK TABLE mails IN ACCESS EXCLUSIVE MODE")
         .await
         .unwrap();
-    let asked = file(&bed, &targets(&wanted), &asks).await;
-    bed.start();
-    let ledger = bed.ledger_admin().await;
-    let leased = async || -> i64 {
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
+    fixture.start_workers();
+    let ledger = fixture.ledger_admin().await;
+    let count_leased = async || -> i64 {
         let sql = "SELECT count(*) FROM ledger.step WHERE state = 'leased'";
         ledger.query_one(sql, &[]).await.unwrap().get(0)
     };
-    until("steps are leased", async || leased().await > 0).await;
-    let began = Instant::now();
-    bed.workers[0].process.signal(Signal::SIGTERM);
-    until("the worker has exited", async || {
-        bed.workers[0].process.ended().is_some()
+    wait_until("steps are leased", async || count_leased().await > 0).await;
+    let start = Instant::now();
+    fixture.workers[0].process.signal(Signal::SIGTERM);
+    wait_until("the worker has exited", async || {
+        fixture.workers[0].process.exit_success().is_some()
     })
     .await;
-    assert_eq!(bed.workers[0].process.ended(), Some(true));
+    assert_eq!(fixture.workers[0].process.exit_success(), Some(true));
     println!(
         "exited {} ms after SIGTERM",
-        began.elapsed().as_millis()
+        start.elapsed().as_millis()
     );
-    assert_eq!(leased().await, 0);
+    assert_eq!(count_leased().await, 0);
     shop.batch_execute("COMMIT").await.unwrap();
-    bed.start();
-    drained(&bed, &asked).await;
+    fixture.start_workers();
+    wait_for_requests_to_end(&fixture, &requests).await;
 }
 
 /// A ledger session that starts on a full disk fails with a PostgreSQL error that is unrelated to
 /// the submitted request. The gateway must report that as a temporary failure and not reject the
 /// request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_no_session_can_begin_nobody_is_refused() {
-    let _alone = ALONE.read().await;
-    let wanted = serde_json::json!([cache(0)]);
-    let bed = Bed::new(1, &wanted).await;
-    let Some(volume) = &bed.volume else {
+async fn does_not_reject_requests_while_ledger_disk_is_full() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = serde_json::json!([cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let Some(volume) = &fixture.volume else {
         println!("skipped: mounting a volume is not permitted here");
         return;
     };
-    bed.gateway.start();
-    let mut desk = bed.desk();
-    let (asks, _) = people("full", 2);
-    let mut asked = ask(&mut desk, &asks[..1]).await;
-    bed.ledger.process.kill();
-    bed.ledger.up().await;
+    fixture.gateway.start();
+    let mut client = fixture.gateway_client();
+    let (subjects, _) = generate_subjects("full", 2);
+    let mut requests = submit_to_gateway(&mut client, &subjects[..1]).await;
+    fixture.ledger.process.kill();
+    fixture.ledger.ensure_running().await;
     // The first session in a database writes the relation cache file, and a ledger client may have
     // reconnected already. Removing the file frees space, so repeat until the volume is full and no
     // file remains.
     tokio::task::block_in_place(|| {
         loop {
             volume.fill();
-            if !bed.ledger.forget_catalogs() {
+            if !fixture.ledger.remove_relcache_files() {
                 return;
             }
         }
     });
-    let room = async {
-        until("a session fails on the full disk", async || {
-            bed.ledger.log().contains("could not write init file")
+    let recover_disk = async {
+        wait_until("a session fails on the full disk", async || {
+            fixture.ledger.log().contains("could not write init file")
         })
         .await;
-        volume.empty();
-        bed.ledger.up().await;
+        volume.free_space();
+        fixture.ledger.ensure_running().await;
     };
-    let (more, ()) = tokio::join!(ask(&mut desk, &asks[1..]), room);
-    asked.extend(more);
-    bed.start();
-    drained(&bed, &asked).await;
+    let (later_requests, ()) = tokio::join!(submit_to_gateway(&mut client, &subjects[1..]), recover_disk);
+    requests.extend(later_requests);
+    fixture.start_workers();
+    wait_for_requests_to_end(&fixture, &requests).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_fails_nothing_is_lost_and_nothing_closed_without_proof() {
-    fail(3).await;
+async fn fault_schedules_lose_no_request_and_close_none_without_evidence() {
+    run_fault_schedules(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: twenty schedules of faults"]
-async fn whatever_fails_again_and_again() {
-    fail(20).await;
+async fn soak_twenty_fault_schedules() {
+    run_fault_schedules(20).await;
 }
 
 /// Runs the given number of fault schedules in sequence, and checks the invariants after each.
-async fn fail(schedules: u64) {
-    let _alone = ALONE.write().await;
-    let number =
+async fn run_fault_schedules(schedules: u64) {
+    let _cpu_lock = CPU_LOCK.write().await;
+    let env_or =
         |name: &str, default: u64| std::env::var(name).map_or(default, |v| v.parse().unwrap());
-    let schedules = number("DOMICILE_SCHEDULES", schedules);
-    let first = number("DOMICILE_SEED", rand::random::<u32>().into());
-    let wanted = shop_and_cache();
-    let bed = Bed::new(2, &wanted).await;
-    checker::install(&bed).await;
-    bed.start();
-    bed.gateway.start();
-    let mut desk = bed.desk();
-    let (mut slowest, mut zombies) = (Duration::ZERO, 0.0);
-    for seed in first..first + schedules {
+    let schedules = env_or("DOMICILE_SCHEDULES", schedules);
+    let first_seed = env_or("DOMICILE_SEED", rand::random::<u32>().into());
+    let target_specs = shop_and_cache_targets();
+    let fixture = WorkerFixture::new(2, &target_specs).await;
+    checker::install(&fixture).await;
+    fixture.start_workers();
+    fixture.gateway.start();
+    let mut client = fixture.gateway_client();
+    let (mut slowest_recovery, mut outdated_results) = (Duration::ZERO, 0.0);
+    for seed in first_seed..first_seed + schedules {
         let mut rng = StdRng::seed_from_u64(seed);
-        let faults = faults::draw(&mut rng);
+        let faults = faults::generate_schedule(&mut rng);
         println!("schedule DOMICILE_SEED={seed} DOMICILE_SCHEDULES=1: {faults:?}");
-        let (mut asks, others) = people(&format!("{seed:x}"), 60);
-        let (last, _) = people(&format!("{seed:x}-last"), 1);
-        let shop = bed.shop_admin().await;
-        let mut redis = bed.redis().await.unwrap();
-        for some in [&asks, &others, &last] {
-            plant(&shop, &mut redis, some).await;
+        let (mut subjects, bystanders) = generate_subjects(&format!("{seed:x}"), 60);
+        let (final_subjects, _) = generate_subjects(&format!("{seed:x}-last"), 1);
+        let shop = fixture.shop_admin().await;
+        let mut redis = fixture.connect_redis().await.unwrap();
+        for batch in [&subjects, &bystanders, &final_subjects] {
+            seed_data(&shop, &mut redis, batch).await;
         }
         // Submit half of the requests before the faults, and the rest in small batches during them.
-        let later = asks.split_off(asks.len() / 2);
-        let mut asked = ask(&mut desk, &asks).await;
-        let filing = async {
-            let mut asked = BTreeMap::new();
-            for few in later.chunks(5) {
-                asked.extend(ask(&mut desk, few).await);
+        let later_subjects = subjects.split_off(subjects.len() / 2);
+        let mut requests = submit_to_gateway(&mut client, &subjects).await;
+        let submission = async {
+            let mut requests = BTreeMap::new();
+            for chunk in later_subjects.chunks(5) {
+                requests.extend(submit_to_gateway(&mut client, chunk).await);
                 tokio::time::sleep(Duration::from_millis(400)).await;
             }
-            asked
+            requests
         };
-        let happening = futures::future::join_all(faults.iter().map(|f| faults::happen(&bed, *f)));
-        let (more, _) = tokio::join!(filing, happening);
-        asked.extend(more);
+        let injection = futures::future::join_all(faults.iter().map(|f| faults::inject(&fixture, *f)));
+        let (later_requests, _) = tokio::join!(submission, injection);
+        requests.extend(later_requests);
 
         // With the faults over, a new request must complete, and so must all earlier ones.
-        bed.start();
-        let one_more = ask(&mut desk, &last[..1]).await;
-        let normal = drained(&bed, &one_more).await;
-        let rest = drained(&bed, &asked).await;
+        fixture.start_workers();
+        let final_request = submit_to_gateway(&mut client, &final_subjects[..1]).await;
+        let final_request_time = wait_for_requests_to_end(&fixture, &final_request).await;
+        let backlog_time = wait_for_requests_to_end(&fixture, &requests).await;
         println!(
             "  after the faults: a new request closed after {} ms (including 1000 ms of cache settle time), all after {} ms",
-            normal.as_millis(),
-            (normal + rest).as_millis()
+            final_request_time.as_millis(),
+            (final_request_time + backlog_time).as_millis()
         );
-        slowest = slowest.max(normal + rest);
-        asked.extend(one_more);
-        checker::check(&bed, &asked, &others).await;
-        assert_eq!(bed.gateway.ended(), None, "the gateway exited unexpectedly");
-        for worker in &bed.workers {
-            zombies += worker.metric("rights_outdated_results_total", "").await;
+        slowest_recovery = slowest_recovery.max(final_request_time + backlog_time);
+        requests.extend(final_request);
+        checker::assert_invariants(&fixture, &requests, &bystanders).await;
+        assert_eq!(fixture.gateway.exit_success(), None, "the gateway exited unexpectedly");
+        for worker in &fixture.workers {
+            outdated_results += worker.metric("rights_outdated_results_total", "").await;
         }
     }
     println!(
-        "{schedules} schedules; slowest recovery: {} ms; outdated results (cumulative): {zombies}",
-        slowest.as_millis()
+        "{schedules} schedules; slowest recovery: {} ms; outdated results (cumulative): {outdated_results}",
+        slowest_recovery.as_millis()
     );
     // The recovery objective is five seconds. The bound leaves a margin for a slow machine.
-    assert!(slowest < Duration::from_secs(45));
+    assert!(slowest_recovery < Duration::from_secs(45));
 }
 
 /// Prints the throughput but does not assert on it, because the build is not optimized.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: five thousand requests at once"]
-async fn five_thousand_requests() {
-    let _alone = ALONE.write().await;
-    let wanted = serde_json::json!([shop(), cache(0)]);
-    let bed = Bed::new(1, &wanted).await;
-    let asks: Vec<Person> = (0..5_000)
-        .map(|n| Person::new(format!("many-{n}")))
+async fn soak_five_thousand_requests() {
+    let _cpu_lock = CPU_LOCK.write().await;
+    let target_specs = serde_json::json!([shop_target(), cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let subjects: Vec<TestSubject> = (0..5_000)
+        .map(|n| TestSubject::new(format!("many-{n}")))
         .collect();
-    let (shop, mut redis) = (bed.shop_admin().await, bed.redis().await.unwrap());
-    plant(&shop, &mut redis, &asks).await;
-    let filed_for = targets(&wanted);
-    let mut asked = BTreeMap::new();
-    let began = Instant::now();
-    for some in asks.chunks(500) {
-        asked.extend(file(&bed, &filed_for, some).await);
+    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&shop, &mut redis, &subjects).await;
+    let targets = parse_targets(&target_specs);
+    let mut requests = BTreeMap::new();
+    let start = Instant::now();
+    for batch in subjects.chunks(500) {
+        requests.extend(submit_to_ledger(&fixture, &targets, batch).await);
     }
-    println!("5000 requests submitted in {} ms", began.elapsed().as_millis());
-    bed.start();
-    let began = Instant::now();
-    drained(&bed, &asked).await;
-    let took = began.elapsed().as_secs_f64();
+    println!("5000 requests submitted in {} ms", start.elapsed().as_millis());
+    fixture.start_workers();
+    let start = Instant::now();
+    wait_for_requests_to_end(&fixture, &requests).await;
+    let elapsed = start.elapsed().as_secs_f64();
     println!(
-        "5000 requests, 10000 steps drained in {took:.2} s from the worker's start: {:.0} steps/s",
-        10_000.0 / took
+        "5000 requests, 10000 steps drained in {elapsed:.2} s from the worker's start: {:.0} steps/s",
+        10_000.0 / elapsed
     );
-    for person in asks.iter().step_by(97) {
-        assert_eq!(held(&shop, &mut redis, person).await, (0, 0));
+    for subject in subjects.iter().step_by(97) {
+        assert_eq!(count_subject_data(&shop, &mut redis, subject).await, (0, 0));
     }
 }

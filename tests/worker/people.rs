@@ -13,17 +13,17 @@ use serde_json::json;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::bed::Bed;
+use crate::bed::WorkerFixture;
 use crate::client::{Client as Desk, post};
-use crate::servers::PATIENCE;
+use crate::servers::WAIT_TIMEOUT;
 
 #[derive(Clone, Debug)]
-pub struct Person {
+pub struct TestSubject {
     pub id: String,
     pub email: String,
 }
 
-impl Person {
+impl TestSubject {
     pub fn new(id: String) -> Self {
         Self {
             email: format!("{id}@example.org"),
@@ -32,7 +32,7 @@ impl Person {
     }
 
     /// Returns the subject's two Redis keys. The worker can find the second one only by scanning.
-    pub fn keys(&self) -> Vec<String> {
+    pub fn redis_keys(&self) -> Vec<String> {
         vec![
             format!("profile:{}", self.id),
             format!("session:{}:x", self.id),
@@ -40,11 +40,11 @@ impl Person {
     }
 
     /// Returns the number of rows and of Redis keys that [`seed_data`] creates.
-    pub fn planted(&self) -> (i64, i64) {
+    pub fn seeded_counts(&self) -> (i64, i64) {
         (4, 2)
     }
 
-    pub fn filing(&self) -> Submission {
+    pub fn erasure_submission(&self) -> Submission {
         let identifiers = [("customerId", &self.id), ("email", &self.email)];
         Submission {
             id: Uuid::now_v7(),
@@ -65,31 +65,31 @@ impl Person {
 ///
 /// The first list has `count` ordinary subjects, followed by five whose identifiers contain
 /// wildcards or SQL.
-pub fn people(prefix: &str, number: usize) -> (Vec<Person>, Vec<Person>) {
-    let name = |what: &str| Person::new(format!("canary-{prefix}-{what}"));
-    let mut asks: Vec<Person> = (0..number).map(|n| name(&format!("{n:03}"))).collect();
+pub fn generate_subjects(prefix: &str, count: usize) -> (Vec<TestSubject>, Vec<TestSubject>) {
+    let subject = |suffix: &str| TestSubject::new(format!("canary-{prefix}-{suffix}"));
+    let mut subjects: Vec<TestSubject> = (0..count).map(|n| subject(&format!("{n:03}"))).collect();
     for pattern in ["*", "0?0", "%", "[0-9]00", "'; DROP TABLE customers; --"] {
-        asks.push(name(pattern));
+        subjects.push(subject(pattern));
     }
-    let mut others: Vec<Person> = (0..number)
+    let mut bystanders: Vec<TestSubject> = (0..count)
         .step_by(4)
         .flat_map(|n| [format!("{n:03}0"), format!("{n:03}*"), format!("{n:02}")])
-        .map(|what| name(&what))
+        .map(|suffix| subject(&suffix))
         .collect();
-    others.push(Person::new(format!("*{prefix}")));
-    others.push(Person::new(format!("{prefix}-%")));
-    others.retain(|other| asks.iter().all(|asking| asking.id != other.id));
-    (asks, others)
+    bystanders.push(TestSubject::new(format!("*{prefix}")));
+    bystanders.push(TestSubject::new(format!("{prefix}-%")));
+    bystanders.retain(|bystander| subjects.iter().all(|requester| requester.id != bystander.id));
+    (subjects, bystanders)
 }
 
 /// Inserts a customer, two orders, a mail and two Redis keys for each subject.
-pub async fn plant(
+pub async fn seed_data(
     shop: &Client,
     redis: &mut redis::aio::MultiplexedConnection,
-    people: &[Person],
+    subjects: &[TestSubject],
 ) {
-    let ids: Vec<&str> = people.iter().map(|p| p.id.as_str()).collect();
-    let emails: Vec<&str> = people.iter().map(|p| p.email.as_str()).collect();
+    let ids: Vec<&str> = subjects.iter().map(|p| p.id.as_str()).collect();
+    let emails: Vec<&str> = subjects.iter().map(|p| p.email.as_str()).collect();
     shop.execute(
         "INSERT INTO customers SELECT i, e, 'name' FROM unnest($1::text[], $2::text[]) AS t (i, e)",
         &[&ids, &emails],
@@ -108,10 +108,10 @@ pub async fn plant(
     )
     .await
     .unwrap();
-    for chunk in people.chunks(500) {
+    for chunk in subjects.chunks(500) {
         let mut pipe = redis::pipe();
-        for person in chunk {
-            for key in person.keys() {
+        for subject in chunk {
+            for key in subject.redis_keys() {
                 pipe.set(key, "value").ignore();
             }
         }
@@ -119,29 +119,29 @@ pub async fn plant(
     }
 }
 
-pub fn targets(value: &serde_json::Value) -> Vec<Target> {
+pub fn parse_targets(value: &serde_json::Value) -> Vec<Target> {
     serde_json::from_value(value.clone()).unwrap()
 }
 
-pub fn sealed(bed: &Bed, person: &Person) -> EncryptedSubmission {
-    let filing = person.filing();
-    let answer_by = filing.received_at + SignedDuration::from_hours(24 * 30);
-    bed.keyring.encrypt_submission(&filing, None, answer_by).unwrap()
+pub fn encrypted_submission(fixture: &WorkerFixture, subject: &TestSubject) -> EncryptedSubmission {
+    let submission = subject.erasure_submission();
+    let deadline = submission.received_at + SignedDuration::from_hours(24 * 30);
+    fixture.keyring.encrypt_submission(&submission, None, deadline).unwrap()
 }
 
 /// Submits erasure requests directly to the ledger, retrying until it acknowledges them. Returns
 /// the subjects by request ID.
-pub async fn file(bed: &Bed, targets: &[Target], people: &[Person]) -> BTreeMap<Uuid, Person> {
-    let filings: Vec<EncryptedSubmission> = people.iter().map(|p| sealed(bed, p)).collect();
+pub async fn submit_to_ledger(fixture: &WorkerFixture, targets: &[Target], subjects: &[TestSubject]) -> BTreeMap<Uuid, TestSubject> {
+    let submissions: Vec<EncryptedSubmission> = subjects.iter().map(|p| encrypted_submission(fixture, p)).collect();
     loop {
-        match bed.filer.submit(&filings, targets).await {
-            Ok(answers) => {
-                bed.waker.notify();
-                for answer in answers {
-                    assert!(!matches!(answer, SubmitResult::Conflict(_)));
+        match fixture.ledger_client.submit(&submissions, targets).await {
+            Ok(results) => {
+                fixture.waker.notify();
+                for result in results {
+                    assert!(!matches!(result, SubmitResult::Conflict(_)));
                 }
-                let ids = filings.iter().map(|f| f.id);
-                return ids.zip(people.iter().cloned()).collect();
+                let ids = submissions.iter().map(|f| f.id);
+                return ids.zip(subjects.iter().cloned()).collect();
             }
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
@@ -151,23 +151,23 @@ pub async fn file(bed: &Bed, targets: &[Target], people: &[Person]) -> BTreeMap<
 /// Submits an erasure request for each subject to the gateway, each with its own idempotency key,
 /// and retries through gateway and ledger failures. Returns the subjects by the request ID that the
 /// gateway assigned.
-pub async fn ask(desk: &mut Desk, people: &[Person]) -> BTreeMap<Uuid, Person> {
-    let mut asked = BTreeMap::new();
-    for person in people {
+pub async fn submit_to_gateway(client: &mut Desk, subjects: &[TestSubject]) -> BTreeMap<Uuid, TestSubject> {
+    let mut requests = BTreeMap::new();
+    for subject in subjects {
         let body = json!({ "kind": "deletion",
-            "identifiers": { "customerId": person.id, "email": person.email } });
-        let key = Uuid::now_v7().to_string();
-        let began = Instant::now();
+            "identifiers": { "customerId": subject.id, "email": subject.email } });
+        let idempotency_key = Uuid::now_v7().to_string();
+        let start = Instant::now();
         let id = loop {
-            assert!(began.elapsed() < PATIENCE, "timed out waiting for the gateway to accept the request");
-            let answer = desk.try_ask(post("/v1/requests", Some(&key), &body)).await;
-            match answer {
-                Ok(answer) if [200, 201].contains(&answer.status) => break answer.id(),
-                Ok(answer) => assert!(
-                    [429, 503].contains(&answer.status),
+            assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for the gateway to accept the request");
+            let response = client.try_ask(post("/v1/requests", Some(&idempotency_key), &body)).await;
+            match response {
+                Ok(response) if [200, 201].contains(&response.status) => break response.id(),
+                Ok(response) => assert!(
+                    [429, 503].contains(&response.status),
                     "{} {}",
-                    answer.status,
-                    answer.text
+                    response.status,
+                    response.text
                 ),
                 // Without a response, the request may or may not have been stored. Retry with the
                 // same key.
@@ -175,7 +175,7 @@ pub async fn ask(desk: &mut Desk, people: &[Person]) -> BTreeMap<Uuid, Person> {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
-        asked.insert(id.parse().unwrap(), person.clone());
+        requests.insert(id.parse().unwrap(), subject.clone());
     }
-    asked
+    requests
 }

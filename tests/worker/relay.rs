@@ -13,26 +13,26 @@ use tokio::task::JoinHandle;
 
 pub struct Relay {
     pub port: u16,
-    cut: watch::Sender<bool>,
+    partitioned: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
 
 impl Relay {
     /// Listens on a free loopback port and forwards connections to `server_port`.
-    pub async fn to(server: u16) -> Self {
+    pub async fn start(server_port: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (cut, state) = watch::channel(false);
+        let (partitioned, receiver) = watch::channel(false);
         let task = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(connect(client, server, state.clone()));
+                tokio::spawn(relay_connection(client, server_port, receiver.clone()));
             }
         });
-        Self { port, cut, task }
+        Self { port, partitioned, task }
     }
 
-    pub fn cut(&self, cut: bool) {
-        self.cut.send_replace(cut);
+    pub fn set_partitioned(&self, partitioned: bool) {
+        self.partitioned.send_replace(partitioned);
     }
 }
 
@@ -42,8 +42,8 @@ impl Drop for Relay {
     }
 }
 
-async fn connect(client: TcpStream, server: u16, mut cut: watch::Receiver<bool>) {
-    if cut.wait_for(|cut| !cut).await.is_err() {
+async fn relay_connection(client: TcpStream, server: u16, mut partitioned: watch::Receiver<bool>) {
+    if partitioned.wait_for(|partitioned| !partitioned).await.is_err() {
         return;
     }
     let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, server)).await else {
@@ -52,20 +52,20 @@ async fn connect(client: TcpStream, server: u16, mut cut: watch::Receiver<bool>)
     let (from_client, to_client) = client.into_split();
     let (from_server, to_server) = server.into_split();
     tokio::join!(
-        carry(from_client, to_server, cut.clone()),
-        carry(from_server, to_client, cut)
+        forward(from_client, to_server, partitioned.clone()),
+        forward(from_server, to_client, partitioned)
     );
 }
 
-async fn carry(
+async fn forward(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
-    mut cut: watch::Receiver<bool>,
+    mut partitioned: watch::Receiver<bool>,
 ) {
     let mut buffer = vec![0; 16 << 10];
     loop {
         let read = from.read(&mut buffer).await;
-        if cut.wait_for(|cut| !cut).await.is_err() {
+        if partitioned.wait_for(|partitioned| !partitioned).await.is_err() {
             return;
         }
         match read {

@@ -11,76 +11,76 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::bed::{Bed, cache, shop};
-use crate::people::{Person, file, plant, targets};
-use crate::servers::until;
-use crate::{ALONE, checker, drained};
+use crate::bed::{WorkerFixture, cache_target, shop_target};
+use crate::people::{TestSubject, submit_to_ledger, seed_data, parse_targets};
+use crate::servers::wait_until;
+use crate::{CPU_LOCK, checker, wait_for_requests_to_end};
 
 /// The number of requests that are submitted whenever the backlog is empty.
-const ASKING: usize = 24;
+const REQUESTS_PER_REFILL: usize = 24;
 
 /// Slows down every deletion, so that SIGTERM reaches a worker in the middle of a batch.
-const SLOW: &str = "
+const SLOW_DELETE_SQL: &str = "
     CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(0.1); RETURN NULL; END $$;
     CREATE TRIGGER slow BEFORE DELETE ON customers FOR EACH STATEMENT EXECUTE FUNCTION slow();";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_asked_to_end_loses_nothing_and_has_nothing_done_twice() {
-    scale_in(100).await;
+async fn scale_in_neither_loses_nor_repeats_steps() {
+    run_scale_in(100).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: a thousand workers are stopped in the middle of a batch"]
-async fn a_thousand_are_asked_to_end() {
-    scale_in(1_000).await;
+async fn soak_thousand_scale_ins() {
+    run_scale_in(1_000).await;
 }
 
 /// The state shared by the loops that restart the two workers.
-struct Crowd<'a> {
-    bed: &'a Bed,
+struct WorkerChurn<'a> {
+    fixture: &'a WorkerFixture,
     ledger: Client,
-    asked: Mutex<BTreeMap<Uuid, Person>>,
+    requests: Mutex<BTreeMap<Uuid, TestSubject>>,
     /// The number of shutdowns that remain.
-    left: AtomicUsize,
+    remaining_shutdowns: AtomicUsize,
 }
 
-async fn scale_in(times: usize) {
-    let _alone = ALONE.read().await;
-    let bed = Bed::new(2, &serde_json::json!([shop(), cache(0)])).await;
-    checker::install(&bed).await;
-    bed.shop_admin().await.batch_execute(SLOW).await.unwrap();
-    let others: Vec<Person> = (0..9).map(|n| Person::new(format!("other-{n}"))).collect();
-    plant(
-        &bed.shop_admin().await,
-        &mut bed.redis().await.unwrap(),
-        &others,
+async fn run_scale_in(shutdowns: usize) {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let fixture = WorkerFixture::new(2, &serde_json::json!([shop_target(), cache_target(0)])).await;
+    checker::install(&fixture).await;
+    fixture.shop_admin().await.batch_execute(SLOW_DELETE_SQL).await.unwrap();
+    let bystanders: Vec<TestSubject> = (0..9).map(|n| TestSubject::new(format!("other-{n}"))).collect();
+    seed_data(
+        &fixture.shop_admin().await,
+        &mut fixture.connect_redis().await.unwrap(),
+        &bystanders,
     )
     .await;
     let seed: u64 = rand::random::<u32>().into();
     println!("seed {seed}");
-    let crowd = Crowd {
-        ledger: bed.ledger_admin().await,
-        bed: &bed,
-        asked: Mutex::default(),
-        left: AtomicUsize::new(times),
+    let churn = WorkerChurn {
+        ledger: fixture.ledger_admin().await,
+        fixture: &fixture,
+        requests: Mutex::default(),
+        remaining_shutdowns: AtomicUsize::new(shutdowns),
     };
-    let began = Instant::now();
-    tokio::join!(crowd.come_and_go(0, seed), crowd.come_and_go(1, seed + 1));
-    let took = began.elapsed();
-    let asked = crowd.asked.into_inner().unwrap();
-    bed.start();
-    drained(&bed, &asked).await;
+    let start = Instant::now();
+    tokio::join!(churn.restart_repeatedly(0, seed), churn.restart_repeatedly(1, seed + 1));
+    let elapsed = start.elapsed();
+    let requests = churn.requests.into_inner().unwrap();
+    fixture.start_workers();
+    wait_for_requests_to_end(&fixture, &requests).await;
     println!(
-        "{times} workers stopped within {:.1} s, while {} subjects were erased from two targets",
-        took.as_secs_f64(),
-        asked.len()
+        "{shutdowns} workers stopped within {:.1} s, while {} subjects were erased from two targets",
+        elapsed.as_secs_f64(),
+        requests.len()
     );
-    checker::check_ends(&bed, &asked, &others).await;
-    checker::check_once(&bed, &asked).await;
+    checker::assert_erasures_complete(&fixture, &requests, &bystanders).await;
+    checker::assert_executed_once(&fixture, &requests).await;
     // The workers must have reported their batch durations, from which the autoscaler computes the
     // number of workers.
     let sql = "SELECT longest FROM ledger.pace WHERE target = 'shop' AND spent > 0 AND fresh > 0";
-    let longest: f64 = bed
+    let longest: f64 = fixture
         .ledger_admin()
         .await
         .query_one(sql, &[])
@@ -90,56 +90,56 @@ async fn scale_in(times: usize) {
     assert!(longest >= 0.1, "{longest} s, but every batch takes at least 0.1 s");
 }
 
-impl Crowd<'_> {
+impl WorkerChurn<'_> {
     /// Repeatedly starts the worker at `index`, and sends it SIGTERM while it holds leases.
-    async fn come_and_go(&self, place: usize, seed: u64) {
-        let mut dice = StdRng::seed_from_u64(seed);
-        let worker = &self.bed.workers[place];
-        let name = ["a", "b"][place];
-        let counted = |left: usize| left.checked_sub(1);
+    async fn restart_repeatedly(&self, index: usize, seed: u64) {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let worker = &self.fixture.workers[index];
+        let name = ["a", "b"][index];
+        let decrement = |remaining: usize| remaining.checked_sub(1);
         loop {
             worker.process.start();
-            until("the worker holds a lease", async || {
-                self.see_to_work().await;
-                self.left.load(Ordering::Relaxed) == 0 || self.held(name).await > 0
+            wait_until("the worker holds a lease", async || {
+                self.refill_backlog().await;
+                self.remaining_shutdowns.load(Ordering::Relaxed) == 0 || self.count_leases(name).await > 0
             })
             .await;
-            let order = (Ordering::Relaxed, Ordering::Relaxed);
-            if self.left.fetch_update(order.0, order.1, counted).is_err() {
+            let ordering = (Ordering::Relaxed, Ordering::Relaxed);
+            if self.remaining_shutdowns.fetch_update(ordering.0, ordering.1, decrement).is_err() {
                 return;
             }
             // Vary the point in the batch at which the signal arrives.
-            tokio::time::sleep(Duration::from_millis(dice.random_range(0..120))).await;
+            tokio::time::sleep(Duration::from_millis(rng.random_range(0..120))).await;
             worker.process.signal(Signal::SIGTERM);
-            until("the worker has exited", async || worker.process.ended().is_some()).await;
-            assert_eq!(worker.process.ended(), Some(true), "the worker must exit successfully");
+            wait_until("the worker has exited", async || worker.process.exit_success().is_some()).await;
+            assert_eq!(worker.process.exit_success(), Some(true), "the worker must exit successfully");
             assert_eq!(
-                self.held(name).await,
+                self.count_leases(name).await,
                 0,
                 "the worker must complete or release its steps"
             );
         }
     }
 
-    async fn held(&self, name: &str) -> i64 {
+    async fn count_leases(&self, name: &str) -> i64 {
         let sql = "SELECT count(*) FROM ledger.step WHERE state = 'leased' AND worker = $1";
         self.ledger.query_one(sql, &[&name]).await.unwrap().get(0)
     }
 
     /// Submits more requests if all steps are done.
-    async fn see_to_work(&self) {
+    async fn refill_backlog(&self) {
         let sql = "SELECT count(*) FROM ledger.step WHERE state <> 'done'";
         let open: i64 = self.ledger.query_one(sql, &[]).await.unwrap().get(0);
         if open > 0 {
             return;
         }
-        let people: Vec<Person> = (0..ASKING)
-            .map(|_| Person::new(format!("canary-{}", Uuid::new_v4())))
+        let subjects: Vec<TestSubject> = (0..REQUESTS_PER_REFILL)
+            .map(|_| TestSubject::new(format!("canary-{}", Uuid::new_v4())))
             .collect();
-        let mut redis = self.bed.redis().await.unwrap();
-        plant(&self.bed.shop_admin().await, &mut redis, &people).await;
-        let wanted = targets(&serde_json::json!([shop(), cache(0)]));
-        let asked = file(self.bed, &wanted, &people).await;
-        self.asked.lock().unwrap().extend(asked);
+        let mut redis = self.fixture.connect_redis().await.unwrap();
+        seed_data(&self.fixture.shop_admin().await, &mut redis, &subjects).await;
+        let targets = parse_targets(&serde_json::json!([shop_target(), cache_target(0)]));
+        let requests = submit_to_ledger(self.fixture, &targets, &subjects).await;
+        self.requests.lock().unwrap().extend(requests);
     }
 }

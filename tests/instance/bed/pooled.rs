@@ -12,13 +12,13 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::writer::connect;
-use super::{Bed, Node, PASSWORD, PORT, until};
+use super::{Fixture, Node, PASSWORD, PORT, wait_until};
 
 /// Host number of the pooler in the fixture's subnet.
-pub const HOST: u8 = 20;
+pub const POOLER_HOST: u8 = 20;
 /// Host number of the PgBouncer that [`start_plain_pgbouncer`] starts.
-pub const BARE: u8 = 21;
-const CLIENTS: usize = 8;
+pub const PLAIN_PGBOUNCER_HOST: u8 = 21;
+const CLIENT_COUNT: usize = 8;
 
 /// A pooler in front of all instances.
 pub struct Pooler {
@@ -28,23 +28,23 @@ pub struct Pooler {
 
 impl Pooler {
     /// Starts a pooler with a pool of `connections` server connections.
-    pub fn start(bed: &Bed, instances: u8, connections: u32) -> Self {
-        Self::start_with(bed, instances, HOST, |args| args.connections = connections)
+    pub fn start(fixture: &Fixture, instances: u8, connections: u32) -> Self {
+        Self::start_with(fixture, instances, POOLER_HOST, |args| args.connections = connections)
     }
 
     /// Starts a pooler at the address numbered `host`, with arguments that `adjust` may change.
-    pub fn start_with(bed: &Bed, instances: u8, host: u8, adjust: impl FnOnce(&mut Args)) -> Self {
-        let program = std::process::Command::new("pgbouncer")
+    pub fn start_with(fixture: &Fixture, instances: u8, host: u8, adjust: impl FnOnce(&mut Args)) -> Self {
+        let version = std::process::Command::new("pgbouncer")
             .arg("--version")
             .output();
-        program.expect("pgbouncer: install the package pgbouncer");
-        let place = bed.dir.path().join(format!("pooler-{host}"));
-        let [app, tls, run_dir] = ["app", "tls", "run"].map(|name| place.join(name));
-        for folder in [&app, &run_dir] {
-            std::fs::create_dir_all(folder).unwrap();
+        version.expect("pgbouncer: install the package pgbouncer");
+        let pooler_dir = fixture.dir.path().join(format!("pooler-{host}"));
+        let [app, tls, run_dir] = ["app", "tls", "run"].map(|name| pooler_dir.join(name));
+        for dir in [&app, &run_dir] {
+            std::fs::create_dir_all(dir).unwrap();
         }
         let hosts: Vec<String> = (1..=instances)
-            .map(|n| format!("{}:{PORT}", bed.address(n)))
+            .map(|n| format!("{}:{PORT}", fixture.address(n)))
             .collect();
         for (name, text) in [
             ("username", "app"),
@@ -53,20 +53,20 @@ impl Pooler {
         ] {
             std::fs::write(app.join(name), text).unwrap();
         }
-        bed.authority.issue_for(&tls, &["s-pooler"]);
-        let at = |port| SocketAddr::new(bed.address(host), port);
+        fixture.ca.write_tls_secret_for(&tls, &["s-pooler"]);
+        let socket_addr = |port| SocketAddr::new(fixture.address(host), port);
         let mut args = Args {
             server: "s-rw".into(),
             connections: 1,
             app,
-            roles: place.join("roles"),
+            roles: pooler_dir.join("roles"),
             tls,
             run_dir,
-            listen: at(PORT),
-            http: at(18008),
+            listen: socket_addr(PORT),
+            http: socket_addr(18008),
             instances_http: 18008,
             peers: Vec::new(),
-            address: Some(bed.address(host)),
+            address: Some(fixture.address(host)),
             ignore_startup_parameters: Vec::new(),
             track_extra_parameters: Vec::new(),
             pgbouncer: None,
@@ -85,7 +85,7 @@ impl Pooler {
         }
     }
 
-    pub async fn end(self) {
+    pub async fn shut_down(self) {
         drop(self.stop);
         self.task.await.unwrap().unwrap();
     }
@@ -93,19 +93,19 @@ impl Pooler {
 
 /// Starts PgBouncer with the pooler's configuration, but connected directly to the primary instead
 /// of through the proxy.
-pub fn bare(bed: &Bed, primary: &Node) -> tokio::process::Child {
-    let (from, place) = (
-        bed.dir.path().join(format!("pooler-{HOST}/run")),
-        bed.dir.path().join("bare"),
+pub fn start_plain_pgbouncer(fixture: &Fixture, primary: &Node) -> tokio::process::Child {
+    let (pooler_run_dir, dir) = (
+        fixture.dir.path().join(format!("pooler-{POOLER_HOST}/run")),
+        fixture.dir.path().join("bare"),
     );
-    std::fs::create_dir_all(&place).unwrap();
-    let text = std::fs::read_to_string(from.join("pgbouncer.ini")).unwrap();
+    std::fs::create_dir_all(&dir).unwrap();
+    let text = std::fs::read_to_string(pooler_run_dir.join("pgbouncer.ini")).unwrap();
     let lines = text.lines().map(|line| match line.split(' ').next() {
         Some("*") => format!("* = host={} port={PORT}", primary.config.address),
-        Some("listen_addr") => format!("listen_addr = {}", bed.address(BARE)),
-        Some("unix_socket_dir") => format!("unix_socket_dir = {}", place.display()),
+        Some("listen_addr") => format!("listen_addr = {}", fixture.address(PLAIN_PGBOUNCER_HOST)),
+        Some("unix_socket_dir") => format!("unix_socket_dir = {}", dir.display()),
         Some("server_tls_sslmode") => {
-            let ca = bed.path(1, "tls/ca.crt");
+            let ca = fixture.path(1, "tls/ca.crt");
             format!(
                 "server_tls_sslmode = verify-ca\nserver_tls_ca_file = {}",
                 ca.display()
@@ -113,7 +113,7 @@ pub fn bare(bed: &Bed, primary: &Node) -> tokio::process::Child {
         }
         _ => line.to_owned(),
     });
-    let file = place.join("pgbouncer.ini");
+    let file = dir.join("pgbouncer.ini");
     std::fs::write(&file, lines.collect::<Vec<_>>().join("\n")).unwrap();
     let mut command = tokio::process::Command::new("pgbouncer");
     command.arg(&file).kill_on_drop(true).spawn().unwrap()
@@ -121,45 +121,45 @@ pub fn bare(bed: &Bed, primary: &Node) -> tokio::process::Child {
 
 /// A statement that returned an error.
 #[derive(Debug)]
-pub struct Failed {
-    pub begun: Instant,
-    pub ended: Instant,
-    pub words: String,
+pub struct FailedStatement {
+    pub started_at: Instant,
+    pub failed_at: Instant,
+    pub message: String,
 }
 
 /// The results of one client's statements.
-struct Outcome {
-    done: Vec<i64>,
-    failed: Vec<Failed>,
-    longest: Duration,
+struct ClientResults {
+    acknowledged: Vec<i64>,
+    failed: Vec<FailedStatement>,
+    max_latency: Duration,
 }
 
 /// Clients that each insert rows one at a time through the pooler, and reconnect only after an
 /// error.
-pub struct Clients {
+pub struct PoolerClients {
     stop: watch::Sender<bool>,
-    tasks: JoinSet<Outcome>,
-    written: Arc<AtomicI64>,
+    tasks: JoinSet<ClientResults>,
+    attempted: Arc<AtomicI64>,
 }
 
-impl Clients {
+impl PoolerClients {
     /// Starts the clients. Each one sleeps for `interval` between statements.
-    pub fn start(bed: &Bed, pause: Duration) -> Self {
+    pub fn start(fixture: &Fixture, interval: Duration) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let (mut tasks, written) = (JoinSet::new(), Arc::new(AtomicI64::new(0)));
-        let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
-        for _ in 0..CLIENTS {
-            let (ca, stopped, written, address) = (
+        let (mut tasks, attempted) = (JoinSet::new(), Arc::new(AtomicI64::new(0)));
+        let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
+        for _ in 0..CLIENT_COUNT {
+            let (ca, stopped, attempted, address) = (
                 ca.clone(),
                 stopped.clone(),
-                written.clone(),
-                bed.address(HOST),
+                attempted.clone(),
+                fixture.address(POOLER_HOST),
             );
             tasks.spawn(async move {
-                let mut outcome = Outcome {
-                    done: Vec::new(),
+                let mut results = ClientResults {
+                    acknowledged: Vec::new(),
                     failed: Vec::new(),
-                    longest: Duration::ZERO,
+                    max_latency: Duration::ZERO,
                 };
                 let mut client = None;
                 while !*stopped.borrow() {
@@ -167,64 +167,64 @@ impl Clients {
                         client = connect("s-pooler", address, &ca).await;
                     }
                     let Some(session) = &client else { continue };
-                    let (key, begun) =
-                        (written.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
+                    let (key, started_at) =
+                        (attempted.fetch_add(1, Ordering::Relaxed) + 1, Instant::now());
                     // Use the simple protocol, because transaction pooling does not keep prepared
                     // statements.
                     match session
                         .simple_query(&format!("INSERT INTO t VALUES ({key})"))
                         .await
                     {
-                        Ok(_) => outcome.done.push(key),
+                        Ok(_) => results.acknowledged.push(key),
                         Err(e) => {
-                            outcome.failed.push(Failed {
-                                begun,
-                                ended: Instant::now(),
-                                words: e
+                            results.failed.push(FailedStatement {
+                                started_at,
+                                failed_at: Instant::now(),
+                                message: e
                                     .as_db_error()
                                     .map_or_else(|| e.to_string(), |e| e.message().to_owned()),
                             });
                             client = None;
                         }
                     }
-                    outcome.longest = outcome.longest.max(begun.elapsed());
-                    tokio::time::sleep(pause).await;
+                    results.max_latency = results.max_latency.max(started_at.elapsed());
+                    tokio::time::sleep(interval).await;
                 }
-                outcome
+                results
             });
         }
         Self {
             stop,
             tasks,
-            written,
+            attempted,
         }
     }
 
     /// Waits until the clients have started `count` more statements.
-    pub async fn until_more(&self, count: i64) {
-        let begin = self.written.load(Ordering::Relaxed);
-        until("clients write", async || {
-            self.written.load(Ordering::Relaxed) >= begin + count
+    pub async fn wait_for_statements(&self, count: i64) {
+        let initial = self.attempted.load(Ordering::Relaxed);
+        wait_until("clients write", async || {
+            self.attempted.load(Ordering::Relaxed) >= initial + count
         })
         .await;
     }
 
     /// Stops the clients and asserts that every acknowledged row exists. Returns the failed
     /// statements and the highest latency.
-    pub async fn finish(self, node: &Node) -> (Vec<Failed>, Duration) {
+    pub async fn finish(self, node: &Node) -> (Vec<FailedStatement>, Duration) {
         self.stop.send_replace(true);
-        let all = self.tasks.join_all().await;
-        let there = node
+        let results = self.tasks.join_all().await;
+        let stored = node
             .sql_in("app", "SELECT string_agg(v::text, ',') FROM t")
             .await
             .unwrap();
-        let there: BTreeSet<i64> = there.split(',').map(|v| v.parse().unwrap()).collect();
-        let lost = all
+        let stored: BTreeSet<i64> = stored.split(',').map(|v| v.parse().unwrap()).collect();
+        let lost = results
             .iter()
-            .flat_map(|o| &o.done)
-            .find(|key| !there.contains(key));
+            .flat_map(|o| &o.acknowledged)
+            .find(|key| !stored.contains(key));
         assert_eq!(lost, None, "an acknowledged row was lost");
-        let longest = all.iter().map(|o| o.longest).max().unwrap();
-        (all.into_iter().flat_map(|o| o.failed).collect(), longest)
+        let max_latency = results.iter().map(|o| o.max_latency).max().unwrap();
+        (results.into_iter().flat_map(|o| o.failed).collect(), max_latency)
     }
 }

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 
 #[derive(Clone, Debug, Default)]
-pub struct Witness(Arc<Mutex<State>>);
+pub struct FakeWitness(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -20,33 +20,33 @@ struct State {
     version: u64,
     reads: u64,
     writes: u64,
-    away: bool,
+    unavailable: bool,
 }
 
 impl State {
-    fn next(&mut self) -> Option<String> {
+    fn next_version(&mut self) -> Option<String> {
         self.version += 1;
         Some(self.version.to_string())
     }
 }
 
-impl Witness {
+impl FakeWitness {
     /// Creates an empty ConfigMap, as the operator does.
-    pub fn make(&self, uid: &str) {
+    pub fn create(&self, uid: &str) {
         let mut state = self.0.lock().unwrap();
         let mut object = ConfigMap::default();
         object.metadata.uid = Some(uid.to_owned());
-        object.metadata.resource_version = state.next();
+        object.metadata.resource_version = state.next_version();
         state.object = Some(object);
     }
 
     /// Makes reads and writes fail with "connection refused", or succeed again.
-    pub fn away(&self, away: bool) {
-        self.0.lock().unwrap().away = away;
+    pub fn set_unavailable(&self, unavailable: bool) {
+        self.0.lock().unwrap().unavailable = unavailable;
     }
 
     /// Returns the number of reads and of writes so far.
-    pub fn count(&self) -> (u64, u64) {
+    pub fn request_counts(&self) -> (u64, u64) {
         let state = self.0.lock().unwrap();
         (state.reads, state.writes)
     }
@@ -58,11 +58,11 @@ impl Witness {
     }
 }
 
-impl WitnessStorage for Witness {
+impl WitnessStorage for FakeWitness {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async {
             let mut state = self.0.lock().unwrap();
-            ensure!(!state.away, "connection refused");
+            ensure!(!state.unavailable, "connection refused");
             state.reads += 1;
             Ok(state.object.clone())
         }
@@ -72,17 +72,17 @@ impl WitnessStorage for Witness {
     fn replace(&self, mut object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>> {
         async move {
             let mut state = self.0.lock().unwrap();
-            ensure!(!state.away, "connection refused");
-            let same = state.object.as_ref().is_some_and(|now| {
-                now.metadata.uid == object.metadata.uid
-                    && now.metadata.resource_version == object.metadata.resource_version
+            ensure!(!state.unavailable, "connection refused");
+            let unchanged = state.object.as_ref().is_some_and(|current| {
+                current.metadata.uid == object.metadata.uid
+                    && current.metadata.resource_version == object.metadata.resource_version
             });
-            if same {
-                object.metadata.resource_version = state.next();
+            if unchanged {
+                object.metadata.resource_version = state.next_version();
                 state.object = Some(object);
                 state.writes += 1;
             }
-            Ok(same)
+            Ok(unchanged)
         }
         .boxed()
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{Bed, Node, PASSWORD, PORT};
+use super::{Fixture, Node, PASSWORD, PORT};
 
 /// A background client that inserts a row every few milliseconds.
 pub struct Writer {
@@ -19,48 +19,48 @@ pub struct Writer {
 
 impl Writer {
     /// Starts writing to the primary among instances 1 to `instances`.
-    pub fn start(bed: &Bed, instances: u8) -> Self {
-        Self::over(bed, 1..=instances)
+    pub fn start(fixture: &Fixture, instances: u8) -> Self {
+        Self::start_on(fixture, 1..=instances)
     }
 
     /// Starts writing to the primary among the instances with these numbers.
-    pub fn over(bed: &Bed, instances: impl IntoIterator<Item = u8>) -> Self {
+    pub fn start_on(fixture: &Fixture, instances: impl IntoIterator<Item = u8>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let instances = instances.into_iter();
-        let hosts = instances.map(|n| (format!("s-{n}"), bed.address(n)));
+        let hosts = instances.map(|n| (format!("s-{n}"), fixture.address(n)));
         let hosts = hosts.collect();
-        let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
-        let task = tokio::spawn(write(hosts, ca, stopped));
+        let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
+        let task = tokio::spawn(write_loop(hosts, ca, stopped));
         Self { stop, task }
     }
 
     /// Stops the writer and asserts that every acknowledged row exists exactly once. Returns the
     /// longest gap between acknowledgments.
-    pub async fn finish(self, what: &str, node: &Node) -> Duration {
+    pub async fn finish(self, label: &str, node: &Node) -> Duration {
         self.stop.send_replace(true);
         let (acknowledged, gap) = self.task.await.unwrap();
-        println!("{what}: {} rows, longest gap {gap:?}", acknowledged.len());
+        println!("{label}: {} rows, longest gap {gap:?}", acknowledged.len());
         assert!(!acknowledged.is_empty());
         let sql = "SELECT string_agg(v::text, ',' ORDER BY v) FROM t WHERE v > 0";
-        let all = node.sql_in("app", sql).await.unwrap();
-        let there: Vec<i64> = all.split(',').map(|v| v.parse().unwrap()).collect();
+        let output = node.sql_in("app", sql).await.unwrap();
+        let stored: Vec<i64> = output.split(',').map(|v| v.parse().unwrap()).collect();
         let lost: Vec<&i64> = acknowledged
             .iter()
-            .filter(|k| there.binary_search(k).is_err())
+            .filter(|k| stored.binary_search(k).is_err())
             .collect();
         assert!(lost.is_empty(), "acknowledged rows were lost: {lost:?}");
-        assert!(there.windows(2).all(|w| w[0] < w[1]), "a row was written twice");
+        assert!(stored.windows(2).all(|w| w[0] < w[1]), "a row was written twice");
         gap
     }
 }
 
-async fn write(
+async fn write_loop(
     hosts: Vec<(String, IpAddr)>,
     ca: Vec<u8>,
     stopped: watch::Receiver<bool>,
 ) -> (Vec<i64>, Duration) {
     let mut acknowledged = Vec::new();
-    let (mut gap, mut last) = (Duration::ZERO, Instant::now());
+    let (mut gap, mut last_ack) = (Duration::ZERO, Instant::now());
     let mut key = 0_i64;
     let mut client: Option<tokio_postgres::Client> = None;
     while !*stopped.borrow() {
@@ -82,8 +82,8 @@ async fn write(
         match tokio::time::timeout(Duration::from_secs(1), insert).await {
             Ok(Ok(1)) => {
                 acknowledged.push(key);
-                gap = gap.max(last.elapsed());
-                last = Instant::now();
+                gap = gap.max(last_ack.elapsed());
+                last_ack = Instant::now();
             }
             _ => client = None,
         }

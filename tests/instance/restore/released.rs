@@ -15,7 +15,7 @@ use super::*;
 
 const KEY_ENTRY: &str = "key.txt";
 const TARGET_ENTRY: &str = "recovery-target.txt";
-const BUCKET_FOLDER: &str = "bucket/";
+const BUCKET_ENTRY_PREFIX: &str = "bucket/";
 
 const SCHEMA_SQL: &str = "\
     CREATE TABLE customer (id text PRIMARY KEY); \
@@ -35,13 +35,13 @@ const RULES: &str = r#"[
 
 fn workflow_access() -> Vec<RightsAccess> {
     let mut tables =
-        Vec::from(["customer", "booking", "ticket"].map(|name| table(name, true, &[])));
-    tables.push(table("invoice", false, &["payer", "address"]));
-    wanted(tables)
+        Vec::from(["customer", "booking", "ticket"].map(|name| table_access(name, true, &[])));
+    tables.push(table_access("invoice", false, &["payer", "address"]));
+    consumers_access(tables)
 }
 
-async fn until_ledger_is_current(node: &Node) {
-    until("the ledger has the current schema", async || {
+async fn wait_for_current_ledger(node: &Node) {
+    wait_until("the ledger has the current schema", async || {
         let version = "SELECT max(version) FROM ledger.schema_version";
         node.sql_in("rights-consumers", version).await == Ok(SCHEMA_VERSION.to_string())
     })
@@ -50,20 +50,20 @@ async fn until_ledger_is_current(node: &Node) {
 
 /// Backs up a store with the current code and returns the archive.
 async fn create_archive() -> Vec<u8> {
-    let bed = Bed::new(1, "Preferred");
-    let backups = Backups::new(&bed, 1).await;
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+    let fixture = Fixture::new(1, "Preferred");
+    let backups = BackupFixture::new(&fixture, 1).await;
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     node.app_sql(SCHEMA_SQL).await.unwrap();
-    ask(&bed, workflow_access());
-    until_ledger_is_current(&node).await;
-    until("the erasure journal exists", async || {
+    request_access(&fixture, workflow_access());
+    wait_for_current_ledger(&node).await;
+    wait_until("the erasure journal exists", async || {
         let journal = "SELECT count(*) FROM domicile.erased";
         node.sql_in("app", journal).await.is_ok()
     })
     .await;
     // Zoe registers again before the backup, so a restore must keep her.
-    erase_by(&node, RULES, &["zoe".to_owned()]).await;
+    erase_with_rules(&node, RULES, &["zoe".to_owned()]).await;
     node.app_sql("INSERT INTO customer VALUES ('zoe')")
         .await
         .unwrap();
@@ -71,16 +71,16 @@ async fn create_archive() -> Vec<u8> {
         .sql("SELECT pg_walfile_name(pg_switch_wal())")
         .await
         .unwrap();
-    let lineage = backups.make(&bed, "s-1").await;
+    let lineage = backups.take_base_backup(&fixture, "s-1").await;
     node.app_sql("INSERT INTO customer VALUES ('dan')")
         .await
         .unwrap();
-    let target = node.sql(NOW).await.unwrap();
+    let target = node.sql(NOW_SQL).await.unwrap();
     node.app_sql("INSERT INTO customer VALUES ('after the target')")
         .await
         .unwrap();
-    erase_by(&node, RULES, &["eva".to_owned()]).await;
-    until_archived(&node, &lineage).await;
+    erase_with_rules(&node, RULES, &["eva".to_owned()]).await;
+    wait_for_archive(&node, &lineage).await;
     node.stop().await;
 
     let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
@@ -91,7 +91,7 @@ async fn create_archive() -> Vec<u8> {
     };
     add(KEY_ENTRY, backups.key.private().as_bytes());
     add(TARGET_ENTRY, target.as_bytes());
-    let bucket = backups.minio.bucket(FOLDER);
+    let bucket = backups.minio.bucket(STORE_PREFIX);
     for object in bucket.list("", "").await.unwrap() {
         // WAL from before the base backup only adds to the size, and retention deletes it anyway.
         let file = object.name.rsplit('/').next().unwrap();
@@ -100,7 +100,7 @@ async fn create_archive() -> Vec<u8> {
             continue;
         }
         let content = bucket.get(&object.name, 64 << 20).await.unwrap().unwrap();
-        add(&format!("{BUCKET_FOLDER}{}", object.name), &content);
+        add(&format!("{BUCKET_ENTRY_PREFIX}{}", object.name), &content);
     }
     archive.finish().unwrap().into_inner()
 }
@@ -115,24 +115,24 @@ async fn assert_restores(archive: &[u8]) {
         entries.insert(entry.name().to_owned(), content);
     }
     let text = |name: &str| String::from_utf8(entries[name].clone()).unwrap();
-    let bed = Bed::new(1, "Preferred");
-    let backups = Backups::new(&bed, 0).await;
-    let bucket = backups.minio.bucket(FOLDER);
+    let fixture = Fixture::new(1, "Preferred");
+    let backups = BackupFixture::new(&fixture, 0).await;
+    let bucket = backups.minio.bucket(STORE_PREFIX);
     for (name, content) in &entries {
-        if let Some(name) = name.strip_prefix(BUCKET_FOLDER) {
+        if let Some(name) = name.strip_prefix(BUCKET_ENTRY_PREFIX) {
             bucket.put(name, content.clone()).await.unwrap();
         }
     }
-    let order = Backups::order(RecoveryTarget::Time(text(TARGET_ENTRY).parse().unwrap()));
+    let request = BackupFixture::restore_request(RecoveryTarget::Time(text(TARGET_ENTRY).parse().unwrap()));
     let restored = backups
-        .restore_with_key(&bed, &order, &text(KEY_ENTRY))
+        .restore_with_key(&fixture, &request, &text(KEY_ENTRY))
         .await
         .unwrap();
     assert_eq!((restored.listed, restored.erased, restored.left), (1, 1, 0));
 
-    ask(&bed, workflow_access());
-    let node = bed.start(1);
-    bed.until_ready(1).await;
+    request_access(&fixture, workflow_access());
+    let node = fixture.start(1);
+    fixture.wait_for_ready(1).await;
     for (table, expected) in [
         ("customer", "(bob) (dan) (zoe)"),
         ("booking", "(2,bob)"),
@@ -142,7 +142,7 @@ async fn assert_restores(archive: &[u8]) {
         let rows = format!("SELECT string_agg(t::text, ' ' ORDER BY id) FROM {table} t");
         assert_eq!(node.app_sql(&rows).await.as_deref(), Ok(expected));
     }
-    until_ledger_is_current(&node).await;
+    wait_for_current_ledger(&node).await;
     let audit = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'restored'";
     assert_eq!(
         node.sql_in("rights-consumers", audit).await.as_deref(),
@@ -151,8 +151,8 @@ async fn assert_restores(archive: &[u8]) {
 }
 
 #[tokio::test]
-async fn a_backup_of_19dc5ed_restores_and_replays_its_erasure_journal() {
-    let version = Command::new(bin().join("postgres"))
+async fn backup_from_19dc5ed_restores_and_replays_erasure_journal() {
+    let version = Command::new(postgres_bin_dir().join("postgres"))
         .arg("--version")
         .output()
         .await;
@@ -165,7 +165,7 @@ async fn a_backup_of_19dc5ed_restores_and_replays_its_erasure_journal() {
 
 #[tokio::test]
 #[ignore = "make soak: creates the backup fixture for a release"]
-async fn a_backup_fixture_of_the_current_code_restores() {
+async fn backup_fixture_of_current_code_restores() {
     let archive = create_archive().await;
     if let Some(path) = std::env::var_os("DOMICILE_RECORD_BACKUP") {
         std::fs::write(path, &archive).unwrap();

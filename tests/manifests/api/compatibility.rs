@@ -51,60 +51,60 @@ const RELEASES: [(&str, &[&str]); 3] = [
 ];
 
 /// Returns every change in the `new` CRD that is incompatible with the `old` one.
-fn breaks(old: &Value, new: &Value) -> Vec<String> {
-    let mut out = Vec::new();
-    for what in [
+fn breaking_changes(old: &Value, new: &Value) -> Vec<String> {
+    let mut findings = Vec::new();
+    for pointer in [
         "/spec/group",
         "/spec/scope",
         "/spec/names/kind",
         "/spec/names/plural",
     ] {
-        if old.pointer(what) != new.pointer(what) {
-            out.push(format!("{what} changed"));
+        if old.pointer(pointer) != new.pointer(pointer) {
+            findings.push(format!("{pointer} changed"));
         }
     }
-    let list = |crd: &Value, at: &str| {
-        crd.pointer(at)
+    let array_at = |crd: &Value, array_pointer: &str| {
+        crd.pointer(array_pointer)
             .and_then(Value::as_array)
             .cloned()
             .unwrap_or_default()
     };
-    for short in list(old, "/spec/names/shortNames") {
-        if !list(new, "/spec/names/shortNames").contains(&short) {
-            out.push(format!("short name {short} is gone"));
+    for short_name in array_at(old, "/spec/names/shortNames") {
+        if !array_at(new, "/spec/names/shortNames").contains(&short_name) {
+            findings.push(format!("short name {short_name} is gone"));
         }
     }
-    for version in list(old, "/spec/versions") {
+    for version in array_at(old, "/spec/versions") {
         if version["served"] != true {
             continue;
         }
         let name = version["name"].as_str().unwrap_or_default();
-        let Some(successor) = list(new, "/spec/versions")
+        let Some(successor) = array_at(new, "/spec/versions")
             .into_iter()
             .find(|v| v["name"] == version["name"] && v["served"] == true)
         else {
-            out.push(format!("version {name} isn't served any more"));
+            findings.push(format!("version {name} isn't served any more"));
             continue;
         };
         for subresource in version["subresources"].as_object().into_iter().flatten() {
             if successor["subresources"].get(subresource.0).is_none() {
-                out.push(format!("{name}: subresource {} is gone", subresource.0));
+                findings.push(format!("{name}: subresource {} is gone", subresource.0));
             }
         }
         let schema = |v: &Value| v["schema"]["openAPIV3Schema"].clone();
-        compare(name, &schema(&version), &schema(&successor), &mut out);
+        compare_schemas(name, &schema(&version), &schema(&successor), &mut findings);
     }
-    out
+    findings
 }
 
-fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
+fn compare_schemas(path: &str, old: &Value, new: &Value, findings: &mut Vec<String>) {
     // Widening a string or an integer to int-or-string is compatible.
-    let either = new["x-kubernetes-int-or-string"] == true
+    let widened_to_int_or_string = new["x-kubernetes-int-or-string"] == true
         && (old["type"] == "string" || old["type"] == "integer");
-    if !either {
+    if !widened_to_int_or_string {
         for keyword in ["type", "x-kubernetes-int-or-string"] {
             if old.get(keyword) != new.get(keyword) {
-                out.push(format!("{path}: {keyword} changed"));
+                findings.push(format!("{path}: {keyword} changed"));
             }
         }
     }
@@ -118,26 +118,26 @@ fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
         "x-kubernetes-embedded-resource",
     ] {
         // Adding a default is compatible, provided that the field stays optional.
-        let added = keyword == "default" && old.get(keyword).is_none();
-        if !added && old.get(keyword) != new.get(keyword) {
-            out.push(format!("{path}: {keyword} changed"));
+        let is_new_default = keyword == "default" && old.get(keyword).is_none();
+        if !is_new_default && old.get(keyword) != new.get(keyword) {
+            findings.push(format!("{path}: {keyword} changed"));
         }
     }
     if old["nullable"] == true && new["nullable"] != true {
-        out.push(format!("{path}: null isn't allowed any more"));
+        findings.push(format!("{path}: null isn't allowed any more"));
     }
     if let Some(pattern) = new["pattern"].as_str()
         && !old["pattern"]
             .as_str()
-            .is_some_and(|before| allows_all_of(pattern, before))
+            .is_some_and(|before| pattern_accepts_all_of(pattern, before))
     {
-        out.push(format!("{path}: pattern is new or narrower: {pattern}"));
+        findings.push(format!("{path}: pattern is new or narrower: {pattern}"));
     }
-    bounds(path, old, new, out);
+    compare_bounds(path, old, new, findings);
     if let Some(allowed) = new["enum"].as_array() {
         match old["enum"].as_array() {
-            None => out.push(format!("{path}: enum is new")),
-            Some(before) => out.extend(
+            None => findings.push(format!("{path}: enum is new")),
+            Some(before) => findings.extend(
                 before
                     .iter()
                     .filter(|value| !allowed.contains(value))
@@ -155,7 +155,7 @@ fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
             .collect()
     };
     for rule in rules(new).difference(&rules(old)) {
-        out.push(format!("{path}: rule is new or changed: {rule}"));
+        findings.push(format!("{path}: rule is new or changed: {rule}"));
     }
     let required = |schema: &Value| -> BTreeSet<String> {
         let names = schema["required"].as_array().into_iter().flatten();
@@ -164,39 +164,39 @@ fn compare(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
             .collect()
     };
     for name in required(new).difference(&required(old)) {
-        out.push(format!("{path}.{name}: is required now"));
+        findings.push(format!("{path}.{name}: is required now"));
     }
     for (name, before) in old["properties"].as_object().into_iter().flatten() {
         match new["properties"].get(name) {
-            Some(after) => compare(&format!("{path}.{name}"), before, after, out),
-            None => out.push(format!("{path}.{name}: is gone")),
+            Some(after) => compare_schemas(&format!("{path}.{name}"), before, after, findings),
+            None => findings.push(format!("{path}.{name}: is gone")),
         }
     }
     for (inner, suffix) in [("items", "[]"), ("additionalProperties", "{}")] {
         match (old.get(inner), new.get(inner)) {
-            (Some(before), Some(after)) => compare(&format!("{path}{suffix}"), before, after, out),
-            (Some(_), None) => out.push(format!("{path}{suffix}: is gone")),
+            (Some(before), Some(after)) => compare_schemas(&format!("{path}{suffix}"), before, after, findings),
+            (Some(_), None) => findings.push(format!("{path}{suffix}: is gone")),
             _ => {}
         }
     }
 }
 
 /// Returns whether the `new` pattern matches 500 strings generated from the `old` pattern.
-fn allows_all_of(new: &str, old: &str) -> bool {
+fn pattern_accepts_all_of(new: &str, old: &str) -> bool {
     // The generator does not support anchors.
-    let inner = old.strip_prefix('^').and_then(|old| old.strip_suffix('$'));
-    let (Some(Ok(texts)), Ok(new)) = (inner.map(string_regex), Regex::new(new)) else {
+    let unanchored = old.strip_prefix('^').and_then(|old| old.strip_suffix('$'));
+    let (Some(Ok(strategy)), Ok(new)) = (unanchored.map(string_regex), Regex::new(new)) else {
         return false;
     };
     let mut runner = TestRunner::deterministic();
     (0..500).all(|_| {
-        let text = texts.new_tree(&mut runner).expect("a string that matches the pattern");
+        let text = strategy.new_tree(&mut runner).expect("a string that matches the pattern");
         new.is_match(&text.current())
     })
 }
 
-fn bounds(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
-    for (keyword, upper) in [
+fn compare_bounds(path: &str, old: &Value, new: &Value, findings: &mut Vec<String>) {
+    for (keyword, is_upper_bound) in [
         ("maxLength", true),
         ("maxItems", true),
         ("maxProperties", true),
@@ -209,40 +209,40 @@ fn bounds(path: &str, old: &Value, new: &Value, out: &mut Vec<String>) {
         let tighter = match (old[keyword].as_f64(), new[keyword].as_f64()) {
             (_, None) => false,
             (None, Some(_)) => true,
-            (Some(before), Some(after)) => (after < before) == upper && after != before,
+            (Some(before), Some(after)) => (after < before) == is_upper_bound && after != before,
         };
         if tighter {
-            out.push(format!("{path}: {keyword} is tighter"));
+            findings.push(format!("{path}: {keyword} is tighter"));
         }
     }
     for keyword in ["exclusiveMaximum", "exclusiveMinimum", "uniqueItems"] {
         if new[keyword] == true && old[keyword] != true {
-            out.push(format!("{path}: {keyword} is new"));
+            findings.push(format!("{path}: {keyword} is new"));
         }
     }
 }
 
 /// Returns the breaking changes between the released CRDs in `dir` and the current ones.
-fn found(folder: &Path, kinds: &[&str], today: &[Value]) -> anyhow::Result<BTreeSet<String>> {
+fn breaking_changes_since_release(dir: &Path, plurals: &[&str], current_crds: &[Value]) -> anyhow::Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
-    for plural in kinds {
-        let file = folder.join(format!("domicile.dev_{plural}.yaml"));
+    for plural in plurals {
+        let file = dir.join(format!("domicile.dev_{plural}.yaml"));
         let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         let old: Value = serde_yaml::from_str(&text)?;
-        let new = today
+        let new = current_crds
             .iter()
             .find(|crd| crd["metadata"]["name"] == old["metadata"]["name"])
             .with_context(|| format!("the CRD for {plural} was removed"))?;
-        found.extend(breaks(&old, new).iter().map(|b| format!("{plural}: {b}")));
+        found.extend(breaking_changes(&old, new).iter().map(|b| format!("{plural}: {b}")));
     }
     Ok(found)
 }
 
 /// Returns the findings that the release's differences file explains as harmless. The file does not
 /// exist if there are none.
-fn explained(release: &str) -> anyhow::Result<BTreeSet<String>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/manifests/api/differences");
-    let text = fs::read_to_string(folder.join(format!("{release}.yaml"))).unwrap_or_default();
+fn explained_findings(release: &str) -> anyhow::Result<BTreeSet<String>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/manifests/api/differences");
+    let text = fs::read_to_string(dir.join(format!("{release}.yaml"))).unwrap_or_default();
     let by_reason: Option<BTreeMap<String, BTreeSet<String>>> = serde_yaml::from_str(&text)?;
     Ok(by_reason
         .unwrap_or_default()
@@ -252,36 +252,36 @@ fn explained(release: &str) -> anyhow::Result<BTreeSet<String>> {
 }
 
 #[test]
-fn nothing_released_is_broken() -> anyhow::Result<()> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("crds/released");
-    let kept: BTreeSet<String> = fs::read_dir(&folder)?
+fn crds_are_compatible_with_all_releases() -> anyhow::Result<()> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("crds/released");
+    let release_dirs: BTreeSet<String> = fs::read_dir(&dir)?
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect::<anyhow::Result<_>>()?;
     let listed = RELEASES.map(|(release, _)| release.to_owned());
-    assert_eq!(kept, BTreeSet::from(listed), "{}", folder.display());
-    let today = super::crds();
-    for (release, kinds) in RELEASES {
-        let folder = folder.join(release);
-        let found = found(&folder, kinds, &today)?;
-        let explained = explained(release)?;
+    assert_eq!(release_dirs, BTreeSet::from(listed), "{}", dir.display());
+    let current_crds = super::crds();
+    for (release, plurals) in RELEASES {
+        let dir = dir.join(release);
+        let found = breaking_changes_since_release(&dir, plurals, &current_crds)?;
+        let explained = explained_findings(release)?;
         // Format the findings as they would appear in the differences file.
-        let lines = |some: &BTreeSet<String>, others| -> String {
-            let some = some.difference(others);
-            some.map(|finding| format!("- {finding:?}\n")).collect()
+        let format_difference = |findings: &BTreeSet<String>, excluded| -> String {
+            let findings = findings.difference(excluded);
+            findings.map(|finding| format!("- {finding:?}\n")).collect()
         };
         assert!(
             found == explained,
             "Objects of {release} may be rejected:\n{}Relax the change, or add a new API version. If no object is lost, say \
              why in tests/manifests/api/differences/{release}.yaml. Listed there but no longer found:\n{}",
-            lines(&found, &explained),
-            lines(&explained, &found)
+            format_difference(&found, &explained),
+            format_difference(&explained, &found)
         );
     }
     Ok(())
 }
 
 /// Returns a small CRD for the tests to modify.
-fn released() -> Value {
+fn baseline_crd() -> Value {
     json!({
         "spec": {
             "group": "domicile.dev", "scope": "Namespaced",
@@ -311,17 +311,17 @@ fn released() -> Value {
     })
 }
 
-const SPEC: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
+const SPEC_POINTER: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
 
 /// Returns [`baseline_crd`] with the value at `pointer` replaced, or removed if `value` is null.
 /// The pointer is relative to [`SPEC_POINTER`] unless it starts with `//`.
-fn planted(at: &str, value: Value) -> Value {
-    let mut crd = released();
-    let full = match at.strip_prefix('/') {
+fn modified_crd(pointer: &str, value: Value) -> Value {
+    let mut crd = baseline_crd();
+    let absolute_pointer = match pointer.strip_prefix('/') {
         Some(rest) if rest.starts_with('/') => rest.to_owned(),
-        _ => format!("{SPEC}{at}"),
+        _ => format!("{SPEC_POINTER}{pointer}"),
     };
-    let (parent, key) = full.rsplit_once('/').expect("a pointer has a slash");
+    let (parent, key) = absolute_pointer.rsplit_once('/').expect("a pointer has a slash");
     let parent = crd.pointer_mut(parent).expect("the parent exists");
     let parent = parent.as_object_mut().expect("the parent is an object");
     if value.is_null() {
@@ -333,8 +333,8 @@ fn planted(at: &str, value: Value) -> Value {
 }
 
 #[test]
-fn every_break_is_found_once_and_named() {
-    for (at, value, found) in [
+fn reports_each_breaking_change_once() {
+    for (pointer, value, expected) in [
         ("//spec/group", json!("other.dev"), "/spec/group changed"),
         ("//spec/scope", json!("Cluster"), "/spec/scope changed"),
         (
@@ -490,18 +490,18 @@ fn every_break_is_found_once_and_named() {
             "rule is new or changed: false",
         ),
     ] {
-        let found_now = breaks(&released(), &planted(at, value.clone()));
-        assert_eq!(found_now.len(), 1, "{at} = {value}: {found_now:?}");
+        let findings = breaking_changes(&baseline_crd(), &modified_crd(pointer, value.clone()));
+        assert_eq!(findings.len(), 1, "{pointer} = {value}: {findings:?}");
         assert!(
-            found_now[0].contains(found),
-            "{at} = {value}: {found_now:?}"
+            findings[0].contains(expected),
+            "{pointer} = {value}: {findings:?}"
         );
     }
 }
 
 #[test]
-fn what_only_widens_is_no_break() {
-    for (at, value) in [
+fn accepts_changes_that_only_widen_schema() {
+    for (pointer, value) in [
         ("/properties/name/maxLength", json!(64)),
         ("/properties/name/maxLength", Value::Null),
         ("/properties/name/description", json!("Other words.")),
@@ -526,7 +526,7 @@ fn what_only_widens_is_no_break() {
         ),
         ("//spec/names/shortNames", json!(["th", "thg"])),
     ] {
-        let found = breaks(&released(), &planted(at, value.clone()));
-        assert!(found.is_empty(), "{at} = {value}: {found:?}");
+        let findings = breaking_changes(&baseline_crd(), &modified_crd(pointer, value.clone()));
+        assert!(findings.is_empty(), "{pointer} = {value}: {findings:?}");
     }
 }

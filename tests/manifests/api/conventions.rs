@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::crds;
 
 /// A subschema and its position in the CRD.
-pub struct Node<'a> {
+pub struct SchemaNode<'a> {
     /// The path as in `kubectl explain`, with `[]` for list items and `{}` for map values.
     path: String,
     schema: &'a Value,
@@ -20,8 +20,8 @@ pub struct Node<'a> {
     parent: Option<&'a Value>,
 }
 
-impl Node<'_> {
-    fn is(&self, kind: &str) -> bool {
+impl SchemaNode<'_> {
+    fn has_type(&self, kind: &str) -> bool {
         self.schema["type"] == kind
     }
 
@@ -30,54 +30,54 @@ impl Node<'_> {
         self.schema["x-kubernetes-int-or-string"] == true
     }
 
-    fn has(&self, keyword: &str) -> bool {
+    fn has_keyword(&self, keyword: &str) -> bool {
         self.schema.get(keyword).is_some()
     }
 
-    fn rules(&self) -> impl Iterator<Item = &Value> {
+    fn validation_rules(&self) -> impl Iterator<Item = &Value> {
         self.schema["x-kubernetes-validations"]
             .as_array()
             .into_iter()
             .flatten()
     }
 
-    pub fn strings<'a>(schema: &'a Value, keyword: &str) -> Vec<&'a str> {
-        let all = schema[keyword].as_array().into_iter().flatten();
-        all.filter_map(Value::as_str).collect()
+    pub fn string_array<'a>(schema: &'a Value, keyword: &str) -> Vec<&'a str> {
+        let values = schema[keyword].as_array().into_iter().flatten();
+        values.filter_map(Value::as_str).collect()
     }
 }
 
-fn walk<'a>(node: Node<'a>, out: &mut Vec<Node<'a>>) {
+fn collect_nodes<'a>(node: SchemaNode<'a>, nodes: &mut Vec<SchemaNode<'a>>) {
     let schema = node.schema;
-    let required = Node::strings(schema, "required");
+    let required = SchemaNode::string_array(schema, "required");
     for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
-        let child = Node {
+        let child = SchemaNode {
             path: format!("{}.{name}", node.path),
             schema: inner,
             property: Some((name, required.contains(&name.as_str()))),
             parent: Some(schema),
         };
-        walk(child, out);
+        collect_nodes(child, nodes);
     }
     for (keyword, suffix) in [("items", "[]"), ("additionalProperties", "{}")] {
         if let Some(inner) = schema.get(keyword) {
-            let child = Node {
+            let child = SchemaNode {
                 path: format!("{}{suffix}", node.path),
                 schema: inner,
                 property: None,
                 parent: Some(schema),
             };
-            walk(child, out);
+            collect_nodes(child, nodes);
         }
     }
-    out.push(node);
+    nodes.push(node);
 }
 
 /// Returns a description of the violation, if the node has one.
-type Check = fn(&Node<'_>) -> Option<String>;
+type ConventionCheck = fn(&SchemaNode<'_>) -> Option<String>;
 
 /// Boolean fields that will never need a third value, each with the reason.
-const BOOLEANS: [(&str, &str); 22] = [
+const ALLOWED_BOOLEANS: [(&str, &str); 22] = [
     (
         "BackupLocation.status.seen.versions",
         "an observation: the bucket keeps versions or doesn't",
@@ -169,7 +169,7 @@ const BOOLEANS: [(&str, &str); 22] = [
 ];
 
 /// Enums whose values are defined elsewhere and are therefore not PascalCase, each with the reason.
-const FOREIGN_ENUMS: [(&str, &str); 2] = [
+const EXTERNAL_ENUMS: [(&str, &str); 2] = [
     (
         "RightsWorkflow.spec.desk.secondPerson[]",
         "kinds of requests, as the gateway's API and tables write them",
@@ -182,13 +182,13 @@ const FOREIGN_ENUMS: [(&str, &str); 2] = [
 
 /// Fields that may be named `phase` although the conventions prefer conditions, each with the
 /// reason.
-const PHASES: [(&str, &str); 1] = [(
+const ALLOWED_PHASES: [(&str, &str); 1] = [(
     "FailoverDrill.status.phase",
     "steps of one run, always in the same order; how it ended is a condition",
 )];
 
 /// Mutually exclusive fields that have no discriminator, each with the reason.
-const PLAIN_ALTERNATIVES: [(&str, &str); 2] = [
+const UNDISCRIMINATED_UNIONS: [(&str, &str); 2] = [
     (
         "PrivacyDataStore.spec",
         "placement or clusters, which have a placement each: an older version rejects a store with clusters because placement is missing",
@@ -199,72 +199,72 @@ const PLAIN_ALTERNATIVES: [(&str, &str); 2] = [
     ),
 ];
 
-fn listed(list: &[(&str, &str)], node: &Node<'_>) -> bool {
-    list.iter().any(|(path, _)| *path == node.path)
+fn is_exempt(exemptions: &[(&str, &str)], node: &SchemaNode<'_>) -> bool {
+    exemptions.iter().any(|(path, _)| *path == node.path)
 }
 
 /// Returns each convention's name, its check, and a property that violates it when added to an
 /// otherwise valid spec.
-fn conventions() -> Vec<(&'static str, Check, Value)> {
-    let text = json!({"type": "string", "maxLength": 9});
+fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
+    let string_schema = json!({"type": "string", "maxLength": 9});
     vec![
         (
             "a list declares its list type and merge keys",
             |node| {
-                if !node.is("array") {
+                if !node.has_type("array") {
                     return None;
                 }
                 let items = &node.schema["items"];
-                let scalar = |schema: &Value| {
+                let is_scalar = |schema: &Value| {
                     !["object", "array"].contains(&schema["type"].as_str().unwrap_or("object"))
                 };
                 match node.schema["x-kubernetes-list-type"].as_str() {
                     Some("atomic") => None,
-                    Some("set") => (!scalar(items)).then(|| "a set has scalars only".to_owned()),
+                    Some("set") => (!is_scalar(items)).then(|| "a set has scalars only".to_owned()),
                     Some("map") => {
-                        let keys = Node::strings(node.schema, "x-kubernetes-list-map-keys");
-                        let required = Node::strings(items, "required");
-                        let good = |key: &&str| {
-                            required.contains(key) && scalar(&items["properties"][*key])
+                        let keys = SchemaNode::string_array(node.schema, "x-kubernetes-list-map-keys");
+                        let required = SchemaNode::string_array(items, "required");
+                        let is_valid_key = |key: &&str| {
+                            required.contains(key) && is_scalar(&items["properties"][*key])
                         };
-                        (keys.is_empty() || !keys.iter().all(good))
+                        (keys.is_empty() || !keys.iter().all(is_valid_key))
                             .then(|| "keys must be required scalars of the items".to_owned())
                     }
                     _ => Some("x-kubernetes-list-type is missing".to_owned()),
                 }
             },
             json!({"type": "array", "maxItems": 1, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"],
-                   "items": {"type": "object", "properties": {"name": text}}}),
+                   "items": {"type": "object", "properties": {"name": string_schema}}}),
         ),
         (
             "a list has maxItems",
             |node| {
-                (node.is("array") && !node.has("maxItems"))
+                (node.has_type("array") && !node.has_keyword("maxItems"))
                     .then(|| "maxItems is missing".to_owned())
             },
-            json!({"type": "array", "x-kubernetes-list-type": "atomic", "items": text}),
+            json!({"type": "array", "x-kubernetes-list-type": "atomic", "items": string_schema}),
         ),
         (
             "a string has maxLength, an enum or a format that bounds it",
             |node| {
-                let bounded = node.has("maxLength")
-                    || node.has("enum")
+                let bounded = node.has_keyword("maxLength")
+                    || node.has_keyword("enum")
                     || node.schema["format"] == "date-time";
-                let text = node.is("string") || node.is_int_or_string();
-                (text && !bounded).then(|| "maxLength is missing".to_owned())
+                let string_schema = node.has_type("string") || node.is_int_or_string();
+                (string_schema && !bounded).then(|| "maxLength is missing".to_owned())
             },
             json!({"type": "string"}),
         ),
         (
             "an object declares its fields, or is a bounded map of scalars or of lists of them",
             |node| {
-                if !node.is("object") {
+                if !node.has_type("object") {
                     return None;
                 }
                 let Some(values) = node.schema.get("additionalProperties") else {
-                    return (!node.has("properties")).then(|| "it declares no fields".to_owned());
+                    return (!node.has_keyword("properties")).then(|| "it declares no fields".to_owned());
                 };
-                if !node.has("maxProperties") {
+                if !node.has_keyword("maxProperties") {
                     Some("maxProperties is missing".to_owned())
                 } else if values["type"] == "object" || values["items"]["type"] == "object" {
                     Some("a map of objects should be a list-map".to_owned())
@@ -277,13 +277,13 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
         (
             "a number is int32 or int64, signed and bounded",
             |node| {
-                if node.is("number") {
+                if node.has_type("number") {
                     return Some("floats don't survive a round trip".to_owned());
                 }
-                let known = node.schema["format"] == "int32" || node.schema["format"] == "int64";
-                let spec = node.path.contains(".spec.");
-                (node.is("integer")
-                    && !(known && node.has("minimum") && (node.has("maximum") || !spec)))
+                let has_int_format = node.schema["format"] == "int32" || node.schema["format"] == "int64";
+                let in_spec = node.path.contains(".spec.");
+                (node.has_type("integer")
+                    && !(has_int_format && node.has_keyword("minimum") && (node.has_keyword("maximum") || !in_spec)))
                     .then(|| {
                         "format int32 or int64, minimum, and in a spec maximum are needed"
                             .to_owned()
@@ -294,7 +294,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
         (
             "every schema has a plain type and no keyword that bypasses it",
             |node| {
-                let escapes = [
+                let forbidden_keywords = [
                     "nullable",
                     "x-kubernetes-preserve-unknown-fields",
                     "x-kubernetes-embedded-resource",
@@ -304,12 +304,12 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                     "not",
                     "$ref",
                 ];
-                let plain = ["object", "array", "string", "integer", "number", "boolean"];
+                let plain_types = ["object", "array", "string", "integer", "number", "boolean"];
                 let kind = node.schema["type"].as_str().unwrap_or_default();
-                if let Some(escape) = escapes.iter().find(|keyword| node.has(keyword)) {
-                    Some(format!("{escape} is not allowed"))
+                if let Some(forbidden) = forbidden_keywords.iter().find(|keyword| node.has_keyword(keyword)) {
+                    Some(format!("{forbidden} is not allowed"))
                 } else {
-                    (!plain.contains(&kind) && !node.is_int_or_string())
+                    (!plain_types.contains(&kind) && !node.is_int_or_string())
                         .then(|| "type is missing".to_owned())
                 }
             },
@@ -318,7 +318,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
         (
             "a boolean has a reason not to be an enum",
             |node| {
-                (node.is("boolean") && !listed(&BOOLEANS, node))
+                (node.has_type("boolean") && !is_exempt(&ALLOWED_BOOLEANS, node))
                     .then(|| "use an enum, or list it in ALLOWED_BOOLEANS".to_owned())
             },
             json!({"type": "boolean"}),
@@ -327,15 +327,15 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             "a name is camelCase and uses Ref, not Reference, and never Timestamp or phase",
             |node| {
                 let (name, _) = node.property?;
-                let camel = name.starts_with(|c: char| c.is_ascii_lowercase())
+                let is_camel_case = name.starts_with(|c: char| c.is_ascii_lowercase())
                     && name.chars().all(|c| c.is_ascii_alphanumeric());
-                let bad_end = ["Reference", "Timestamp", "TimeStamp", "List"]
+                let bad_suffix = ["Reference", "Timestamp", "TimeStamp", "List"]
                     .iter()
-                    .find(|end| name.ends_with(**end));
-                if !camel || (name == "phase" && !listed(&PHASES, node)) {
+                    .find(|suffix| name.ends_with(**suffix));
+                if !is_camel_case || (name == "phase" && !is_exempt(&ALLOWED_PHASES, node)) {
                     Some("the name is not camelCase, or is phase".to_owned())
                 } else {
-                    bad_end.map(|end| format!("a name shouldn't end in {end}"))
+                    bad_suffix.map(|suffix| format!("a name shouldn't end in {suffix}"))
                 }
             },
             json!({"type": "object", "properties": {"phase": {"type": "string", "maxLength": 9, "description": "Where it is in its life."}}}),
@@ -350,11 +350,11 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                     .flatten()
                     .map(|(k, _)| k.as_str())
                     .collect();
-                let reference = name.ends_with("Ref");
-                if reference && !fields.contains(&"name") {
+                let is_reference = name.ends_with("Ref");
+                if is_reference && !fields.contains(&"name") {
                     Some("a reference has a name".to_owned())
                 } else {
-                    (fields == ["name"] && !reference).then(|| "it should end in Ref".to_owned())
+                    (fields == ["name"] && !is_reference).then(|| "it should end in Ref".to_owned())
                 }
             },
             json!({"type": "string", "maxLength": 4, "propertyName": "storeRef"}),
@@ -365,12 +365,12 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 let (name, _) = node.property?;
                 let last_word = name
                     .rfind(|c: char| c.is_ascii_uppercase())
-                    .map_or(name, |at| &name[at..])
+                    .map_or(name, |index| &name[index..])
                     .to_lowercase();
                 let units = [
                     "seconds", "minutes", "hours", "days", "weeks", "months", "years",
                 ];
-                let spans = [
+                let duration_words = [
                     "timeout",
                     "period",
                     "interval",
@@ -385,9 +385,9 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 if node.schema["format"] == "duration" {
                     Some("use an integer with the unit in the name".to_owned())
                 } else if units.contains(&last_word.as_str()) {
-                    (!node.is("integer")).then(|| "a name with a unit is an integer".to_owned())
+                    (!node.has_type("integer")).then(|| "a name with a unit is an integer".to_owned())
                 } else {
-                    (spans.contains(&last_word.as_str()) && !node.is("object"))
+                    (duration_words.contains(&last_word.as_str()) && !node.has_type("object"))
                         .then(|| "the unit is missing in the name".to_owned())
                 }
             },
@@ -399,19 +399,19 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 if node.property.is_none() && node.parent.is_some() {
                     return None;
                 }
-                let text = node.schema["description"].as_str().unwrap_or_default();
-                let sentences = text.len() >= 10
-                    && text.ends_with('.')
-                    && !text.starts_with(|c: char| c.is_lowercase());
-                (!sentences || text.replace("\n\n", "").contains('\n'))
-                    .then(|| format!("not a description: {text:?}"))
+                let string_schema = node.schema["description"].as_str().unwrap_or_default();
+                let is_sentence = string_schema.len() >= 10
+                    && string_schema.ends_with('.')
+                    && !string_schema.starts_with(|c: char| c.is_lowercase());
+                (!is_sentence || string_schema.replace("\n\n", "").contains('\n'))
+                    .then(|| format!("not a description: {string_schema:?}"))
             },
             json!({"type": "string", "maxLength": 4, "description": "the name"}),
         ),
         (
             "a field with a default is not required",
             |node| {
-                (node.has("default") && node.property.is_some_and(|(_, required)| required))
+                (node.has_keyword("default") && node.property.is_some_and(|(_, required)| required))
                     .then(|| "it is required".to_owned())
             },
             json!({"type": "string", "maxLength": 4, "default": "a", "required": true}),
@@ -419,8 +419,8 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
         (
             "a field inside a spec list has no default, or the object would always differ from its manifest",
             |node| {
-                let listed = node.path.contains(".spec.") && node.path.contains("[]");
-                (listed && node.has("default"))
+                let in_spec_list = node.path.contains(".spec.") && node.path.contains("[]");
+                (in_spec_list && node.has_keyword("default"))
                     .then(|| "document in its description what applies if it is unset".to_owned())
             },
             json!({"type": "array", "maxItems": 1, "x-kubernetes-list-type": "atomic", "items": {
@@ -429,14 +429,14 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
         (
             "an enum's values are PascalCase",
             |node| {
-                let pascal = |v: &&str| {
+                let is_not_pascal_case = |v: &&str| {
                     !v.starts_with(|c: char| c.is_ascii_uppercase())
                         || !v.chars().all(|c| c.is_ascii_alphanumeric())
                 };
-                let bad = Node::strings(node.schema, "enum")
+                let bad = SchemaNode::string_array(node.schema, "enum")
                     .into_iter()
-                    .find(pascal)?;
-                (!listed(&FOREIGN_ENUMS, node)).then(|| format!("{bad} is not PascalCase"))
+                    .find(is_not_pascal_case)?;
+                (!is_exempt(&EXTERNAL_ENUMS, node)).then(|| format!("{bad} is not PascalCase"))
             },
             json!({"type": "string", "enum": ["on-off"]}),
         ),
@@ -444,22 +444,22 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             "a pattern is a valid expression for the whole string",
             |node| {
                 let pattern = node.schema["pattern"].as_str()?;
-                let whole = pattern.starts_with('^')
+                let is_valid = pattern.starts_with('^')
                     && pattern.ends_with('$')
                     && Regex::new(pattern).is_ok();
-                (!whole).then(|| format!("{pattern} is invalid or not anchored"))
+                (!is_valid).then(|| format!("{pattern} is invalid or not anchored"))
             },
             json!({"type": "string", "maxLength": 4, "pattern": "[a-z]+"}),
         ),
         (
             "a rule's message explains the problem and the remedy",
             |node| {
-                node.rules().find_map(|rule| {
-                    let text = rule["message"]
+                node.validation_rules().find_map(|rule| {
+                    let string_schema = rule["message"]
                         .as_str()
                         .or(rule["messageExpression"].as_str())
                         .unwrap_or_default();
-                    (text.len() < 30 || text.contains('\n'))
+                    (string_schema.len() < 30 || string_schema.contains('\n'))
                         .then(|| format!("{} has no such message", rule["rule"]))
                 })
             },
@@ -468,19 +468,19 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
         (
             "a transition rule cannot be bypassed by removing the field",
             |node| {
-                let about_old = |rule: &Value| {
+                let is_transition_rule = |rule: &Value| {
                     rule["rule"]
                         .as_str()
                         .is_some_and(|rule| rule.contains("oldSelf"))
                 };
-                if !node.rules().any(about_old) {
+                if !node.validation_rules().any(is_transition_rule) {
                     return None;
                 }
-                let stays =
-                    node.has("default") || node.property.is_some_and(|(_, required)| required);
-                let stays = stays || node.parent.is_none();
+                let always_present =
+                    node.has_keyword("default") || node.property.is_some_and(|(_, required)| required);
+                let always_present = always_present || node.parent.is_none();
                 let correlated = !node.path.contains("[]") && !node.path.contains("{}");
-                (!stays || !correlated)
+                (!always_present || !correlated)
                     .then(|| "require the field or give it a default, outside of lists".to_owned())
             },
             json!({"type": "string", "maxLength": 4,
@@ -490,7 +490,7 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             "a union has a required discriminator, one optional block per value, and a rule about each",
             |node| {
                 let discriminator = &node.schema["properties"]["type"];
-                let blocks: Vec<String> = Node::strings(discriminator, "enum")
+                let blocks: Vec<String> = SchemaNode::string_array(discriminator, "enum")
                     .iter()
                     .map(|v| v.to_lowercase())
                     .collect();
@@ -498,16 +498,16 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
                 if !blocks.iter().any(|block| is_object(block)) {
                     return None;
                 }
-                let required = Node::strings(node.schema, "required");
-                let whole = blocks.iter().all(|block| {
-                    let ruled = node.rules().any(|rule| {
+                let required = SchemaNode::string_array(node.schema, "required");
+                let is_valid = blocks.iter().all(|block| {
+                    let has_rule = node.validation_rules().any(|rule| {
                         rule["rule"]
                             .as_str()
                             .is_some_and(|r| r.contains(&format!("has(self.{block})")))
                     });
-                    is_object(block) && !required.contains(&block.as_str()) && ruled
+                    is_object(block) && !required.contains(&block.as_str()) && has_rule
                 });
-                (!whole || !required.contains(&"type")).then(|| "the union is incomplete".to_owned())
+                (!is_valid || !required.contains(&"type")).then(|| "the union is incomplete".to_owned())
             },
             json!({"type": "object", "required": ["type"], "properties": {
                 "type": {"type": "string", "enum": ["Disk", "Tape"], "description": "What it is kept on."},
@@ -517,10 +517,10 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
             "alternatives have a discriminator, or a reason to have none",
             |node| {
                 let exclusive = Regex::new(r"has\(self\.\w+\) (!=|==) has\(self\.\w+\)").ok()?;
-                let bare = node
-                    .rules()
+                let has_exclusive_rule = node
+                    .validation_rules()
                     .any(|rule| rule["rule"].as_str().is_some_and(|r| exclusive.is_match(r)));
-                (bare && !listed(&PLAIN_ALTERNATIVES, node))
+                (has_exclusive_rule && !is_exempt(&UNDISCRIMINATED_UNIONS, node))
                     .then(|| "give it a type, or list it in UNDISCRIMINATED_UNIONS".to_owned())
             },
             json!({"type": "object", "properties": {},
@@ -530,12 +530,12 @@ fn conventions() -> Vec<(&'static str, Check, Value)> {
 }
 
 #[test]
-fn every_schema_follows_the_conventions() {
+fn schemas_follow_api_conventions() {
     let crds = crds();
     let mut nodes = Vec::new();
     for crd in &crds {
         for version in crd["spec"]["versions"].as_array().into_iter().flatten() {
-            let root = Node {
+            let root = SchemaNode {
                 path: crd["spec"]["names"]["kind"]
                     .as_str()
                     .unwrap_or_default()
@@ -544,11 +544,11 @@ fn every_schema_follows_the_conventions() {
                 property: None,
                 parent: None,
             };
-            walk(root, &mut nodes);
+            collect_nodes(root, &mut nodes);
         }
     }
     assert!(nodes.len() > 200, "too few schema nodes were collected");
-    let found: Vec<String> = conventions()
+    let violations: Vec<String> = conventions()
         .iter()
         .flat_map(|(convention, check, _)| {
             nodes.iter().filter_map(move |node| {
@@ -557,21 +557,21 @@ fn every_schema_follows_the_conventions() {
         })
         .collect();
     assert!(
-        found.is_empty(),
+        violations.is_empty(),
         "{} violations:\n{}",
-        found.len(),
-        found.join("\n")
+        violations.len(),
+        violations.join("\n")
     );
 
-    for (path, why) in BOOLEANS
+    for (path, reason) in ALLOWED_BOOLEANS
         .iter()
-        .chain(&FOREIGN_ENUMS)
-        .chain(&PHASES)
-        .chain(&PLAIN_ALTERNATIVES)
+        .chain(&EXTERNAL_ENUMS)
+        .chain(&ALLOWED_PHASES)
+        .chain(&UNDISCRIMINATED_UNIONS)
     {
         assert!(
             nodes.iter().any(|node| node.path == *path),
-            "{path} ({why}) no longer exists: remove its exemption"
+            "{path} ({reason}) no longer exists: remove its exemption"
         );
     }
 }
@@ -580,7 +580,7 @@ fn every_schema_follows_the_conventions() {
 ///
 /// The pseudo-keywords `propertyName` and `required: true` in `property` set its name and make it
 /// required.
-fn planted(check: Check, mut property: Value) -> Vec<String> {
+fn violations_with_property(check: ConventionCheck, mut property: Value) -> Vec<String> {
     let fields = property.as_object_mut().expect("a schema is an object");
     let name = match fields.remove("propertyName") {
         Some(Value::String(name)) => name,
@@ -602,13 +602,13 @@ fn planted(check: Check, mut property: Value) -> Vec<String> {
         }}
     });
     let mut nodes = Vec::new();
-    let root = Node {
+    let root = SchemaNode {
         path: "Planted".to_owned(),
         schema: &root,
         property: None,
         parent: None,
     };
-    walk(root, &mut nodes);
+    collect_nodes(root, &mut nodes);
     nodes
         .iter()
         .filter_map(|node| check(node).map(|_| node.path.clone()))
@@ -616,17 +616,17 @@ fn planted(check: Check, mut property: Value) -> Vec<String> {
 }
 
 #[test]
-fn a_breach_of_each_convention_is_found_where_it_is() {
-    for (convention, check, bad) in conventions() {
-        let good = json!({"type": "string", "maxLength": 9});
+fn detects_violation_of_each_convention_at_its_path() {
+    for (convention, check, invalid) in conventions() {
+        let valid = json!({"type": "string", "maxLength": 9});
         assert!(
-            planted(check, good).is_empty(),
+            violations_with_property(check, valid).is_empty(),
             "a valid schema violates: {convention}"
         );
-        let found = planted(check, bad);
+        let violations = violations_with_property(check, invalid);
         assert!(
-            found.len() == 1 && found[0].starts_with("Planted.spec."),
-            "expected one violation of {convention}: {found:?}"
+            violations.len() == 1 && violations[0].starts_with("Planted.spec."),
+            "expected one violation of {convention}: {violations:?}"
         );
     }
 }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::conventions::Node;
+use super::conventions::SchemaNode;
 use super::crds;
 
 #[test]
-fn every_definition_follows_the_conventions() {
+fn crds_follow_api_conventions() {
     let scopes = BTreeMap::from([
         ("BackupLocation", "Namespaced"),
         ("FailoverDrill", "Namespaced"),
@@ -36,7 +36,7 @@ fn every_definition_follows_the_conventions() {
             json!(kind.to_lowercase()),
             "{kind}"
         );
-        let short = Node::strings(&spec["names"], "shortNames");
+        let short = SchemaNode::string_array(&spec["names"], "shortNames");
         assert!(!short.is_empty(), "{kind} has no short name");
         short_names.extend(short.iter().map(|s| (*s).to_owned()));
 
@@ -57,17 +57,17 @@ fn every_definition_follows_the_conventions() {
                 json!(["spec"]),
                 "{kind}: spec is required, status is not"
             );
-            status_follows_the_conventions(kind, &schema["properties"]["status"]);
-            columns_follow_the_conventions(kind, &version["additionalPrinterColumns"], schema);
+            assert_status_conventions(kind, &schema["properties"]["status"]);
+            assert_column_conventions(kind, &version["additionalPrinterColumns"], schema);
         }
     }
     short_names.sort_unstable();
-    let all = short_names.len();
+    let total = short_names.len();
     short_names.dedup();
-    assert_eq!(short_names.len(), all, "two kinds have the same short name");
+    assert_eq!(short_names.len(), total, "two kinds have the same short name");
 }
 
-fn status_follows_the_conventions(kind: &str, status: &Value) {
+fn assert_status_conventions(kind: &str, status: &Value) {
     let conditions = &status["properties"]["conditions"];
     assert_eq!(conditions["x-kubernetes-list-type"], "map", "{kind}");
     assert_eq!(
@@ -77,7 +77,7 @@ fn status_follows_the_conventions(kind: &str, status: &Value) {
     );
     for field in ["type", "status", "reason", "message", "lastTransitionTime"] {
         assert!(
-            Node::strings(&conditions["items"], "required").contains(&field),
+            SchemaNode::string_array(&conditions["items"], "required").contains(&field),
             "{kind}: {field}"
         );
     }
@@ -92,19 +92,19 @@ fn status_follows_the_conventions(kind: &str, status: &Value) {
     );
 }
 
-fn columns_follow_the_conventions(kind: &str, columns: &Value, schema: &Value) {
+fn assert_column_conventions(kind: &str, columns: &Value, schema: &Value) {
     let columns = columns.as_array().cloned().unwrap_or_default();
     let name = |column: &Value| column["name"].as_str().unwrap_or_default().to_owned();
     // A drill runs to completion, so it has no Ready column.
-    let first = if kind == "FailoverDrill" {
+    let first_column = if kind == "FailoverDrill" {
         "Store"
     } else {
         "Ready"
     };
     assert_eq!(
         columns.first().map(name).as_deref(),
-        Some(first),
-        "{kind}: {first} is the first column"
+        Some(first_column),
+        "{kind}: {first_column} is the first column"
     );
     assert_eq!(
         columns.last().map(name).as_deref(),
@@ -116,13 +116,13 @@ fn columns_follow_the_conventions(kind: &str, columns: &Value, schema: &Value) {
         Some(json!("date")),
         "{kind}"
     );
-    let narrow = columns
+    let default_columns = columns
         .iter()
         .filter(|c| c["priority"].as_i64().unwrap_or(0) == 0)
         .count();
     assert!(
-        narrow <= 7,
-        "{kind}: {narrow} columns are too many for a terminal: give some priority 1"
+        default_columns <= 7,
+        "{kind}: {default_columns} columns are too many for a terminal: give some priority 1"
     );
     let filter = Regex::new(r#"\[\?\(@\.type=="[A-Za-z]+"\)\]"#).expect("it is an expression");
     for column in &columns {
@@ -137,17 +137,17 @@ fn columns_follow_the_conventions(kind: &str, columns: &Value, schema: &Value) {
         if path.starts_with(".metadata.") {
             continue;
         }
-        let plain = filter.replace_all(path, ".[]");
-        let mut at = schema;
-        for step in plain.trim_start_matches('.').split('.') {
-            at = if step == "[]" {
-                &at["items"]
+        let plain_path = filter.replace_all(path, ".[]");
+        let mut field = schema;
+        for segment in plain_path.trim_start_matches('.').split('.') {
+            field = if segment == "[]" {
+                &field["items"]
             } else {
-                &at["properties"][step]
+                &field["properties"][segment]
             };
         }
         assert!(
-            at.is_object(),
+            field.is_object(),
             "{kind}: column {name} shows {path}, which is not a field"
         );
     }
@@ -155,7 +155,7 @@ fn columns_follow_the_conventions(kind: &str, columns: &Value, schema: &Value) {
 
 /// Immutable fields need a CEL transition rule, because nothing else prevents a change.
 #[test]
-fn what_can_not_change_has_a_rule() {
+fn immutable_fields_have_transition_rules() {
     let immutable = [
         // The database name and owner can still be corrected until a restore has completed.
         (
@@ -175,7 +175,7 @@ fn what_can_not_change_has_a_rule() {
         ),
     ];
     let crds = crds();
-    for (kind, field, unchanged) in immutable {
+    for (kind, field, rule_prefix) in immutable {
         let crd = crds
             .iter()
             .find(|crd| crd["spec"]["names"]["kind"] == kind)
@@ -183,10 +183,10 @@ fn what_can_not_change_has_a_rule() {
         let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
         let rules = schema.pointer(&format!("{field}/x-kubernetes-validations"));
         let rules = rules.and_then(Value::as_array).cloned().unwrap_or_default();
-        let says = |rule: &Value| {
+        let has_prefix = |rule: &Value| {
             let rule = rule["rule"].as_str();
-            rule.is_some_and(|rule| rule.starts_with(unchanged))
+            rule.is_some_and(|rule| rule.starts_with(rule_prefix))
         };
-        assert!(rules.iter().any(says), "{kind}{field}");
+        assert!(rules.iter().any(has_prefix), "{kind}{field}");
     }
 }

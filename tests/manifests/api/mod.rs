@@ -16,8 +16,8 @@ use serde_json::Value;
 
 /// Returns all generated CRDs as JSON.
 pub fn crds() -> Vec<Value> {
-    let all = domicile::api::crds::all().expect("the CRDs are generated");
-    let values = all
+    let crds = domicile::api::crds::all().expect("the CRDs are generated");
+    let values = crds
         .into_iter()
         .map(serde_json::to_value)
         .collect::<Result<_, _>>();
@@ -25,39 +25,39 @@ pub fn crds() -> Vec<Value> {
 }
 
 #[test]
-fn the_files_are_what_the_types_generate() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("crds");
+fn committed_crd_files_are_up_to_date() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("crds");
     let files = domicile::api::crds::files().expect("the files are generated");
-    let mut wrong = Vec::new();
+    let mut stale = Vec::new();
     for (name, generated) in &files {
-        if fs::read_to_string(folder.join(name)).ok().as_ref() != Some(generated) {
-            wrong.push(name.clone());
+        if fs::read_to_string(dir.join(name)).ok().as_ref() != Some(generated) {
+            stale.push(name.clone());
         }
     }
-    for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.ends_with(".yaml") && files.iter().all(|(kept, _)| *kept != name) {
-            wrong.push(name);
+        if name.ends_with(".yaml") && files.iter().all(|(generated_name, _)| *generated_name != name) {
+            stale.push(name);
         }
     }
     assert!(
-        wrong.is_empty(),
+        stale.is_empty(),
         "out of date with src/api: {}. Run `make generate`.",
-        wrong.join(", ")
+        stale.join(", ")
     );
 }
 
 #[test]
-fn the_files_say_the_same_as_the_types() {
+fn generated_yaml_parses_to_same_crds() {
     for ((name, yaml), crd) in domicile::api::crds::files()
         .expect("the files are generated")
         .iter()
         .zip(crds())
     {
-        let read: k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition =
+        let parsed: k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition =
             serde_yaml::from_str(yaml).expect("a file is YAML");
         assert_eq!(
-            serde_json::to_value(read).expect("it is JSON"),
+            serde_json::to_value(parsed).expect("it is JSON"),
             crd,
             "{name}"
         );
@@ -65,9 +65,9 @@ fn the_files_say_the_same_as_the_types() {
 }
 
 #[test]
-fn writing_replaces_what_is_old_and_leaves_the_rest() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let target = folder.path().join("crds");
+fn write_dir_replaces_stale_crds_and_keeps_other_files() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let target = dir.path().join("crds");
     fs::create_dir_all(target.join("released")).expect("a directory");
     for name in [
         "domicile.dev_old.yaml",
@@ -77,7 +77,7 @@ fn writing_replaces_what_is_old_and_leaves_the_rest() {
         fs::write(target.join(name), "old").expect("a file");
     }
     domicile::cli::crds::write_dir(&target).expect("the files are written");
-    let mut left: Vec<String> = fs::read_dir(&target)
+    let mut remaining: Vec<String> = fs::read_dir(&target)
         .expect("the directory exists")
         .map(|entry| {
             entry
@@ -87,7 +87,7 @@ fn writing_replaces_what_is_old_and_leaves_the_rest() {
                 .into_owned()
         })
         .collect();
-    left.sort_unstable();
+    remaining.sort_unstable();
     let mut expected: Vec<String> = domicile::api::crds::files()
         .expect("the files are generated")
         .into_iter()
@@ -95,7 +95,7 @@ fn writing_replaces_what_is_old_and_leaves_the_rest() {
         .chain(["README.md".to_owned(), "released".to_owned()])
         .collect();
     expected.sort_unstable();
-    assert_eq!(left, expected);
+    assert_eq!(remaining, expected);
     assert_ne!(
         fs::read_to_string(target.join("domicile.dev_regions.yaml")).expect("a file"),
         "old"

@@ -9,17 +9,17 @@ use regex::Regex;
 use serde_json::Value;
 
 /// Returns every violation of the schema, including unknown fields.
-pub fn errors(schema: &Value, value: &Value) -> Vec<String> {
-    let mut out = Vec::new();
-    check("", schema, value, &mut out);
-    out
+pub fn validate(schema: &Value, value: &Value) -> Vec<String> {
+    let mut errors = Vec::new();
+    validate_at("", schema, value, &mut errors);
+    errors
 }
 
-fn check(path: &str, schema: &Value, value: &Value, out: &mut Vec<String>) {
-    let mut complain = |what: String| out.push(format!("{path}: {what}"));
+fn validate_at(path: &str, schema: &Value, value: &Value, errors: &mut Vec<String>) {
+    let mut report = |unit: String| errors.push(format!("{path}: {unit}"));
     let number = |keyword: &str| schema[keyword].as_f64();
     let size = |keyword: &str| schema[keyword].as_u64();
-    let fits = match schema["type"].as_str() {
+    let type_matches = match schema["type"].as_str() {
         Some("object") => value.is_object(),
         Some("array") => value.is_array(),
         Some("string") => value.is_string(),
@@ -28,70 +28,70 @@ fn check(path: &str, schema: &Value, value: &Value, out: &mut Vec<String>) {
         None if schema["x-kubernetes-int-or-string"] == true => value.is_i64() || value.is_string(),
         _ => false,
     };
-    if !fits {
-        complain(format!("{value} is not of type {}", schema["type"]));
+    if !type_matches {
+        report(format!("{value} is not of type {}", schema["type"]));
         return;
     }
     if let Some(allowed) = schema["enum"].as_array()
         && !allowed.contains(value)
     {
-        complain(format!("{value} is none of {allowed:?}"));
+        report(format!("{value} is none of {allowed:?}"));
     }
-    let mut within = |what: &str, is: usize, least: &str, most: &str| {
-        let is = is as u64;
-        if size(least).is_some_and(|least| is < least) || size(most).is_some_and(|most| is > most) {
-            out.push(format!("{path}: {is} {what} are too few or too many"));
+    let mut check_length = |unit: &str, actual: usize, min: &str, max: &str| {
+        let actual = actual as u64;
+        if size(min).is_some_and(|min| actual < min) || size(max).is_some_and(|max| actual > max) {
+            errors.push(format!("{path}: {actual} {unit} are too few or too many"));
         }
     };
     match value {
         Value::String(text) => {
-            within("characters", text.chars().count(), "minLength", "maxLength");
+            check_length("characters", text.chars().count(), "minLength", "maxLength");
             if let Some(pattern) = schema["pattern"].as_str()
                 && !Regex::new(pattern).is_ok_and(|r| r.is_match(text))
             {
-                out.push(format!("{path}: {text:?} doesn't match {pattern}"));
+                errors.push(format!("{path}: {text:?} doesn't match {pattern}"));
             }
             if schema["format"] == "date-time" && text.parse::<jiff::Timestamp>().is_err() {
-                out.push(format!("{path}: {text:?} is not a time"));
+                errors.push(format!("{path}: {text:?} is not a time"));
             }
         }
-        Value::Number(is) => {
-            let is = is.as_f64().unwrap_or(f64::NAN);
-            if number("minimum").is_some_and(|least| is < least)
-                || number("maximum").is_some_and(|most| is > most)
+        Value::Number(actual) => {
+            let actual = actual.as_f64().unwrap_or(f64::NAN);
+            if number("minimum").is_some_and(|min| actual < min)
+                || number("maximum").is_some_and(|max| actual > max)
             {
-                out.push(format!("{path}: {is} is out of bounds"));
+                errors.push(format!("{path}: {actual} is out of bounds"));
             }
         }
         Value::Array(items) => {
-            within("items", items.len(), "minItems", "maxItems");
-            if let Some(keys) = identity(schema) {
+            check_length("items", items.len(), "minItems", "maxItems");
+            if let Some(keys) = list_key_fn(schema) {
                 for (i, item) in items.iter().enumerate() {
                     if items[..i].iter().any(|other| keys(other) == keys(item)) {
-                        out.push(format!("{path}[{i}]: {} is there twice", keys(item)));
+                        errors.push(format!("{path}[{i}]: {} is there twice", keys(item)));
                     }
                 }
             }
             for (i, item) in items.iter().enumerate() {
-                check(&format!("{path}[{i}]"), &schema["items"], item, out);
+                validate_at(&format!("{path}[{i}]"), &schema["items"], item, errors);
             }
         }
         Value::Object(fields) => {
-            within("entries", fields.len(), "minProperties", "maxProperties");
+            check_length("entries", fields.len(), "minProperties", "maxProperties");
             for name in schema["required"].as_array().into_iter().flatten() {
                 if name.as_str().is_some_and(|name| !fields.contains_key(name)) {
-                    out.push(format!("{path}: {name} is missing"));
+                    errors.push(format!("{path}: {name} is missing"));
                 }
             }
             for (name, inner) in fields {
                 let path = format!("{path}.{name}");
                 let declared = &schema["properties"][name];
                 if declared.is_object() {
-                    check(&path, declared, inner, out);
+                    validate_at(&path, declared, inner, errors);
                 } else if schema["additionalProperties"].is_object() {
-                    check(&path, &schema["additionalProperties"], inner, out);
+                    validate_at(&path, &schema["additionalProperties"], inner, errors);
                 } else {
-                    out.push(format!("{path}: unknown field"));
+                    errors.push(format!("{path}: unknown field"));
                 }
             }
         }
@@ -100,9 +100,9 @@ fn check(path: &str, schema: &Value, value: &Value, out: &mut Vec<String>) {
 }
 
 /// Returns a function that extracts the key by which the items of a set or map list must be unique.
-fn identity(schema: &Value) -> Option<impl Fn(&Value) -> Value> {
-    let kind = schema["x-kubernetes-list-type"].as_str()?;
-    let keys = match kind {
+fn list_key_fn(schema: &Value) -> Option<impl Fn(&Value) -> Value> {
+    let list_type = schema["x-kubernetes-list-type"].as_str()?;
+    let keys = match list_type {
         "map" => schema["x-kubernetes-list-map-keys"].as_array()?.clone(),
         "set" => Vec::new(),
         _ => return None,
@@ -120,7 +120,7 @@ fn identity(schema: &Value) -> Option<impl Fn(&Value) -> Value> {
 }
 
 #[test]
-fn each_kind_of_error_is_found() {
+fn detects_each_kind_of_violation() {
     use serde_json::json;
     let schema = json!({
         "type": "object", "required": ["name"], "maxProperties": 5,
@@ -136,13 +136,13 @@ fn each_kind_of_error_is_found() {
             "labels": {"type": "object", "additionalProperties": {"type": "string", "maxLength": 1}}
         }
     });
-    let good = json!({"name": "ab", "mode": "On", "at": "2026-01-01T00:00:00Z", "count": 2,
+    let valid = json!({"name": "ab", "mode": "On", "at": "2026-01-01T00:00:00Z", "count": 2,
         "tags": ["a", "b"]});
-    assert_eq!(errors(&schema, &good), Vec::<String>::new());
+    assert_eq!(validate(&schema, &valid), Vec::<String>::new());
     for size in [json!(10), json!("10M")] {
-        assert!(errors(&schema, &json!({"name": "ab", "size": size})).is_empty());
+        assert!(validate(&schema, &json!({"name": "ab", "size": size})).is_empty());
     }
-    for bad in [
+    for invalid in [
         json!([]),
         json!({}),
         json!({"name": null}),
@@ -163,10 +163,10 @@ fn each_kind_of_error_is_found() {
         json!({"name": "ab", "nam": "ab"}),
     ] {
         assert_eq!(
-            errors(&schema, &bad).len(),
+            validate(&schema, &invalid).len(),
             1,
-            "{bad}: {:?}",
-            errors(&schema, &bad)
+            "{invalid}: {:?}",
+            validate(&schema, &invalid)
         );
     }
 }

@@ -16,34 +16,34 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-use super::{documents, find, names, read, samples};
+use super::{parse_documents, find_object, file_names, read_repo_file, samples};
 
 /// A `ValidatingAdmissionPolicy` with its expressions compiled.
-pub(super) struct Policy {
-    conditions: Vec<Program>,
+pub(super) struct AdmissionPolicy {
+    match_conditions: Vec<Program>,
     variables: Vec<(String, Program)>,
     validations: Vec<(Program, Program)>,
 }
 
-static PLACEMENT: LazyLock<Policy> =
-    LazyLock::new(|| Policy::read("placement.yaml", "domicile-placement"));
-static BINDING: LazyLock<Policy> =
-    LazyLock::new(|| Policy::read("binding.yaml", "domicile-binding"));
+static PLACEMENT_POLICY: LazyLock<AdmissionPolicy> =
+    LazyLock::new(|| AdmissionPolicy::load("placement.yaml", "domicile-placement"));
+static BINDING_POLICY: LazyLock<AdmissionPolicy> =
+    LazyLock::new(|| AdmissionPolicy::load("binding.yaml", "domicile-binding"));
 
-static WORKERS: LazyLock<Policy> =
-    LazyLock::new(|| Policy::read("workers.yaml", "domicile-workers"));
+static WORKERS_POLICY: LazyLock<AdmissionPolicy> =
+    LazyLock::new(|| AdmissionPolicy::load("workers.yaml", "domicile-workers"));
 
-impl Policy {
-    pub(super) fn read(file: &str, name: &str) -> Self {
-        let objects = documents(&read(&format!("config/admission/{file}")));
-        let spec = &find(&objects, "ValidatingAdmissionPolicy", name)["spec"];
+impl AdmissionPolicy {
+    pub(super) fn load(file: &str, name: &str) -> Self {
+        let objects = parse_documents(&read_repo_file(&format!("config/admission/{file}")));
+        let spec = &find_object(&objects, "ValidatingAdmissionPolicy", name)["spec"];
         let list = |key: &str| spec[key].as_array().expect("a list").clone();
         let compile = |value: &Value, key: &str| {
             let text = value[key].as_str().expect("an expression");
             Program::compile(text).unwrap_or_else(|error| panic!("{error}: {text}"))
         };
         Self {
-            conditions: list("matchConditions")
+            match_conditions: list("matchConditions")
                 .iter()
                 .map(|c| compile(c, "expression"))
                 .collect(),
@@ -65,19 +65,19 @@ impl Policy {
 
     /// Evaluates the policy with the given CEL variables. Returns the message of the first failed
     /// validation, or `None` if the request is admitted.
-    pub(super) fn says(&self, given: &[(&'static str, &Value)]) -> Option<String> {
+    pub(super) fn evaluate(&self, inputs: &[(&'static str, &Value)]) -> Option<String> {
         let mut context = Context::default().with_all();
         // The API server's CEL has `dyn`. Without type checking, it is the identity function.
         context.add_function("dyn", |value: Cel| Ok::<Cel, ExecutionError>(value));
-        for (name, value) in given {
+        for (name, value) in inputs {
             context
                 .add_variable(*name, *value)
                 .expect("JSON is a value");
         }
         if self
-            .conditions
+            .match_conditions
             .iter()
-            .any(|c| run(c, &context) != Cel::Bool(true))
+            .any(|c| execute(c, &context) != Cel::Bool(true))
         {
             return None;
         }
@@ -85,29 +85,29 @@ impl Policy {
             std::collections::HashMap::new();
         for (name, program) in &self.variables {
             context.add_variable_from_value("variables", variables.clone());
-            variables.insert(name.clone(), run(program, &context));
+            variables.insert(name.clone(), execute(program, &context));
         }
         context.add_variable_from_value("variables", variables);
         let failed = self
             .validations
             .iter()
-            .find(|(rule, _)| run(rule, &context) != Cel::Bool(true));
-        failed.map(|(_, message)| match run(message, &context) {
+            .find(|(rule, _)| execute(rule, &context) != Cel::Bool(true));
+        failed.map(|(_, message)| match execute(message, &context) {
             Cel::String(text) => text.to_string(),
             other => panic!("the message is not a string: {other:?}"),
         })
     }
 }
 
-fn run(program: &Program, context: &Context<'_>) -> Cel {
+fn execute(program: &Program, context: &Context<'_>) -> Cel {
     program
         .execute(context)
         .unwrap_or_else(|error| panic!("{error}: {program:?}"))
 }
 
 /// Returns the placement policy's rejection message for a store, if any.
-fn admission(new: &Value, old: &Value, policy: &Value, namespace: &Value) -> Option<String> {
-    PLACEMENT.says(&[
+fn placement_rejection(new: &Value, old: &Value, policy: &Value, namespace: &Value) -> Option<String> {
+    PLACEMENT_POLICY.evaluate(&[
         ("object", new),
         ("oldObject", old),
         ("params", policy),
@@ -115,7 +115,7 @@ fn admission(new: &Value, old: &Value, policy: &Value, namespace: &Value) -> Opt
     ])
 }
 
-fn namespace(name: &str, labels: &BTreeMap<String, String>) -> Value {
+fn namespace_object(name: &str, labels: &BTreeMap<String, String>) -> Value {
     if labels.is_empty() {
         json!({ "metadata": { "name": name } })
     } else {
@@ -123,98 +123,98 @@ fn namespace(name: &str, labels: &BTreeMap<String, String>) -> Value {
     }
 }
 
-fn value(object: &impl serde::Serialize) -> Value {
+fn to_json(object: &impl serde::Serialize) -> Value {
     serde_json::to_value(object).expect("an object is JSON")
 }
 
 #[test]
-fn it_refuses_the_samples_that_it_should_in_the_words_given() {
-    let (policy, _) = samples::law();
-    let policy = value(&policy);
-    let mut seen = 0;
-    for name in names("config/samples/refused", ".yaml") {
-        let text = read(&format!("config/samples/refused/{name}"));
+fn rejects_invalid_samples_with_documented_message() {
+    let (policy, _) = samples::policy_and_regions();
+    let policy = to_json(&policy);
+    let mut checked = 0;
+    for name in file_names("config/samples/refused", ".yaml") {
+        let text = read_repo_file(&format!("config/samples/refused/{name}"));
         if !text.contains("Rejected by admission") || text.contains("when the pod is bound") {
             continue;
         }
-        seen += 1;
-        let objects = documents(&text);
+        checked += 1;
+        let objects = parse_documents(&text);
         let store = objects
             .iter()
             .find(|o| o["kind"] == "PrivacyDataStore")
             .expect("a store");
         let ns = store["metadata"]["namespace"].as_str();
-        let ns = namespace(ns.unwrap_or_default(), &samples::labels_of(ns, &objects));
+        let ns = namespace_object(ns.unwrap_or_default(), &samples::namespace_labels(ns, &objects));
         assert_eq!(
-            admission(store, &Value::Null, &policy, &ns),
-            Some(samples::words(&text)),
+            placement_rejection(store, &Value::Null, &policy, &ns),
+            Some(samples::expected_message(&text)),
             "{name}"
         );
     }
-    assert!(seen >= 4);
+    assert!(checked >= 4);
 }
 
 /// Returns the sample store, its residency policy and its namespace.
-fn lawful() -> (Value, Value, Value) {
-    let (policy, _) = samples::law();
-    let store = samples::store("config/samples/30-privacy-data-store.yaml");
+fn compliant_sample() -> (Value, Value, Value) {
+    let (policy, _) = samples::policy_and_regions();
+    let store = samples::load_store("config/samples/30-privacy-data-store.yaml");
     (
-        value(&store),
-        value(&policy),
-        namespace("records", &samples::labels_of(Some("records"), &[])),
+        to_json(&store),
+        to_json(&policy),
+        namespace_object("records", &samples::namespace_labels(Some("records"), &[])),
     )
 }
 
 /// Like [`compliant_sample`], but the store has a standby in a region that the policy does not
 /// permit.
-fn unlawful() -> (Value, Value, Value) {
-    let (mut store, policy, ns) = lawful();
+fn violating_sample() -> (Value, Value, Value) {
+    let (mut store, policy, ns) = compliant_sample();
     store["spec"]["placement"][1]["region"] = json!("eu-central");
     (store, policy, ns)
 }
 
 #[test]
-fn it_accepts_the_sample_store() {
-    let (store, policy, ns) = lawful();
-    assert_eq!(admission(&store, &Value::Null, &policy, &ns), None);
+fn accepts_sample_store() {
+    let (store, policy, ns) = compliant_sample();
+    assert_eq!(placement_rejection(&store, &Value::Null, &policy, &ns), None);
 }
 
 #[test]
-fn only_the_policy_that_the_store_names_has_a_say() {
-    let (store, mut policy, ns) = unlawful();
-    assert!(admission(&store, &Value::Null, &policy, &ns).is_some());
+fn applies_only_policy_that_store_references() {
+    let (store, mut policy, ns) = violating_sample();
+    assert!(placement_rejection(&store, &Value::Null, &policy, &ns).is_some());
     policy["metadata"]["name"] = json!("another");
-    assert_eq!(admission(&store, &Value::Null, &policy, &ns), None);
+    assert_eq!(placement_rejection(&store, &Value::Null, &policy, &ns), None);
 }
 
 /// A store that already violates its policy can still have its metadata updated, be fixed and be
 /// deleted.
 #[test]
-fn what_is_unlawful_already_is_not_stuck() {
-    let (old, policy, ns) = unlawful();
+fn allows_fixing_or_deleting_store_that_violates_policy() {
+    let (old, policy, ns) = violating_sample();
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!([]);
     new["metadata"]["labels"] = json!({ "a": "b" });
-    assert_eq!(admission(&new, &old, &policy, &ns), None, "metadata");
+    assert_eq!(placement_rejection(&new, &old, &policy, &ns), None, "metadata");
     new["spec"]["failover"]["detectionSeconds"] = json!(9);
     assert!(
-        admission(&new, &old, &policy, &ns).is_some(),
+        placement_rejection(&new, &old, &policy, &ns).is_some(),
         "a spec change must fix the violation"
     );
     new["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-    assert_eq!(admission(&new, &old, &policy, &ns), None, "being deleted");
-    let (mended, ..) = lawful();
-    assert_eq!(admission(&mended, &old, &policy, &ns), None, "fixed");
+    assert_eq!(placement_rejection(&new, &old, &policy, &ns), None, "being deleted");
+    let (fixed, ..) = compliant_sample();
+    assert_eq!(placement_rejection(&fixed, &old, &policy, &ns), None, "fixed");
 }
 
 #[test]
-fn it_says_nothing_of_jurisdictions_that_are_not_resolved_for_this_generation() {
-    let (mut store, mut policy, ns) = lawful();
+fn ignores_jurisdictions_not_resolved_for_current_generation() {
+    let (mut store, mut policy, ns) = compliant_sample();
     store["spec"]["placement"][1]["region"] = json!("eu-central");
     policy["spec"]["permits"][1] = json!({ "data": "Standby", "jurisdictions": ["US"] });
     policy["metadata"]["generation"] = json!(2);
     assert_eq!(
-        admission(&store, &Value::Null, &policy, &ns),
+        placement_rejection(&store, &Value::Null, &policy, &ns),
         None,
         "no status yet"
     );
@@ -222,28 +222,28 @@ fn it_says_nothing_of_jurisdictions_that_are_not_resolved_for_this_generation() 
         json!([{ "data": "Standby", "regions": ["us-east", "us-west"], "nodeRegions": [] }]);
     policy["status"] = json!({ "observedGeneration": 1, "permits": resolved });
     assert_eq!(
-        admission(&store, &Value::Null, &policy, &ns),
+        placement_rejection(&store, &Value::Null, &policy, &ns),
         None,
         "status of an earlier generation"
     );
     policy["status"]["observedGeneration"] = json!(2);
-    assert!(admission(&store, &Value::Null, &policy, &ns).is_some());
+    assert!(placement_rejection(&store, &Value::Null, &policy, &ns).is_some());
 }
 
 #[test]
-fn a_pod_that_is_not_bound_and_a_nodes_image_of_a_static_pod_are_not_asked_about() {
-    let policy = value(&resolved(
+fn skips_unbound_pods_and_mirror_pods() {
+    let policy = to_json(&reconciled_policy(
         "records",
         &json!({ "permits": [{ "data": "Backup", "regions": ["a"] }] }),
         &[],
         &[],
         &[],
     ));
-    let says = |object: &Value, groups: &[&str]| {
+    let evaluate = |object: &Value, groups: &[&str]| {
         let request =
             json!({ "resource": { "resource": "pods" }, "userInfo": { "groups": groups } });
-        let ns = namespace("records", &BTreeMap::new());
-        BINDING.says(&[
+        let ns = namespace_object("records", &BTreeMap::new());
+        BINDING_POLICY.evaluate(&[
             ("object", object),
             ("request", &request),
             ("params", &policy),
@@ -251,43 +251,43 @@ fn a_pod_that_is_not_bound_and_a_nodes_image_of_a_static_pod_are_not_asked_about
         ])
     };
     let mut pod = json!({ "metadata": { "name": "p", "annotations": { "kubernetes.io/config.mirror": "x" } }, "spec": {} });
-    assert_eq!(says(&pod, &[]), None);
+    assert_eq!(evaluate(&pod, &[]), None);
     pod["spec"]["nodeName"] = json!("n");
     assert!(
-        says(&pod, &["people"]).is_some(),
+        evaluate(&pod, &["people"]).is_some(),
         "any user can set the mirror annotation"
     );
-    assert_eq!(says(&pod, &["system:nodes"]), None);
+    assert_eq!(evaluate(&pod, &["system:nodes"]), None);
     pod["metadata"]["annotations"] = json!({});
-    assert!(says(&pod, &["system:nodes"]).is_some());
+    assert!(evaluate(&pod, &["system:nodes"]).is_some());
 }
 
 /// The API server discards a message that has a line break or exceeds 5 kB, and its fallback
 /// message would not name the region.
 #[test]
-fn the_message_is_one_line_of_at_most_5_kb() {
-    let (mut store, mut policy, ns) = unlawful();
+fn rejection_message_is_one_line_of_at_most_5_kb() {
+    let (mut store, mut policy, ns) = violating_sample();
     policy["spec"]["citation"] = json!(format!("{}\nsecond line", "x".repeat(1000)));
     store["spec"]["placement"] = (0..9)
         .map(|i| json!({ "region": format!("r{i}"), "instances": 1 }))
         .collect();
-    let words = admission(&store, &Value::Null, &policy, &ns).expect("the store is rejected");
-    assert!(!words.contains('\n') && words.len() < 5000, "{words}");
-    assert!(words.starts_with("region r0 is not permitted for Standby"));
+    let message = placement_rejection(&store, &Value::Null, &policy, &ns).expect("the store is rejected");
+    assert!(!message.contains('\n') && message.len() < 5000, "{message}");
+    assert!(message.starts_with("region r0 is not permitted for Standby"));
 }
 
 const REGIONS: [&str; 6] = ["a", "a-b", "a0", "b", "zz", "m"];
 const JURISDICTIONS: [&str; 3] = ["US", "US-CA", "DE"];
 
-fn some(all: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
-    proptest::sample::subsequence(all, 0..=all.len())
+fn any_subset(candidates: &'static [&'static str]) -> impl Strategy<Value = Vec<String>> {
+    proptest::sample::subsequence(candidates, 0..=candidates.len())
         .prop_shuffle()
         .prop_map(|names| names.into_iter().map(str::to_owned).collect())
 }
 
 fn any_permits() -> impl Strategy<Value = Vec<Permit>> {
     let permit = |data: Data| {
-        proptest::option::of((some(&REGIONS), some(&JURISDICTIONS))).prop_map(move |p| {
+        proptest::option::of((any_subset(&REGIONS), any_subset(&JURISDICTIONS))).prop_map(move |p| {
             p.map(|(regions, jurisdictions)| Permit {
                 data,
                 regions,
@@ -305,7 +305,7 @@ fn any_permits() -> impl Strategy<Value = Vec<Permit>> {
 
 fn any_regions() -> impl Strategy<Value = Vec<Region>> {
     let region = |name: &'static str| {
-        proptest::option::of(some(&JURISDICTIONS)).prop_map(move |jurisdictions| {
+        proptest::option::of(any_subset(&JURISDICTIONS)).prop_map(move |jurisdictions| {
             let spec =
                 json!({ "jurisdictions": jurisdictions?, "nodes": { "labels": { "a": name } } });
             Some(Region::new(
@@ -314,8 +314,8 @@ fn any_regions() -> impl Strategy<Value = Vec<Region>> {
             ))
         })
     };
-    let each: Vec<_> = REGIONS.into_iter().map(region).collect();
-    each.prop_map(|all| all.into_iter().flatten().collect())
+    let strategies: Vec<_> = REGIONS.into_iter().map(region).collect();
+    strategies.prop_map(|regions| regions.into_iter().flatten().collect())
 }
 
 fn any_labels() -> impl Strategy<Value = BTreeMap<String, String>> {
@@ -331,12 +331,12 @@ fn any_labels() -> impl Strategy<Value = BTreeMap<String, String>> {
 }
 
 /// Returns a policy with the status that the operator would write for it.
-fn resolved(
+fn reconciled_policy(
     name: &str,
     spec: &Value,
     regions: &[Region],
     nodes: &[NodeFacts],
-    others: &[&ResidencyPolicy],
+    other_policies: &[&ResidencyPolicy],
 ) -> ResidencyPolicy {
     let spec = serde_json::from_value(spec.clone()).expect("a policy");
     let mut policy = ResidencyPolicy::new(name, spec);
@@ -347,7 +347,7 @@ fn resolved(
         observed_generation: Some(3),
         permits: published.permits,
         nodes: published.nodes,
-        within: others
+        within: other_policies
             .iter()
             .filter(|other| permissions.is_subset_of(&ResidencyPermissions::resolve(other, regions)))
             .filter_map(|other| other.metadata.name.clone())
@@ -375,11 +375,11 @@ fn any_nodes() -> impl Strategy<Value = Vec<NodeFacts>> {
 
 /// The API call that assigns a pod to a node.
 #[derive(Clone, Copy, Debug)]
-enum Way {
-    Bound,
-    BoundByOldAddress,
-    BoundWithoutKind,
-    Created { of_store: bool },
+enum BindingMethod {
+    BindingSubresource,
+    LegacyBindingsResource,
+    BindingWithoutTargetKind,
+    CreatedWithNodeName { is_store_pod: bool },
 }
 
 proptest! {
@@ -389,27 +389,27 @@ proptest! {
     /// messages. The exception is a permitted Region that does not exist: the operator waits for
     /// it, and admission ignores it.
     #[test]
-    fn admission_and_operator_say_the_same(
+    fn placement_policy_matches_operator(
         permits in any_permits(),
         regions in any_regions(),
         citation in proptest::option::of("[a-zé ]{0,12}"),
-        wanted in proptest::option::of(any_labels()),
+        namespace_selector in proptest::option::of(any_labels()),
         labels in any_labels(),
         ceiling in proptest::option::of(any_permits()),
-        places in proptest::collection::btree_map(proptest::sample::select(&REGIONS[..]), 1..3i32, 1..4),
+        instances_by_region in proptest::collection::btree_map(proptest::sample::select(&REGIONS[..]), 1..3i32, 1..4),
         in_cluster in proptest::bool::ANY,
     ) {
         let spec = json!({
             "basis": Basis::Contract, "citation": citation, "permits": permits,
-            "namespaces": wanted.map(|w| json!({ "matchLabels": w })),
+            "namespaces": namespace_selector.map(|w| json!({ "matchLabels": w })),
         });
-        let ceiling = ceiling.map(|permits| resolved("above", &json!({ "permits": permits }), &regions, &[], &[]));
-        let policy = resolved("records", &spec, &regions, &[], &ceiling.iter().collect::<Vec<_>>());
+        let ceiling = ceiling.map(|permits| reconciled_policy("above", &json!({ "permits": permits }), &regions, &[], &[]));
+        let policy = reconciled_policy("records", &spec, &regions, &[], &ceiling.iter().collect::<Vec<_>>());
         let mut labels = labels;
         if ceiling.is_some() {
             labels.insert("domicile.dev/residency".to_owned(), "above".to_owned());
         }
-        let placement: Vec<Value> = places.iter().map(|(r, n)| json!({ "region": r, "instances": n })).collect();
+        let placement: Vec<Value> = instances_by_region.iter().map(|(r, n)| json!({ "region": r, "instances": n })).collect();
         let mut spec = json!({ "residencyPolicyRef": { "name": "records" }, "storage": { "size": "1Gi" } });
         if in_cluster {
             spec["clusters"] = json!([{ "name": "west", "placement": placement }]);
@@ -419,101 +419,101 @@ proptest! {
         let mut store = PrivacyDataStore::new("consumers", serde_json::from_value(spec).expect("a store"));
         store.metadata.namespace = Some("records".to_owned());
 
-        let said = admission(&value(&store), &Value::Null, &value(&policy), &namespace("records", &labels));
-        let operator = samples::refusal(&store, Some(&policy), ceiling.as_ref(), &regions, labels).map(|words| {
-            let own = words.split("; ").filter(|w| !w.starts_with("Region ")).collect::<Vec<_>>();
-            own.join("; ")
+        let admission_message = placement_rejection(&to_json(&store), &Value::Null, &to_json(&policy), &namespace_object("records", &labels));
+        let operator_message = samples::operator_rejection(&store, Some(&policy), ceiling.as_ref(), &regions, labels).map(|message| {
+            let comparable = message.split("; ").filter(|w| !w.starts_with("Region ")).collect::<Vec<_>>();
+            comparable.join("; ")
         });
-        prop_assert_eq!(said, operator.filter(|words| !words.is_empty()));
+        prop_assert_eq!(admission_message, operator_message.filter(|message| !message.is_empty()));
     }
     /// Worker pools in a region that the policy does not permit are rejected with the standard
     /// residency message.
     #[test]
-    fn workers_are_refused_in_the_same_words(
+    fn workers_policy_matches_residency_rules(
         permits in any_permits(),
         regions in any_regions(),
         citation in proptest::option::of("[a-zé ]{0,12}"),
         pools in proptest::sample::subsequence(&REGIONS[..], 1..4),
     ) {
         let spec = json!({ "basis": Basis::Contract, "citation": citation, "permits": permits });
-        let policy = resolved("records", &spec, &regions, &[], &[]);
+        let policy = reconciled_policy("records", &spec, &regions, &[], &[]);
         let permissions = ResidencyPermissions::resolve(&policy, &regions);
-        let places: Vec<Value> = pools.iter().map(|r| json!({ "region": r, "max": 1 })).collect();
+        let pool_specs: Vec<Value> = pools.iter().map(|r| json!({ "region": r, "max": 1 })).collect();
         let workflow = json!({ "metadata": { "name": "w" }, "spec": {
-            "residencyPolicyRef": { "name": "records" }, "workers": { "pools": places },
+            "residencyPolicyRef": { "name": "records" }, "workers": { "pools": pool_specs },
         } });
-        let said = WORKERS.says(&[
-            ("object", &workflow), ("oldObject", &Value::Null), ("params", &value(&policy)),
-            ("namespaceObject", &namespace("records", &BTreeMap::new())),
+        let admission_message = WORKERS_POLICY.evaluate(&[
+            ("object", &workflow), ("oldObject", &Value::Null), ("params", &to_json(&policy)),
+            ("namespaceObject", &namespace_object("records", &BTreeMap::new())),
         ]);
-        let words: Vec<String> = pools.iter()
+        let expected: Vec<String> = pools.iter()
             .filter_map(|r| permissions.check(Data::Worker, r).err())
             .map(|refusal| refusal.to_string())
             .collect();
-        prop_assert_eq!(said, (!words.is_empty()).then(|| words.join("; ")));
+        prop_assert_eq!(admission_message, (!expected.is_empty()).then(|| expected.join("; ")));
     }
 
     /// For any policy, Regions and node labels, admission produces exactly the operator's message,
     /// however the pod is assigned to the node and even if the client forges the region label.
     #[test]
-    fn bind_time_and_operator_say_the_same(
+    fn binding_policy_matches_operator(
         permits in any_permits(),
         regions in any_regions(),
         nodes in any_nodes(),
         citation in proptest::option::of("[a-zé ]{0,12}"),
         node in proptest::sample::select(&["n1", "n2", "n3", "not-there"][..]),
-        invented in proptest::option::of(proptest::sample::select(&REGIONS[..])),
-        way in prop_oneof![
-            Just(Way::Bound), Just(Way::BoundByOldAddress), Just(Way::BoundWithoutKind),
-            any::<bool>().prop_map(|of_store| Way::Created { of_store }),
+        forged_region in proptest::option::of(proptest::sample::select(&REGIONS[..])),
+        method in prop_oneof![
+            Just(BindingMethod::BindingSubresource), Just(BindingMethod::LegacyBindingsResource), Just(BindingMethod::BindingWithoutTargetKind),
+            any::<bool>().prop_map(|is_store_pod| BindingMethod::CreatedWithNodeName { is_store_pod }),
         ],
         stale in proptest::bool::weighted(0.1),
-        unnamed in proptest::bool::weighted(0.2),
+        without_node_list in proptest::bool::weighted(0.2),
     ) {
         let spec = json!({ "basis": Basis::Contract, "citation": citation, "permits": permits });
-        let mut policy = resolved("records", &spec, &regions, &nodes, &[]);
+        let mut policy = reconciled_policy("records", &spec, &regions, &nodes, &[]);
         if stale {
             policy.metadata.generation = Some(4);
         }
-        if let Some(status) = policy.status.as_mut().filter(|_| unnamed) {
+        if let Some(status) = policy.status.as_mut().filter(|_| without_node_list) {
             status.nodes = None;
         }
         // Emulate the API server, which copies the node's region label onto pods and onto Bindings
         // to a Node, overwriting the client's value.
-        let own = nodes.iter().find(|n| n.name == node)
+        let node_region = nodes.iter().find(|n| n.name == node)
             .and_then(|n| n.labels.get("topology.kubernetes.io/region").map(String::as_str));
-        let labelled = matches!(way, Way::Bound | Way::Created { .. });
-        let region = if labelled { own.or(invented) } else { invented };
+        let is_labeled = matches!(method, BindingMethod::BindingSubresource | BindingMethod::CreatedWithNodeName { .. });
+        let region = if is_labeled { node_region.or(forged_region) } else { forged_region };
         let mut labels = serde_json::Map::new();
         if let Some(region) = region {
             labels.insert("topology.kubernetes.io/region".to_owned(), json!(region));
         }
-        let (resource, sub) = match way {
-            Way::Bound | Way::BoundWithoutKind => ("pods", Some("binding")),
-            Way::BoundByOldAddress => ("bindings", None),
-            Way::Created { .. } => ("pods", None),
+        let (resource, subresource) = match method {
+            BindingMethod::BindingSubresource | BindingMethod::BindingWithoutTargetKind => ("pods", Some("binding")),
+            BindingMethod::LegacyBindingsResource => ("bindings", None),
+            BindingMethod::CreatedWithNodeName { .. } => ("pods", None),
         };
-        let kinds = match way {
-            Way::Created { of_store: true } => {
+        let kinds = match method {
+            BindingMethod::CreatedWithNodeName { is_store_pod: true } => {
                 labels.insert("domicile.dev/store".to_owned(), json!("consumers"));
                 &binding::STORE_KINDS[..]
             }
             _ => &binding::POD_KINDS[..],
         };
-        let object = match way {
-            Way::Created { .. } => json!({ "metadata": { "name": "p", "labels": labels }, "spec": { "nodeName": node } }),
-            Way::BoundWithoutKind => json!({ "metadata": { "name": "p", "labels": labels }, "target": { "name": node } }),
+        let object = match method {
+            BindingMethod::CreatedWithNodeName { .. } => json!({ "metadata": { "name": "p", "labels": labels }, "spec": { "nodeName": node } }),
+            BindingMethod::BindingWithoutTargetKind => json!({ "metadata": { "name": "p", "labels": labels }, "target": { "name": node } }),
             _ => json!({ "metadata": { "name": "p", "labels": labels }, "target": { "kind": "Node", "name": node } }),
         };
         let mut request = json!({ "resource": { "resource": resource }, "userInfo": { "username": "u" } });
-        if let Some(sub) = sub {
-            request["subResource"] = json!(sub);
+        if let Some(subresource) = subresource {
+            request["subResource"] = json!(subresource);
         }
-        let said = BINDING.says(&[
-            ("object", &object), ("request", &request), ("params", &value(&policy)),
-            ("namespaceObject", &namespace("records", &BTreeMap::new())),
+        let admission_message = BINDING_POLICY.evaluate(&[
+            ("object", &object), ("request", &request), ("params", &to_json(&policy)),
+            ("namespaceObject", &namespace_object("records", &BTreeMap::new())),
         ]);
-        let bound = binding::PodBinding { namespace: "records", node, region: region.filter(|_| labelled), kinds };
-        prop_assert_eq!(said, binding::check_binding(&policy, &bound).err());
+        let bound = binding::PodBinding { namespace: "records", node, region: region.filter(|_| is_labeled), kinds };
+        prop_assert_eq!(admission_message, binding::check_binding(&policy, &bound).err());
     }
 }

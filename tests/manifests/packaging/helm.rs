@@ -6,26 +6,26 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{documents, kustomize, names, path, read};
+use super::{parse_documents, kustomize, file_names, repo_path, read_repo_file};
 
 /// Returns the Helm binary, or `None` if `DOMICILE_HELM` is unset. Panics if it is set but the
 /// binary does not run.
-fn program() -> Option<String> {
-    let Ok(program) = std::env::var("DOMICILE_HELM") else {
+fn helm_binary() -> Option<String> {
+    let Ok(binary) = std::env::var("DOMICILE_HELM") else {
         eprintln!("skipped: DOMICILE_HELM is not set");
         return None;
     };
-    let version = Command::new(&program).args(["version", "--short"]).output();
+    let version = Command::new(&binary).args(["version", "--short"]).output();
     assert!(
         version.is_ok_and(|output| output.status.success()),
-        "DOMICILE_HELM={program} is not a working Helm binary: fix the path, or unset it to skip these tests"
+        "DOMICILE_HELM={binary} is not a working Helm binary: fix the path, or unset it to skip these tests"
     );
-    Some(program)
+    Some(binary)
 }
 
 /// Runs Helm and returns its stdout, or its stderr if it fails.
-fn helm(program: &str, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(program)
+fn run_helm(binary: &str, arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new(binary)
         .args(arguments)
         .output()
         .expect("helm runs");
@@ -37,8 +37,8 @@ fn helm(program: &str, arguments: &[&str]) -> Result<String, String> {
     }
 }
 
-fn template(program: &str, settings: &[&str]) -> Result<Vec<Value>, String> {
-    let chart = path("charts/domicile").display().to_string();
+fn render_chart(binary: &str, settings: &[&str]) -> Result<Vec<Value>, String> {
+    let chart = repo_path("charts/domicile").display().to_string();
     let mut arguments = vec![
         "template",
         "domicile",
@@ -49,15 +49,15 @@ fn template(program: &str, settings: &[&str]) -> Result<Vec<Value>, String> {
     for setting in settings {
         arguments.extend(["--set", setting]);
     }
-    helm(program, &arguments).map(|text| documents(&text))
+    run_helm(binary, &arguments).map(|text| parse_documents(&text))
 }
 
-fn key(object: &Value) -> String {
+fn object_key(object: &Value) -> String {
     format!("{} {}", object["kind"], object["metadata"]["name"])
 }
 
 /// Indexes objects by kind and name, and removes the labels and annotations that only Helm adds.
-fn objects(objects: Vec<Value>) -> BTreeMap<String, Value> {
+fn normalize_objects(objects: Vec<Value>) -> BTreeMap<String, Value> {
     let comparable = objects.into_iter().map(|mut object| {
         let metadata = &mut object["metadata"];
         if let Some(labels) = metadata["labels"].as_object_mut() {
@@ -75,25 +75,25 @@ fn objects(objects: Vec<Value>) -> BTreeMap<String, Value> {
         if let Some(metadata) = metadata.as_object_mut() {
             metadata.retain(|_, v| !v.is_null() && v.as_object().is_none_or(|o| !o.is_empty()));
         }
-        (key(&object), object)
+        (object_key(&object), object)
     });
     comparable.collect()
 }
 
 #[test]
-fn the_chart_passes_lint() {
-    let Some(program) = program() else { return };
-    let chart = path("charts/domicile").display().to_string();
-    if let Err(complaint) = helm(&program, &["lint", "--strict", &chart]) {
-        panic!("{complaint}");
+fn chart_passes_lint() {
+    let Some(binary) = helm_binary() else { return };
+    let chart = repo_path("charts/domicile").display().to_string();
+    if let Err(error) = run_helm(&binary, &["lint", "--strict", &chart]) {
+        panic!("{error}");
     }
 }
 
 #[test]
-fn config_is_what_the_chart_makes_of_its_defaults() {
-    let Some(program) = program() else { return };
-    let chart = objects(template(&program, &[]).expect("the defaults"));
-    let mut config = objects(kustomize("config"));
+fn config_matches_chart_rendered_with_defaults() {
+    let Some(binary) = helm_binary() else { return };
+    let chart = normalize_objects(render_chart(&binary, &[]).expect("the defaults"));
+    let mut config = normalize_objects(kustomize("config"));
     config
         .remove("\"Namespace\" \"domicile-system\"")
         .expect("config includes the namespace");
@@ -104,33 +104,33 @@ fn config_is_what_the_chart_makes_of_its_defaults() {
 }
 
 #[test]
-fn definitions_are_upgraded_and_never_removed() {
-    let Some(program) = program() else { return };
-    let with = template(&program, &[]).expect("the defaults");
-    let definitions: Vec<&Value> = with
+fn crds_are_templated_and_kept_on_uninstall() {
+    let Some(binary) = helm_binary() else { return };
+    let with_crds = render_chart(&binary, &[]).expect("the defaults");
+    let crds: Vec<&Value> = with_crds
         .iter()
         .filter(|o| o["kind"] == "CustomResourceDefinition")
         .collect();
-    assert_eq!(definitions.len(), names("crds", ".yaml").len());
-    for definition in definitions {
+    assert_eq!(crds.len(), file_names("crds", ".yaml").len());
+    for crd in crds {
         assert_eq!(
-            definition["metadata"]["annotations"]["helm.sh/resource-policy"],
+            crd["metadata"]["annotations"]["helm.sh/resource-policy"],
             "keep"
         );
     }
-    let without = template(&program, &["crds.install=false"]).expect("the chart renders without CRDs");
+    let without_crds = render_chart(&binary, &["crds.install=false"]).expect("the chart renders without CRDs");
     assert!(
-        without
+        without_crds
             .iter()
             .all(|o| o["kind"] != "CustomResourceDefinition")
     );
 }
 
 #[test]
-fn switches_leave_out_what_they_say() {
-    let Some(program) = program() else { return };
-    let all = template(&program, &[]).expect("the defaults");
-    for (setting, gone) in [
+fn toggles_add_and_remove_their_objects() {
+    let Some(binary) = helm_binary() else { return };
+    let defaults = render_chart(&binary, &[]).expect("the defaults");
+    for (setting, removed_kinds) in [
         (
             "admission.enabled=false",
             &[
@@ -145,34 +145,34 @@ fn switches_leave_out_what_they_say() {
         ),
         ("networkPolicy.enabled=false", &["NetworkPolicy"][..]),
     ] {
-        for kind in gone {
-            assert!(all.iter().any(|o| o["kind"] == *kind), "{kind}");
-            let rest = template(&program, &[setting]).expect("a switch");
-            assert!(rest.iter().all(|o| o["kind"] != *kind), "{setting}: {kind}");
+        for kind in removed_kinds {
+            assert!(defaults.iter().any(|o| o["kind"] == *kind), "{kind}");
+            let rendered = render_chart(&binary, &[setting]).expect("a switch");
+            assert!(rendered.iter().all(|o| o["kind"] != *kind), "{setting}: {kind}");
         }
     }
-    let unguarded = template(&program, &["admission.guardNodeLabels=false"]).expect("a switch");
+    let unguarded = render_chart(&binary, &["admission.guardNodeLabels=false"]).expect("a switch");
     let has = |objects: &[Value], name: &str| objects.iter().any(|o| o["metadata"]["name"] == name);
     for name in ["domicile-node-labels", "domicile-node-witnesses"] {
-        assert!(has(&all, name) && !has(&unguarded, name), "{name}");
+        assert!(has(&defaults, name) && !has(&unguarded, name), "{name}");
     }
     assert!(has(&unguarded, "domicile-node-stamp") && has(&unguarded, "domicile-binding"));
     // Off by default: on clusters where kubelets set their own region and zone, this policy would
     // prevent nodes from joining.
-    let guarded = template(&program, &["admission.guardNodeRegistration=true"]).expect("a switch");
+    let guarded = render_chart(&binary, &["admission.guardNodeRegistration=true"]).expect("a switch");
     let name = "domicile-node-registration";
-    assert!(has(&guarded, name) && !has(&all, name));
+    assert!(has(&guarded, name) && !has(&defaults, name));
     // With drills disabled, the operator lacks the role for them and is configured accordingly.
-    let calm = template(&program, &["drills.enabled=false"]).expect("a switch");
-    let told = |objects: &[Value]| {
+    let without_drills = render_chart(&binary, &["drills.enabled=false"]).expect("a switch");
+    let has_drills_disabled = |objects: &[Value]| {
         let mut deployments = objects.iter().filter(|o| o["kind"] == "Deployment");
         deployments.any(|d| d.to_string().contains("DOMICILE_WITHOUT_DRILLS"))
     };
     let name = "domicile-operator-drills";
-    assert!(has(&all, name) && !told(&all));
-    assert!(!has(&calm, name) && told(&calm));
-    let monitored = template(
-        &program,
+    assert!(has(&defaults, name) && !has_drills_disabled(&defaults));
+    assert!(!has(&without_drills, name) && has_drills_disabled(&without_drills));
+    let monitored = render_chart(
+        &binary,
         &["serviceMonitor.enabled=true", "serviceMonitor.interval=30s"],
     );
     assert!(
@@ -181,27 +181,27 @@ fn switches_leave_out_what_they_say() {
             .iter()
             .any(|o| o["kind"] == "ServiceMonitor")
     );
-    let alerting = template(&program, &["prometheusRule.enabled=true"]).expect("alerts");
+    let alerting = render_chart(&binary, &["prometheusRule.enabled=true"]).expect("alerts");
     let rules = alerting.iter().find(|o| o["kind"] == "PrometheusRule");
     let rules = rules.expect("a PrometheusRule")["spec"]["groups"][0]["rules"].clone();
     for rule in rules.as_array().expect("rules") {
-        for (text, holds) in [
+        for (text, expected) in [
             (&rule["expr"], "domicile_"),
             (&rule["annotations"]["summary"], ""),
             (&rule["annotations"]["runbook"], "."),
         ] {
             let text = text.as_str().unwrap_or_default();
-            assert!(!text.is_empty() && text.contains(holds), "{rule}");
+            assert!(!text.is_empty() && text.contains(expected), "{rule}");
         }
     }
-    assert!(all.iter().all(|o| o["kind"] != "PrometheusRule"));
+    assert!(defaults.iter().all(|o| o["kind"] != "PrometheusRule"));
 }
 
 #[test]
-fn every_setting_arrives() {
-    let Some(program) = program() else { return };
-    let made = template(
-        &program,
+fn values_are_applied_to_deployment() {
+    let Some(binary) = helm_binary() else { return };
+    let rendered = render_chart(
+        &binary,
         &[
             "image.repository=registry.example/domicile",
             "image.digest=sha256:0000000000000000000000000000000000000000000000000000000000000000",
@@ -217,7 +217,7 @@ fn every_setting_arrives() {
         ],
     )
     .expect("all of these are allowed");
-    let deployment = made
+    let deployment = rendered
         .iter()
         .find(|o| o["kind"] == "Deployment")
         .expect("a Deployment");
@@ -239,15 +239,15 @@ fn every_setting_arrives() {
 }
 
 #[test]
-fn the_operator_is_told_of_its_platform() {
-    let Some(program) = program() else { return };
-    let switches = [
+fn platform_values_are_passed_to_operator() {
+    let Some(binary) = helm_binary() else { return };
+    let settings = [
         "assignedUsers=true",
         "networkPolicy.workloads=true",
         "workloadPullSecrets={registry,registry.example.com}",
     ];
-    let made = template(&program, &switches).expect("switches");
-    let deployment = made.iter().find(|o| o["kind"] == "Deployment");
+    let rendered = render_chart(&binary, &settings).expect("switches");
+    let deployment = rendered.iter().find(|o| o["kind"] == "Deployment");
     let pod = &deployment.expect("a Deployment")["spec"]["template"]["spec"];
     assert_eq!(
         pod["securityContext"],
@@ -263,15 +263,15 @@ fn the_operator_is_told_of_its_platform() {
     }
     // Without an egress rule, the operator could not reach the API server from a default-deny
     // namespace.
-    let policy = made.iter().find(|o| o["kind"] == "NetworkPolicy");
+    let policy = rendered.iter().find(|o| o["kind"] == "NetworkPolicy");
     let policy = &policy.expect("a NetworkPolicy")["spec"];
     assert_eq!(policy["policyTypes"], json!(["Ingress", "Egress"]));
     assert_eq!(policy["egress"], json!([{}]));
 }
 
 #[test]
-fn a_misspelt_value_is_refused() {
-    let Some(program) = program() else { return };
+fn rejects_unknown_or_mistyped_values() {
+    let Some(binary) = helm_binary() else { return };
     for setting in [
         "replica=3",
         "image.tags=x",
@@ -279,32 +279,32 @@ fn a_misspelt_value_is_refused() {
         "replicas=many",
         "crds.install=nope",
     ] {
-        let complaint = template(&program, &[setting]).expect_err(setting);
-        assert!(complaint.contains("schema"), "{setting}: {complaint}");
+        let error = render_chart(&binary, &[setting]).expect_err(setting);
+        assert!(error.contains("schema"), "{setting}: {error}");
     }
 }
 
 #[test]
-fn nothing_is_left_of_the_templates_in_what_is_installed() {
-    let Some(program) = program() else { return };
-    let chart = path("charts/domicile").display().to_string();
+fn rendered_output_has_no_template_syntax_and_sets_namespaces() {
+    let Some(binary) = helm_binary() else { return };
+    let chart = repo_path("charts/domicile").display().to_string();
     let text =
-        helm(&program, &["template", "x", &chart, "--namespace", "y"]).expect("another name");
+        run_helm(&binary, &["template", "x", &chart, "--namespace", "y"]).expect("another name");
     // Skip the CRDs, which are not templates and whose descriptions explain how to escape braces.
-    let made = text.split("\n---\n");
-    let mut made = made.filter(|part| !part.contains("kind: CustomResourceDefinition"));
-    assert!(made.all(|part| !part.contains("{{") && !part.contains("<no value>")));
+    let rendered = text.split("\n---\n");
+    let mut rendered = rendered.filter(|part| !part.contains("kind: CustomResourceDefinition"));
+    assert!(rendered.all(|part| !part.contains("{{") && !part.contains("<no value>")));
     // Every namespaced object must set its namespace, so that the output can be applied unchanged.
-    for object in documents(&text) {
-        let scoped = [
+    for object in parse_documents(&text) {
+        let cluster_scoped = [
             "ClusterRole",
             "ClusterRoleBinding",
             "CustomResourceDefinition",
         ];
         let kind = object["kind"].as_str().unwrap_or_default();
-        if !scoped.contains(&kind) && !kind.starts_with("ValidatingAdmission") {
-            assert_eq!(object["metadata"]["namespace"], "y", "{}", key(&object));
+        if !cluster_scoped.contains(&kind) && !kind.starts_with("ValidatingAdmission") {
+            assert_eq!(object["metadata"]["namespace"], "y", "{}", object_key(&object));
         }
     }
-    assert!(read("charts/domicile/templates/NOTES.txt").contains("config/samples/10-regions.yaml"));
+    assert!(read_repo_file("charts/domicile/templates/NOTES.txt").contains("config/samples/10-regions.yaml"));
 }

@@ -22,16 +22,16 @@ use clap::Args as _;
 use serde_json::{Value, json};
 
 /// Returns the absolute path of a file in the repository.
-fn path(relative: &str) -> PathBuf {
+fn repo_path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
 }
 
-pub fn read(relative: &str) -> String {
-    fs::read_to_string(path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
+pub fn read_repo_file(relative: &str) -> String {
+    fs::read_to_string(repo_path(relative)).unwrap_or_else(|error| panic!("{relative}: {error}"))
 }
 
 /// Parses the documents of a YAML stream, skipping empty ones.
-fn documents(text: &str) -> Vec<Value> {
+fn parse_documents(text: &str) -> Vec<Value> {
     text.split("\n---\n")
         .map(|document| document.strip_prefix("---\n").unwrap_or(document))
         .filter(|document| {
@@ -46,51 +46,51 @@ fn documents(text: &str) -> Vec<Value> {
 }
 
 /// Returns the sorted names of the files in `dir` that end with `suffix`.
-fn names(folder: &str, ending: &str) -> Vec<String> {
-    let entries = fs::read_dir(path(folder)).unwrap_or_else(|error| panic!("{folder}: {error}"));
+fn file_names(dir: &str, suffix: &str) -> Vec<String> {
+    let entries = fs::read_dir(repo_path(dir)).unwrap_or_else(|error| panic!("{dir}: {error}"));
     let mut names: Vec<String> = entries
         .map(|entry| {
             let entry = entry.expect("the directory is readable");
             entry.file_name().to_string_lossy().into_owned()
         })
-        .filter(|name| name.ends_with(ending))
+        .filter(|name| name.ends_with(suffix))
         .collect();
     names.sort();
     names
 }
 
 /// Builds a kustomization like `kustomize build`, but supports only `resources` and `patches`.
-fn kustomize(folder: &str) -> Vec<Value> {
-    let kustomization: Value = serde_yaml::from_str(&read(&format!("{folder}/kustomization.yaml")))
+fn kustomize(dir: &str) -> Vec<Value> {
+    let kustomization: Value = serde_yaml::from_str(&read_repo_file(&format!("{dir}/kustomization.yaml")))
         .expect("a kustomization is YAML");
     let resources = kustomization["resources"].as_array().expect("resources");
     let mut objects: Vec<Value> = resources
         .iter()
         .flat_map(|resource| {
-            let resource = format!("{folder}/{}", resource.as_str().expect("a name"));
-            if path(&resource).is_dir() {
+            let resource = format!("{dir}/{}", resource.as_str().expect("a name"));
+            if repo_path(&resource).is_dir() {
                 kustomize(&resource)
             } else {
-                documents(&read(&resource))
+                parse_documents(&read_repo_file(&resource))
             }
         })
         .collect();
     for patch in kustomization["patches"].as_array().into_iter().flatten() {
-        let file = format!("{folder}/{}", patch["path"].as_str().expect("a file"));
-        let change: Value = serde_yaml::from_str(&read(&file)).expect("a patch is YAML");
+        let file = format!("{dir}/{}", patch["path"].as_str().expect("a file"));
+        let patch_body: Value = serde_yaml::from_str(&read_repo_file(&file)).expect("a patch is YAML");
         // A patch without a target is a partial object, whose kind and name identify the target.
         let (kind, name) = match patch["target"].as_object() {
             Some(target) => (&target["kind"], &target["name"]),
-            None => (&change["kind"], &change["metadata"]["name"]),
+            None => (&patch_body["kind"], &patch_body["metadata"]["name"]),
         };
         let mut targets = objects.iter_mut();
         let target = targets.find(|o| o["kind"] == *kind && o["metadata"]["name"] == *name);
         let target = target.expect("the patch target exists");
-        if change.is_object() {
-            json_patch::merge(target, &change);
+        if patch_body.is_object() {
+            json_patch::merge(target, &patch_body);
         } else {
             let operations: json_patch::Patch =
-                serde_json::from_value(change).expect("a list of operations");
+                serde_json::from_value(patch_body).expect("a list of operations");
             json_patch::patch(target, &operations).expect("the patch applies");
         }
     }
@@ -98,18 +98,18 @@ fn kustomize(folder: &str) -> Vec<Value> {
 }
 
 #[test]
-fn chart_and_config_carry_the_generated_definitions() {
-    let generated = names("crds", ".yaml");
+fn chart_and_config_contain_generated_crds() {
+    let generated = file_names("crds", ".yaml");
     assert_eq!(generated.len(), 6);
-    for copy in ["charts/domicile/files/crds", "config/crds"] {
-        let mut there = names(copy, ".yaml");
-        there.retain(|name| name != "kustomization.yaml");
-        assert_eq!(there, generated, "{copy}: run `make generate`");
+    for dir in ["charts/domicile/files/crds", "config/crds"] {
+        let mut present = file_names(dir, ".yaml");
+        present.retain(|name| name != "kustomization.yaml");
+        assert_eq!(present, generated, "{dir}: run `make generate`");
         for name in &generated {
             assert_eq!(
-                read(&format!("{copy}/{name}")),
-                read(&format!("crds/{name}")),
-                "{copy}/{name} is not what the types generate: run `make generate`"
+                read_repo_file(&format!("{dir}/{name}")),
+                read_repo_file(&format!("crds/{name}")),
+                "{dir}/{name} is not what the types generate: run `make generate`"
             );
         }
     }
@@ -127,9 +127,9 @@ fn chart_and_config_carry_the_generated_definitions() {
 /// The chart template inserts an annotation after the `metadata:` line, so that line must be unique
 /// and the CRD must have no annotations.
 #[test]
-fn the_chart_finds_the_metadata_of_a_definition() {
-    for name in names("crds", ".yaml") {
-        let text = read(&format!("crds/{name}"));
+fn crds_have_metadata_that_chart_can_annotate() {
+    for name in file_names("crds", ".yaml") {
+        let text = read_repo_file(&format!("crds/{name}"));
         assert_eq!(text.matches("\nmetadata:\n").count(), 1, "{name}");
         assert!(
             !text.contains("\n  annotations:"),
@@ -139,11 +139,11 @@ fn the_chart_finds_the_metadata_of_a_definition() {
 }
 
 #[test]
-fn chart_and_config_carry_the_same_admission_and_roles() {
-    let mut admission = names("config/admission", ".yaml");
+fn chart_and_config_have_same_admission_policies_and_roles() {
+    let mut admission = file_names("config/admission", ".yaml");
     admission.retain(|name| name != "kustomization.yaml");
     assert_eq!(
-        names("charts/domicile/files/admission", ".yaml"),
+        file_names("charts/domicile/files/admission", ".yaml"),
         admission,
         "run `make generate`"
     );
@@ -153,7 +153,7 @@ fn chart_and_config_carry_the_same_admission_and_roles() {
     )];
     for name in admission {
         assert!(
-            read("config/admission/kustomization.yaml").contains(&format!("- {name}\n")),
+            read_repo_file("config/admission/kustomization.yaml").contains(&format!("- {name}\n")),
             "{name}"
         );
         pairs.push((
@@ -163,14 +163,14 @@ fn chart_and_config_carry_the_same_admission_and_roles() {
     }
     for (chart, config) in pairs {
         assert_eq!(
-            read(&format!("charts/domicile/{chart}")),
-            read(&format!("config/{config}")),
+            read_repo_file(&format!("charts/domicile/{chart}")),
+            read_repo_file(&format!("config/{config}")),
             "charts/domicile/{chart} and config/{config} must be the same bytes"
         );
     }
 }
 
-fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
+fn find_object<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
     objects
         .iter()
         .find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
@@ -178,32 +178,32 @@ fn find<'a>(objects: &'a [Value], kind: &str, name: &str) -> &'a Value {
 }
 
 #[test]
-fn the_operator_gets_the_environment_that_it_reads() {
+fn deployment_sets_only_env_vars_that_operator_reads() {
     let command = domicile::operator::Args::augment_args(clap::Command::new("operator"));
-    let mut known: BTreeSet<String> = command
+    let mut supported: BTreeSet<String> = command
         .get_arguments()
         .filter_map(|argument| Some(argument.get_env()?.to_string_lossy().into_owned()))
         .collect();
-    known.insert("DOMICILE_LOG".to_owned());
+    supported.insert("DOMICILE_LOG".to_owned());
     let objects = kustomize("config/manager");
-    let deployment = find(&objects, "Deployment", "domicile-operator");
+    let deployment = find_object(&objects, "Deployment", "domicile-operator");
     let container = &deployment["spec"]["template"]["spec"]["containers"][0];
-    let set: BTreeSet<String> = container["env"]
+    let configured: BTreeSet<String> = container["env"]
         .as_array()
         .expect("env")
         .iter()
         .filter_map(|variable| Some(variable["name"].as_str()?.to_owned()))
         .collect();
-    assert!(set.is_subset(&known), "{set:?} of {known:?}");
-    for needed in [
+    assert!(configured.is_subset(&supported), "{configured:?} of {supported:?}");
+    for required in [
         "DOMICILE_IMAGE",
         "DOMICILE_LEASE_NAMESPACE",
         "DOMICILE_IDENTITY",
     ] {
-        assert!(set.contains(needed) && known.contains(needed), "{needed}");
+        assert!(configured.contains(required) && supported.contains(required), "{required}");
     }
-    let template = read("charts/domicile/templates/deployment.yaml");
-    for name in known.iter().filter(|name| set.contains(*name)) {
+    let template = read_repo_file("charts/domicile/templates/deployment.yaml");
+    for name in supported.iter().filter(|name| configured.contains(*name)) {
         assert!(
             template.contains(&format!("- name: {name}\n")),
             "{name} in the chart"
@@ -221,9 +221,9 @@ fn the_operator_gets_the_environment_that_it_reads() {
 /// The operator meets the `restricted` Pod Security Standard, like the store pods in
 /// `config/samples`.
 #[test]
-fn the_operator_meets_the_restricted_standard() {
+fn operator_meets_restricted_pod_security_standard() {
     let objects = kustomize("config/manager");
-    let pod = &find(&objects, "Deployment", "domicile-operator")["spec"]["template"]["spec"];
+    let pod = &find_object(&objects, "Deployment", "domicile-operator")["spec"]["template"]["spec"];
     assert_eq!(pod["securityContext"]["runAsNonRoot"], true);
     assert_eq!(pod["securityContext"]["runAsUser"], 65532);
     assert_eq!(
@@ -234,7 +234,7 @@ fn the_operator_meets_the_restricted_standard() {
     assert_eq!(container["allowPrivilegeEscalation"], false);
     assert_eq!(container["readOnlyRootFilesystem"], true);
     assert_eq!(container["capabilities"], json!({ "drop": ["ALL"] }));
-    let namespace = find(&objects, "Namespace", "domicile-system");
+    let namespace = find_object(&objects, "Namespace", "domicile-system");
     assert_eq!(
         namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"],
         "restricted"
@@ -242,51 +242,51 @@ fn the_operator_meets_the_restricted_standard() {
 }
 
 #[test]
-fn the_versions_agree() {
-    let chart: Value = serde_yaml::from_str(&read("charts/domicile/Chart.yaml")).expect("YAML");
+fn chart_and_image_versions_match_crate_version() {
+    let chart: Value = serde_yaml::from_str(&read_repo_file("charts/domicile/Chart.yaml")).expect("YAML");
     assert_eq!(chart["version"], env!("CARGO_PKG_VERSION"));
     assert_eq!(chart["appVersion"], env!("CARGO_PKG_VERSION"));
     let manager: Value =
-        serde_yaml::from_str(&read("config/manager/kustomization.yaml")).expect("YAML");
+        serde_yaml::from_str(&read_repo_file("config/manager/kustomization.yaml")).expect("YAML");
     assert_eq!(manager["images"][0]["newTag"], env!("CARGO_PKG_VERSION"));
 }
 
 /// Chart values that are passed through to Kubernetes, and are therefore documented as a whole.
-const WHOLE: [&str; 3] = ["nodeSelector", "podSecurityContext", "securityContext"];
+const PASSTHROUGH_VALUES: [&str; 3] = ["nodeSelector", "podSecurityContext", "securityContext"];
 
 /// Collects the dotted path of every chart value.
-fn values(at: &str, value: &Value, out: &mut BTreeSet<String>) {
+fn collect_value_paths(path: &str, value: &Value, paths: &mut BTreeSet<String>) {
     match value {
-        Value::Object(map) if !map.is_empty() && !WHOLE.contains(&at) => {
+        Value::Object(map) if !map.is_empty() && !PASSTHROUGH_VALUES.contains(&path) => {
             for (key, inner) in map {
-                let at = if at.is_empty() {
+                let path = if path.is_empty() {
                     key.clone()
                 } else {
-                    format!("{at}.{key}")
+                    format!("{path}.{key}")
                 };
-                values(&at, inner, out);
+                collect_value_paths(&path, inner, paths);
             }
         }
         _ => {
-            out.insert(at.to_owned());
+            paths.insert(path.to_owned());
         }
     }
 }
 
 #[test]
-fn every_value_is_documented_and_in_the_schema() {
-    let text = read("charts/domicile/values.yaml");
+fn every_chart_value_is_documented_and_in_schema() {
+    let text = read_repo_file("charts/domicile/values.yaml");
     let parsed: Value = serde_yaml::from_str(&text).expect("values.yaml is YAML");
     let mut paths = BTreeSet::new();
-    values("", &parsed, &mut paths);
+    collect_value_paths("", &parsed, &mut paths);
     assert!(paths.len() > 30);
 
     // Each value must have a comment directly above it.
-    let (mut stack, mut above): (Vec<String>, bool) = (Vec::new(), false);
+    let (mut stack, mut has_comment): (Vec<String>, bool) = (Vec::new(), false);
     for line in text.lines() {
         let trimmed = line.trim_start();
         if trimmed.starts_with('#') {
-            above = true;
+            has_comment = true;
             continue;
         }
         if let Some((key, _)) = trimmed
@@ -295,42 +295,42 @@ fn every_value_is_documented_and_in_the_schema() {
         {
             stack.truncate((line.len() - trimmed.len()) / 2);
             stack.push(key.to_owned());
-            let at = stack.join(".");
+            let path = stack.join(".");
             assert!(
-                above || !paths.contains(&at),
-                "values.yaml: {at} has no comment"
+                has_comment || !paths.contains(&path),
+                "values.yaml: {path} has no comment"
             );
         }
-        above = false;
+        has_comment = false;
     }
 
     let schema: Value =
-        serde_json::from_str(&read("charts/domicile/values.schema.json")).expect("JSON");
-    let readme = read("charts/domicile/README.md");
-    for at in &paths {
-        let mut here = &schema;
-        for key in at.split('.') {
-            if let Some(name) = here["$ref"].as_str() {
+        serde_json::from_str(&read_repo_file("charts/domicile/values.schema.json")).expect("JSON");
+    let readme = read_repo_file("charts/domicile/README.md");
+    for path in &paths {
+        let mut subschema = &schema;
+        for key in path.split('.') {
+            if let Some(name) = subschema["$ref"].as_str() {
                 let name = name.trim_start_matches("#/definitions/");
-                here = &schema["definitions"][name];
+                subschema = &schema["definitions"][name];
             }
-            let known = here["properties"].get(key);
-            here = known.unwrap_or(&here["additionalProperties"]);
-            assert!(here.is_object(), "values.schema.json does not define {at}");
+            let property = subschema["properties"].get(key);
+            subschema = property.unwrap_or(&subschema["additionalProperties"]);
+            assert!(subschema.is_object(), "values.schema.json does not define {path}");
         }
         assert!(
-            readme.contains(&format!("\n| `{at}` |")),
-            "README.md doesn't list {at}"
+            readme.contains(&format!("\n| `{path}` |")),
+            "README.md doesn't list {path}"
         );
     }
     assert_eq!(schema["additionalProperties"], false);
 }
 
 #[test]
-fn argo_cd_gets_the_script_for_every_kind() {
-    let map: Value = serde_yaml::from_str(&read("config/argocd/argocd-cm.yaml")).expect("YAML");
-    let data = map["data"].as_object().expect("data");
-    let script = read("config/argocd/health.lua");
+fn argo_cd_health_script_covers_every_kind() {
+    let config_map: Value = serde_yaml::from_str(&read_repo_file("config/argocd/argocd-cm.yaml")).expect("YAML");
+    let data = config_map["data"].as_object().expect("data");
+    let script = read_repo_file("config/argocd/health.lua");
     let kinds: Vec<String> = domicile::api::crds::all()
         .expect("the CRDs are generated")
         .into_iter()

@@ -9,11 +9,11 @@ use domicile::operator::store::child_kinds::ChildKind;
 use domicile::operator::workflow::child_kinds::ChildKind as RightsKind;
 use serde_json::{Value, json};
 
-use super::{find, kustomize, read, samples};
+use super::{find_object, kustomize, read_repo_file, samples};
 
 /// The API calls of the operator: group, resource, verbs and calling modules. Update this list when
 /// a call is added or removed.
-const USED: [(&str, &str, &str, &str); 39] = [
+const USED_PERMISSIONS: [(&str, &str, &str, &str); 39] = [
     (
         "domicile.dev",
         "privacydatastores",
@@ -236,9 +236,9 @@ const USED: [(&str, &str, &str, &str); 39] = [
 ];
 
 /// Verbs by API group and resource.
-type Rights = BTreeMap<(String, String), BTreeSet<String>>;
+type Permissions = BTreeMap<(String, String), BTreeSet<String>>;
 
-fn texts(value: &Value) -> impl Iterator<Item = &str> {
+fn strings(value: &Value) -> impl Iterator<Item = &str> {
     value
         .as_array()
         .into_iter()
@@ -246,61 +246,61 @@ fn texts(value: &Value) -> impl Iterator<Item = &str> {
         .filter_map(Value::as_str)
 }
 
-fn rights<'a>(rules: impl IntoIterator<Item = &'a Value>) -> Rights {
-    let mut out = Rights::new();
+fn permissions_of<'a>(rules: impl IntoIterator<Item = &'a Value>) -> Permissions {
+    let mut permissions = Permissions::new();
     for rule in rules {
-        for group in texts(&rule["apiGroups"]) {
-            for resource in texts(&rule["resources"]) {
-                let verbs = out
+        for group in strings(&rule["apiGroups"]) {
+            for resource in strings(&rule["resources"]) {
+                let verbs = permissions
                     .entry((group.to_owned(), resource.to_owned()))
                     .or_default();
-                verbs.extend(texts(&rule["verbs"]).map(str::to_owned));
+                verbs.extend(strings(&rule["verbs"]).map(str::to_owned));
             }
         }
     }
-    out
+    permissions
 }
 
-fn rules(object: &Value) -> &Vec<Value> {
+fn role_rules(object: &Value) -> &Vec<Value> {
     object["rules"].as_array().expect("a role has rules")
 }
 
-fn granted() -> Rights {
+fn operator_permissions() -> Permissions {
     let objects = kustomize("config/rbac");
-    let cluster = find(&objects, "ClusterRole", "domicile-operator");
-    let drills = find(&objects, "ClusterRole", "domicile-operator-drills");
-    let own = find(&objects, "Role", "domicile-operator");
-    rights([cluster, drills, own].into_iter().flat_map(rules))
+    let cluster_role = find_object(&objects, "ClusterRole", "domicile-operator");
+    let drills_role = find_object(&objects, "ClusterRole", "domicile-operator-drills");
+    let namespace_role = find_object(&objects, "Role", "domicile-operator");
+    permissions_of([cluster_role, drills_role, namespace_role].into_iter().flat_map(role_rules))
 }
 
 #[test]
-fn the_operator_may_do_what_its_code_does_and_no_more() {
-    let used: Rights = USED
+fn operator_has_exactly_the_permissions_it_uses() {
+    let used: Permissions = USED_PERMISSIONS
         .iter()
         .map(|(group, resource, verbs, _)| {
             let verbs = verbs.split(' ').map(str::to_owned).collect();
             (((*group).to_owned(), (*resource).to_owned()), verbs)
         })
         .collect();
-    assert_eq!(used.len(), USED.len(), "one line per resource");
-    assert_eq!(granted(), used);
+    assert_eq!(used.len(), USED_PERMISSIONS.len(), "one line per resource");
+    assert_eq!(operator_permissions(), used);
 }
 
 /// RBAC prevents privilege escalation, so the operator must hold every permission that it puts into
 /// an instance's Role.
 #[test]
-fn the_operator_holds_what_it_grants() {
-    let store: PrivacyDataStore = samples::store("config/samples/30-privacy-data-store.yaml");
+fn operator_holds_every_permission_it_grants() {
+    let store: PrivacyDataStore = samples::load_store("config/samples/30-privacy-data-store.yaml");
     let settings = Settings {
         image: "domicile:0.1.0".into(),
         ..Settings::default()
     };
-    let granted = granted();
-    let mut seen = 0;
+    let granted = operator_permissions();
+    let mut role_count = 0;
     for (kind, object) in build::children(&store, &[], &settings, true) {
         if kind == ChildKind::Role {
-            seen += 1;
-            for (resource, verbs) in rights(rules(&object.data)) {
+            role_count += 1;
+            for (resource, verbs) in permissions_of(role_rules(&object.data)) {
                 let held = granted
                     .get(&resource)
                     .unwrap_or_else(|| panic!("{resource:?}"));
@@ -308,14 +308,14 @@ fn the_operator_holds_what_it_grants() {
             }
         }
     }
-    assert_eq!(seen, 1);
+    assert_eq!(role_count, 1);
 }
 
 #[test]
-fn every_kind_of_child_can_be_made_and_kept() {
-    let granted = granted();
-    let of_workflows = RightsKind::ALL.map(RightsKind::resource);
-    for resource in &of_workflows {
+fn operator_can_create_and_reconcile_every_child_kind() {
+    let granted = operator_permissions();
+    let workflow_children = RightsKind::ALL.map(RightsKind::resource);
+    for resource in &workflow_children {
         let verbs = &granted[&(resource.group.clone(), resource.plural.clone())];
         // The watch lets the operator recreate a deleted child immediately.
         assert!(verbs.contains("watch"), "watch {}", resource.plural);
@@ -323,7 +323,7 @@ fn every_kind_of_child_can_be_made_and_kept() {
     for resource in ChildKind::ALL
         .map(ChildKind::resource)
         .into_iter()
-        .chain(of_workflows)
+        .chain(workflow_children)
     {
         let verbs = granted.get(&(resource.group.clone(), resource.plural.clone()));
         let verbs = verbs.unwrap_or_else(|| panic!("no permission for {}", resource.plural));
@@ -334,28 +334,28 @@ fn every_kind_of_child_can_be_made_and_kept() {
 }
 
 #[test]
-fn no_role_has_a_wildcard_or_a_way_to_more() {
-    let (mut seen, mut bound) = (0, 0);
+fn no_role_has_wildcards_or_allows_escalation() {
+    let (mut rule_count, mut bind_rule_count) = (0, 0);
     for object in kustomize("config/rbac") {
         let kind = object["kind"].as_str().unwrap_or_default();
         if !kind.ends_with("Role") {
             continue;
         }
-        for rule in rules(&object) {
-            seen += 1;
+        for rule in role_rules(&object) {
+            rule_count += 1;
             for key in ["apiGroups", "resources", "verbs"] {
-                assert!(texts(&rule[key]).count() > 0, "{rule}");
-                assert!(texts(&rule[key]).all(|text| !text.contains('*')), "{rule}");
+                assert!(strings(&rule[key]).count() > 0, "{rule}");
+                assert!(strings(&rule[key]).all(|text| !text.contains('*')), "{rule}");
             }
             for verb in ["escalate", "impersonate"] {
-                assert!(texts(&rule["verbs"]).all(|v| v != verb), "{rule}");
+                assert!(strings(&rule["verbs"]).all(|v| v != verb), "{rule}");
             }
             // The only role that the operator may bind without holding it is the gateway's, which
             // permits only token and access reviews.
-            if texts(&rule["verbs"]).any(|v| v == "bind") {
+            if strings(&rule["verbs"]).any(|v| v == "bind") {
                 assert_eq!(rule["resourceNames"], json!(["domicile-rights-gateway"]));
                 assert_eq!(rule["resources"], json!(["clusterroles"]));
-                bound += 1;
+                bind_rule_count += 1;
             }
             for resource in [
                 "pods/exec",
@@ -363,23 +363,23 @@ fn no_role_has_a_wildcard_or_a_way_to_more() {
                 "nodes/proxy",
                 "serviceaccounts/token",
             ] {
-                assert!(texts(&rule["resources"]).all(|r| r != resource), "{rule}");
+                assert!(strings(&rule["resources"]).all(|r| r != resource), "{rule}");
             }
         }
     }
-    assert!(seen > 20);
-    assert_eq!(bound, 1);
+    assert!(rule_count > 20);
+    assert_eq!(bind_rule_count, 1);
 }
 
 #[test]
-fn a_gateway_may_ask_and_nothing_else() {
+fn gateway_role_permits_only_token_and_access_reviews() {
     let objects = kustomize("config/rbac");
     let name = domicile::api::names::rights::GATEWAY_CLUSTER_ROLE;
-    let rights = rights(rules(find(&objects, "ClusterRole", name)));
-    let asks = ["tokenreviews", "subjectaccessreviews"];
-    assert_eq!(rights.len(), asks.len());
-    for ((_, resource), verbs) in rights {
-        assert!(asks.contains(&resource.as_str()), "{resource}");
+    let permissions = permissions_of(role_rules(find_object(&objects, "ClusterRole", name)));
+    let review_resources = ["tokenreviews", "subjectaccessreviews"];
+    assert_eq!(permissions.len(), review_resources.len());
+    for ((_, resource), verbs) in permissions {
+        assert!(review_resources.contains(&resource.as_str()), "{resource}");
         assert_eq!(verbs, BTreeSet::from(["create".to_owned()]));
     }
 }
@@ -387,22 +387,22 @@ fn a_gateway_may_ask_and_nothing_else() {
 /// The chart and `config/` must have the same text, with a comment above each rule that gives its
 /// reason.
 #[test]
-fn chart_and_config_give_the_same_rights_with_the_same_reasons() {
+fn chart_and_config_have_same_commented_rbac_rules() {
     for (file, config, kind) in [
         ("clusterrole", "operator", "\nkind: ClusterRole\n"),
         ("role", "operator", "\nkind: Role\n"),
         ("drills", "drills", "\nkind: ClusterRole\n"),
     ] {
-        let config = read(&format!("config/rbac/{config}.yaml"));
-        let of = |text: &str| {
-            let from = text.find(kind).expect("the role");
-            let text = &text[from..];
+        let config = read_repo_file(&format!("config/rbac/{config}.yaml"));
+        let extract_rules = |text: &str| {
+            let start = text.find(kind).expect("the role");
+            let text = &text[start..];
             let rules = &text[text.find("\nrules:\n").expect("rules")..];
             let end = rules.find("\n---").or_else(|| rules.find("\n{{- end }}"));
             rules[..end.expect("the end of the role")].to_owned()
         };
-        let chart = of(&read(&format!("charts/domicile/templates/{file}.yaml")));
-        assert_eq!(chart, of(&config), "{file}");
+        let chart = extract_rules(&read_repo_file(&format!("charts/domicile/templates/{file}.yaml")));
+        assert_eq!(chart, extract_rules(&config), "{file}");
         let lines: Vec<&str> = chart.lines().collect();
         for pair in lines
             .windows(2)
@@ -421,9 +421,9 @@ fn chart_and_config_give_the_same_rights_with_the_same_reasons() {
 /// The user roles aggregate into the built-in `view`, `edit` and `admin` roles. They cover the
 /// namespaced kinds, but not their status subresources.
 #[test]
-fn people_get_what_the_names_say() {
+fn user_roles_grant_what_their_names_imply() {
     let objects = kustomize("config/rbac");
-    let role = |name: &str| find(&objects, "ClusterRole", name);
+    let role = |name: &str| find_object(&objects, "ClusterRole", name);
     let aggregated = |name: &str| -> Vec<&str> {
         let labels = role(name)["metadata"]["labels"]
             .as_object()
@@ -440,7 +440,7 @@ fn people_get_what_the_names_say() {
         aggregated("domicile-status").is_empty(),
         "domicile-status reaches every port of every pod, so it must not be aggregated"
     );
-    for (resource, verbs) in rights(rules(role("domicile-view"))) {
+    for (resource, verbs) in permissions_of(role_rules(role("domicile-view"))) {
         assert!(
             verbs
                 .iter()
@@ -454,18 +454,18 @@ fn people_get_what_the_names_say() {
         .filter(|crd| crd.spec.scope == "Namespaced")
         .map(|crd| crd.spec.names.plural)
         .collect();
-    let named = |name: &str| -> BTreeSet<String> {
-        let rights = rights(rules(role(name))).into_keys();
-        rights.map(|(_, resource)| resource).collect()
+    let resources_of = |name: &str| -> BTreeSet<String> {
+        let permissions = permissions_of(role_rules(role(name))).into_keys();
+        permissions.map(|(_, resource)| resource).collect()
     };
-    assert_eq!(named("domicile-view"), namespaced);
+    assert_eq!(resources_of("domicile-view"), namespaced);
     // A user who can only edit a namespace must not be able to disrupt its stores with a drill.
-    let mut edited = namespaced;
-    assert!(edited.remove("failoverdrills"));
-    assert_eq!(named("domicile-edit"), edited);
-    let drills = rights(rules(role("domicile-drills")));
+    let mut editable = namespaced;
+    assert!(editable.remove("failoverdrills"));
+    assert_eq!(resources_of("domicile-edit"), editable);
+    let drills = permissions_of(role_rules(role("domicile-drills")));
     for ((_, resource), verbs) in &drills {
-        let changes = verbs.contains("create") || verbs.contains("patch");
-        assert_eq!(changes, resource == "failoverdrills", "{resource}");
+        let can_write = verbs.contains("create") || verbs.contains("patch");
+        assert_eq!(can_write, resource == "failoverdrills", "{resource}");
     }
 }

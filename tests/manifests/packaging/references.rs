@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{documents, names, read};
+use super::{parse_documents, file_names, read_repo_file};
 
 /// Returns the kind that the field at `path` references, if any.
-fn named(path: &[&str]) -> Option<&'static str> {
+fn referenced_kind(path: &[&str]) -> Option<&'static str> {
     match path {
         [.., "buckets", "regions"] => None,
         [.., "region" | "regions"] => Some("Region"),
@@ -22,47 +22,47 @@ fn named(path: &[&str]) -> Option<&'static str> {
     }
 }
 
-fn walk<'a>(schema: &'a Value, path: &mut Vec<&'a str>, found: &mut impl FnMut(&[&'a str])) {
+fn visit_leaves<'a>(schema: &'a Value, path: &mut Vec<&'a str>, visit: &mut impl FnMut(&[&'a str])) {
     if let Some(properties) = schema["properties"].as_object() {
         for (name, schema) in properties {
             path.push(name);
-            walk(schema, path, found);
+            visit_leaves(schema, path, visit);
             path.pop();
         }
     } else if schema["items"].is_object() {
-        walk(&schema["items"], path, found);
+        visit_leaves(&schema["items"], path, visit);
     } else {
-        found(path);
+        visit(path);
     }
 }
 
 #[test]
-fn kustomize_knows_every_name_that_an_object_holds() {
-    let mut held = BTreeSet::new();
-    for file in names("crds", ".yaml") {
-        for definition in documents(&read(&format!("crds/{file}"))) {
-            let holder = definition["spec"]["names"]["kind"]
+fn kustomize_config_lists_every_name_reference() {
+    let mut crd_references = BTreeSet::new();
+    for file in file_names("crds", ".yaml") {
+        for crd in parse_documents(&read_repo_file(&format!("crds/{file}"))) {
+            let referrer = crd["spec"]["names"]["kind"]
                 .as_str()
                 .expect("a kind");
-            let schema = &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
-            walk(
+            let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+            visit_leaves(
                 &schema["properties"]["spec"],
                 &mut vec!["spec"],
                 &mut |path| {
-                    let named = named(path)
-                        .map(|kind| (kind.to_owned(), holder.to_owned(), path.join("/")));
-                    held.extend(named);
+                    let entry = referenced_kind(path)
+                        .map(|kind| (kind.to_owned(), referrer.to_owned(), path.join("/")));
+                    crd_references.extend(entry);
                 },
             );
         }
     }
-    assert!(held.len() > 20, "{held:?}");
+    assert!(crd_references.len() > 20, "{crd_references:?}");
     let text = |value: &Value| value.as_str().expect("a string").to_owned();
-    let mut known = BTreeSet::new();
-    for file in documents(&read("config/kustomize/names.yaml")) {
+    let mut configured = BTreeSet::new();
+    for file in parse_documents(&read_repo_file("config/kustomize/names.yaml")) {
         for reference in file["nameReference"].as_array().expect("a list") {
             for field in reference["fieldSpecs"].as_array().expect("a list") {
-                known.insert((
+                configured.insert((
                     text(&reference["kind"]),
                     text(&field["kind"]),
                     text(&field["path"]),
@@ -70,5 +70,5 @@ fn kustomize_knows_every_name_that_an_object_holds() {
             }
         }
     }
-    assert_eq!(known, held);
+    assert_eq!(configured, crd_references);
 }

@@ -13,17 +13,17 @@ use jiff::Timestamp;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::admission::Policy;
+use super::admission::AdmissionPolicy;
 
-static CHANGE: LazyLock<Policy> =
-    LazyLock::new(|| Policy::read("regions.yaml", "domicile-region-change"));
-static OVERLAP: LazyLock<Policy> =
-    LazyLock::new(|| Policy::read("regions.yaml", "domicile-region-overlap"));
-static NARROWING: LazyLock<Policy> =
-    LazyLock::new(|| Policy::read("protection.yaml", "domicile-narrowing"));
+static REGION_CHANGE_POLICY: LazyLock<AdmissionPolicy> =
+    LazyLock::new(|| AdmissionPolicy::load("regions.yaml", "domicile-region-change"));
+static REGION_OVERLAP_POLICY: LazyLock<AdmissionPolicy> =
+    LazyLock::new(|| AdmissionPolicy::load("regions.yaml", "domicile-region-overlap"));
+static NARROWING_POLICY: LazyLock<AdmissionPolicy> =
+    LazyLock::new(|| AdmissionPolicy::load("protection.yaml", "domicile-narrowing"));
 
-const REGION: &str = "topology.kubernetes.io/region";
-const ZONE: &str = "topology.kubernetes.io/zone";
+const REGION_LABEL: &str = "topology.kubernetes.io/region";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 fn object(kind: &str, name: &str, spec: &Value) -> Value {
     json!({
@@ -31,7 +31,7 @@ fn object(kind: &str, name: &str, spec: &Value) -> Value {
     })
 }
 
-fn typed<T: serde::de::DeserializeOwned>(value: &Value) -> Arc<T> {
+fn from_json<T: serde::de::DeserializeOwned>(value: &Value) -> Arc<T> {
     Arc::new(serde_json::from_value(value.clone()).unwrap_or_else(|e| panic!("{e}: {value}")))
 }
 
@@ -52,26 +52,26 @@ fn store(name: &str, nodes: &[&str]) -> Arc<PrivacyDataStore> {
         .map(|(n, node)| json!({ "name": format!("{name}-{n}"), "node": node }))
         .collect();
     store["status"] = json!({ "primary": format!("{name}-0"), "instances": instances });
-    typed(&store)
+    from_json(&store)
 }
 
-fn node(name: &str, region: &str, zone: &str, id: &str) -> NodeFacts {
+fn node(name: &str, region: &str, zone: &str, provider_id: &str) -> NodeFacts {
     NodeFacts {
         name: name.into(),
-        labels: [(REGION, region), (ZONE, zone), ("host", name)]
+        labels: [(REGION_LABEL, region), (ZONE_LABEL, zone), ("host", name)]
             .map(|(k, v)| (k.to_owned(), v.to_owned()))
             .into(),
-        provider_id: Some(id.into()),
+        provider_id: Some(provider_id.into()),
         usable: true,
     }
 }
 
 /// Returns a cluster with the nodes w1 and w2 in two zones of us-west-2, c1 in another region, and
 /// a store on w1 and w2.
-fn world(region: &Value, policy: &Value) -> ClusterSnapshot {
+fn cluster_snapshot(region: &Value, policy: &Value) -> ClusterSnapshot {
     ClusterSnapshot {
-        regions: vec![typed::<Region>(region)],
-        policies: vec![typed::<ResidencyPolicy>(policy)],
+        regions: vec![from_json::<Region>(region)],
+        policies: vec![from_json::<ResidencyPolicy>(policy)],
         nodes: vec![
             node("w1", "us-west-2", "us-west-2a", "aws:///us-west-2a/i-1"),
             node("w2", "us-west-2", "us-west-2b", "aws:///us-west-2b/i-2"),
@@ -83,9 +83,9 @@ fn world(region: &Value, policy: &Value) -> ClusterSnapshot {
 }
 
 /// Returns the object with the status that the operator would write.
-fn published(object: &Value, seen: &ClusterSnapshot) -> Value {
+fn with_status(object: &Value, snapshot: &ClusterSnapshot) -> Value {
     let mut object = object.clone();
-    for write in plan(seen, Timestamp::UNIX_EPOCH) {
+    for write in plan(snapshot, Timestamp::UNIX_EPOCH) {
         let status = match write {
             TopologyWrite::RegionStatus(name, status) if object["metadata"]["name"] == name.as_str() => {
                 serde_json::to_value(status)
@@ -100,15 +100,15 @@ fn published(object: &Value, seen: &ClusterSnapshot) -> Value {
     object
 }
 
-fn west() -> Value {
+fn west_region() -> Value {
     object(
         "Region",
         "west",
-        &json!({ "jurisdictions": ["US", "US-OR"], "nodes": { "labels": { REGION: "us-west-2" } } }),
+        &json!({ "jurisdictions": ["US", "US-OR"], "nodes": { "labels": { REGION_LABEL: "us-west-2" } } }),
     )
 }
 
-fn records() -> Value {
+fn records_policy() -> Value {
     object(
         "ResidencyPolicy",
         "records",
@@ -117,18 +117,18 @@ fn records() -> Value {
 }
 
 /// Returns the rejection message, if any, for applying a merge patch to the Region `west`.
-fn change(patch: &Value) -> Option<String> {
-    let old = published(&west(), &world(&west(), &records()));
+fn region_change_rejection(patch: &Value) -> Option<String> {
+    let old = with_status(&west_region(), &cluster_snapshot(&west_region(), &records_policy()));
     let mut new = old.clone();
     json_patch::merge(&mut new, patch);
-    CHANGE.says(&[("object", &new), ("oldObject", &old)])
+    REGION_CHANGE_POLICY.evaluate(&[("object", &new), ("oldObject", &old)])
 }
 
 #[test]
-fn a_mistyped_label_is_refused_with_the_stores_that_it_hits() {
-    let typo = json!({ "spec": { "nodes": { "labels": { REGION: "us-west2" } } } });
+fn rejects_mistyped_label_and_names_affected_stores() {
+    let typo = json!({ "spec": { "nodes": { "labels": { REGION_LABEL: "us-west2" } } } });
     assert_eq!(
-        change(&typo).as_deref(),
+        region_change_rejection(&typo).as_deref(),
         Some(
             "this change to Region west would break data residency for the stores that run there (ns/consumers): \
              their nodes have the label topology.kubernetes.io/region=us-west-2, not us-west2. To apply the change anyway, \
@@ -138,16 +138,16 @@ fn a_mistyped_label_is_refused_with_the_stores_that_it_hits() {
     let confirmed = |generation: &str| {
         let mut patch = typo.clone();
         patch["metadata"] = json!({ "annotations": { "domicile.dev/confirm": generation } });
-        change(&patch)
+        region_change_rejection(&patch)
     };
     assert_eq!(confirmed("3"), None);
     assert!(confirmed("2").is_some(), "the confirmation is for an earlier generation");
 }
 
 #[test]
-fn every_witness_is_looked_at_and_what_keeps_all_copies_inside_passes() {
-    let nodes = |nodes: Value| change(&json!({ "spec": { "nodes": nodes } }));
-    for (patch, words) in [
+fn checks_every_node_criterion_and_admits_harmless_changes() {
+    let nodes = |nodes: Value| region_change_rejection(&json!({ "spec": { "nodes": nodes } }));
+    for (patch, expected) in [
         (
             json!({ "providerIDPrefix": "aws:///us-west-1" }),
             "the providerIDs of their nodes begin with aws:///us-west-2, not aws:///us-west-1",
@@ -157,96 +157,96 @@ fn every_witness_is_looked_at_and_what_keeps_all_copies_inside_passes() {
             "not all of their nodes have the label site=a",
         ),
         (
-            json!({ "labels": { ZONE: "us-west-2a" } }),
+            json!({ "labels": { ZONE_LABEL: "us-west-2a" } }),
             "not all of their nodes have the label topology.kubernetes.io/zone=us-west-2a",
         ),
         (
-            json!({ "exceptLabels": { ZONE: ["us-west-2b"] } }),
+            json!({ "exceptLabels": { ZONE_LABEL: ["us-west-2b"] } }),
             "exceptLabels excludes some of their nodes by the label topology.kubernetes.io/zone",
         ),
     ] {
-        let said = nodes(patch.clone()).unwrap_or_else(|| panic!("{patch} passes"));
-        assert!(said.contains(words), "{said}");
+        let message = nodes(patch.clone()).unwrap_or_else(|| panic!("{patch} passes"));
+        assert!(message.contains(expected), "{message}");
     }
     assert_eq!(
         nodes(json!({ "providerIDPrefix": "aws:///us-west-2" })),
         None
     );
     assert_eq!(
-        nodes(json!({ "exceptLabels": { ZONE: ["us-west-2-lax-1a"] } })),
+        nodes(json!({ "exceptLabels": { ZONE_LABEL: ["us-west-2-lax-1a"] } })),
         None
     );
-    let jurisdictions = |all: &[&str]| change(&json!({ "spec": { "jurisdictions": all } }));
+    let jurisdictions = |codes: &[&str]| region_change_rejection(&json!({ "spec": { "jurisdictions": codes } }));
     assert_eq!(jurisdictions(&["US", "US-WA"]), None);
-    let said = jurisdictions(&["US-OR"]).expect("the standby is permitted only through jurisdiction US");
+    let message = jurisdictions(&["US-OR"]).expect("the standby is permitted only through jurisdiction US");
     assert!(
-        said.contains("a policy permits them in this Region only through jurisdiction US"),
-        "{said}"
+        message.contains("a policy permits them in this Region only through jurisdiction US"),
+        "{message}"
     );
     assert_eq!(
-        change(&json!({ "metadata": { "labels": { "a": "b" } } })),
+        region_change_rejection(&json!({ "metadata": { "labels": { "a": "b" } } })),
         None
     );
 }
 
 #[test]
-fn a_region_that_would_claim_the_nodes_of_copies_in_another_is_refused() {
-    let there = published(&west(), &world(&west(), &records()));
+fn rejects_region_that_overlaps_nodes_in_use_by_another() {
+    let existing = with_status(&west_region(), &cluster_snapshot(&west_region(), &records_policy()));
     let new = |nodes: Value| {
         let new = object("Region", "copied", &json!({ "nodes": nodes }));
-        OVERLAP.says(&[
+        REGION_OVERLAP_POLICY.evaluate(&[
             ("object", &new),
             ("oldObject", &Value::Null),
-            ("params", &there),
+            ("params", &existing),
         ])
     };
-    let said = new(json!({ "labels": { REGION: "us-west-2" } })).expect("the new Region matches the same nodes");
+    let message = new(json!({ "labels": { REGION_LABEL: "us-west-2" } })).expect("the new Region matches the same nodes");
     assert!(
-        said.starts_with("Region copied would also match nodes of Region west on which stores run (ns/consumers). A node that matches"),
-        "{said}"
+        message.starts_with("Region copied would also match nodes of Region west on which stores run (ns/consumers). A node that matches"),
+        "{message}"
     );
     assert!(
-        new(json!({ "labels": { ZONE: "us-west-2b" } })).is_some(),
+        new(json!({ "labels": { ZONE_LABEL: "us-west-2b" } })).is_some(),
         "one zone of two"
     );
     assert!(new(json!({ "providerIDPrefix": "aws:///" })).is_some());
-    assert_eq!(new(json!({ "labels": { REGION: "us-west-1" } })), None);
+    assert_eq!(new(json!({ "labels": { REGION_LABEL: "us-west-1" } })), None);
     assert_eq!(new(json!({ "providerIDPrefix": "aws:///us-west-1" })), None);
-    let excepted = json!({ "labels": { REGION: "us-west-2" }, "exceptLabels": { ZONE: ["us-west-2a", "us-west-2b"] } });
+    let excepted = json!({ "labels": { REGION_LABEL: "us-west-2" }, "exceptLabels": { ZONE_LABEL: ["us-west-2a", "us-west-2b"] } });
     assert_eq!(new(excepted), None);
-    let own = OVERLAP.says(&[
-        ("object", &there),
+    let against_itself = REGION_OVERLAP_POLICY.evaluate(&[
+        ("object", &existing),
         ("oldObject", &Value::Null),
-        ("params", &there),
+        ("params", &existing),
     ]);
-    assert_eq!(own, None, "a Region does not overlap itself");
+    assert_eq!(against_itself, None, "a Region does not overlap itself");
 }
 
 #[test]
-fn whoever_narrows_a_policy_is_told_whose_copies_are_outside() {
-    let old = published(&records(), &world(&west(), &records()));
+fn narrowing_policy_warns_and_names_affected_stores() {
+    let old = with_status(&records_policy(), &cluster_snapshot(&west_region(), &records_policy()));
     let narrowed = |permits: Value| {
         let mut new = old.clone();
         new["spec"]["permits"] = permits;
-        NARROWING.says(&[("object", &new), ("oldObject", &old)])
+        NARROWING_POLICY.evaluate(&[("object", &new), ("oldObject", &old)])
     };
     let primary = json!({ "data": "Primary", "regions": ["west"] });
-    let said = narrowed(json!([primary, { "data": "Standby", "jurisdictions": ["DE"] }]));
+    let message = narrowed(json!([primary, { "data": "Standby", "jurisdictions": ["DE"] }]));
     assert_eq!(
-        said.as_deref(),
+        message.as_deref(),
         Some(
             "ResidencyPolicy records now permits fewer locations for Standby and is in use (status.usedBy: 1); \
              no longer permitted: Standby in west for ns/consumers; to list the violations, run: kubectl domicile explain policy records"
         )
     );
-    let said = narrowed(json!([primary, { "data": "Standby", "regions": ["west"] }]));
+    let message = narrowed(json!([primary, { "data": "Standby", "regions": ["west"] }]));
     assert!(
-        said.is_some_and(|words| !words.contains("no longer permitted")),
+        message.is_some_and(|warning| !warning.contains("no longer permitted")),
         "the policy is narrower, but no store is affected"
     );
 }
 
-fn witnesses() -> impl Strategy<Value = Value> {
+fn any_node_criteria() -> impl Strategy<Value = Value> {
     let region = proptest::option::of(prop_oneof![Just("r1"), Just("r2")]);
     let prefix = proptest::option::of(prop_oneof![
         Just("p:1"),
@@ -258,13 +258,13 @@ fn witnesses() -> impl Strategy<Value = Value> {
     (region, prefix, except).prop_map(|(region, prefix, except)| {
         let mut nodes = json!({});
         if let Some(region) = region {
-            nodes["labels"] = json!({ REGION: region });
+            nodes["labels"] = json!({ REGION_LABEL: region });
         }
         if let Some(prefix) = prefix {
             nodes["providerIDPrefix"] = json!(prefix);
         }
         if let Some(zone) = except {
-            nodes["exceptLabels"] = json!({ ZONE: [zone] });
+            nodes["exceptLabels"] = json!({ ZONE_LABEL: [zone] });
         }
         nodes
     })
@@ -276,29 +276,29 @@ proptest! {
     /// For any old and new node criteria and any placement, a change is rejected exactly if a node
     /// with an instance would leave the Region.
     #[test]
-    fn a_change_is_refused_exactly_if_a_copy_would_be_outside(
-        before in witnesses(),
-        after in witnesses(),
-        places in proptest::collection::vec(
+    fn rejects_change_exactly_if_instance_would_leave_region(
+        before in any_node_criteria(),
+        after in any_node_criteria(),
+        locations in proptest::collection::vec(
             (prop_oneof![Just("r1"), Just("r2")], prop_oneof![Just("za"), Just("zb")], "p:1[2a]?[2a]?"), 1..4),
     ) {
         let region = |nodes: &Value| object("Region", "west", &json!({ "nodes": nodes }));
-        let names: Vec<String> = (0..places.len()).map(|n| format!("n{n}")).collect();
-        let nodes: Vec<NodeFacts> = places.iter().zip(&names)
+        let names: Vec<String> = (0..locations.len()).map(|n| format!("n{n}")).collect();
+        let nodes: Vec<NodeFacts> = locations.iter().zip(&names)
             .map(|((region, zone, id), name)| node(name, region, zone, id)).collect();
-        let on: Vec<&str> = names.iter().map(String::as_str).collect();
-        let seen = ClusterSnapshot { nodes, stores: vec![store("s", &on)], ..world(&region(&before), &records()) };
-        let old = published(&region(&before), &seen);
+        let node_names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let snapshot = ClusterSnapshot { nodes, stores: vec![store("s", &node_names)], ..cluster_snapshot(&region(&before), &records_policy()) };
+        let old = with_status(&region(&before), &snapshot);
         let mut new = old.clone();
         new["spec"]["nodes"] = after.clone();
-        let said = CHANGE.says(&[("object", &new), ("oldObject", &old)]);
-        let is_in = |spec: &Value, node: &NodeFacts| {
-            let region = typed::<Region>(&region(spec));
+        let message = REGION_CHANGE_POLICY.evaluate(&[("object", &new), ("oldObject", &old)]);
+        let is_in_region = |spec: &Value, node: &NodeFacts| {
+            let region = from_json::<Region>(&region(spec));
             locate_node(node, [region.as_ref()]).region().is_some()
         };
-        let lost = seen.nodes.iter().any(|n| is_in(&before, n) && !is_in(&after, n));
+        let node_leaves_region = snapshot.nodes.iter().any(|n| is_in_region(&before, n) && !is_in_region(&after, n));
         // The CRD rejects a Region that has neither labels nor a provider ID prefix.
         prop_assume!(after.get("labels").is_some() || after.get("providerIDPrefix").is_some());
-        prop_assert_eq!(said.is_some(), lost, "{:?}", said);
+        prop_assert_eq!(message.is_some(), node_leaves_region, "{:?}", message);
     }
 }

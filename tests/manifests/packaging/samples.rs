@@ -16,60 +16,60 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{documents, kustomize, names, read};
+use super::{parse_documents, kustomize, file_names, read_repo_file};
 
 /// Deserializes a value, and panics if a field is lost in a round trip.
-fn strictly<T: DeserializeOwned + Serialize>(value: &Value) -> T {
+fn parse_strict<T: DeserializeOwned + Serialize>(value: &Value) -> T {
     let typed: T =
         serde_json::from_value(value.clone()).unwrap_or_else(|error| panic!("{error}: {value}"));
-    let back = serde_json::to_value(&typed).expect("what was read can be written");
-    kept("", value, &back);
+    let serialized = serde_json::to_value(&typed).expect("what was read can be written");
+    assert_fields_preserved("", value, &serialized);
     typed
 }
 
-fn kept(at: &str, before: &Value, after: &Value) {
+fn assert_fields_preserved(path: &str, before: &Value, after: &Value) {
     match (before, after) {
         (Value::Object(before), Value::Object(after)) => {
             for (key, value) in before {
-                let at = format!("{at}.{key}");
-                kept(
-                    &at,
+                let path = format!("{path}.{key}");
+                assert_fields_preserved(
+                    &path,
                     value,
-                    after.get(key).unwrap_or_else(|| panic!("{at} is no field")),
+                    after.get(key).unwrap_or_else(|| panic!("{path} is no field")),
                 );
             }
         }
         (Value::Array(before), Value::Array(after)) if before.len() == after.len() => {
             for (index, (before, after)) in before.iter().zip(after).enumerate() {
-                kept(&format!("{at}[{index}]"), before, after);
+                assert_fields_preserved(&format!("{path}[{index}]"), before, after);
             }
         }
-        _ => assert_eq!(before, after, "{at}"),
+        _ => assert_eq!(before, after, "{path}"),
     }
 }
 
-fn check(object: &Value) {
+fn assert_parses_strictly(object: &Value) {
     match object["kind"].as_str().expect("a kind") {
-        "Region" => drop(strictly::<Region>(object)),
-        "ResidencyPolicy" => drop(strictly::<ResidencyPolicy>(object)),
-        "PrivacyDataStore" => drop(strictly::<PrivacyDataStore>(object)),
-        "RightsWorkflow" => drop(strictly::<RightsWorkflow>(object)),
-        "BackupLocation" => drop(strictly::<BackupLocation>(object)),
-        "FailoverDrill" => drop(strictly::<FailoverDrill>(object)),
-        "Pod" => drop(strictly::<k8s_openapi::api::core::v1::Pod>(object)),
-        "Namespace" => drop(strictly::<k8s_openapi::api::core::v1::Namespace>(object)),
-        "Secret" => drop(strictly::<k8s_openapi::api::core::v1::Secret>(object)),
-        "Service" => drop(strictly::<k8s_openapi::api::core::v1::Service>(object)),
-        "ServiceAccount" => drop(strictly::<k8s_openapi::api::core::v1::ServiceAccount>(
+        "Region" => drop(parse_strict::<Region>(object)),
+        "ResidencyPolicy" => drop(parse_strict::<ResidencyPolicy>(object)),
+        "PrivacyDataStore" => drop(parse_strict::<PrivacyDataStore>(object)),
+        "RightsWorkflow" => drop(parse_strict::<RightsWorkflow>(object)),
+        "BackupLocation" => drop(parse_strict::<BackupLocation>(object)),
+        "FailoverDrill" => drop(parse_strict::<FailoverDrill>(object)),
+        "Pod" => drop(parse_strict::<k8s_openapi::api::core::v1::Pod>(object)),
+        "Namespace" => drop(parse_strict::<k8s_openapi::api::core::v1::Namespace>(object)),
+        "Secret" => drop(parse_strict::<k8s_openapi::api::core::v1::Secret>(object)),
+        "Service" => drop(parse_strict::<k8s_openapi::api::core::v1::Service>(object)),
+        "ServiceAccount" => drop(parse_strict::<k8s_openapi::api::core::v1::ServiceAccount>(
             object,
         )),
-        "Deployment" => drop(strictly::<k8s_openapi::api::apps::v1::Deployment>(object)),
-        "RoleBinding" => drop(strictly::<k8s_openapi::api::rbac::v1::RoleBinding>(object)),
+        "Deployment" => drop(parse_strict::<k8s_openapi::api::apps::v1::Deployment>(object)),
+        "RoleBinding" => drop(parse_strict::<k8s_openapi::api::rbac::v1::RoleBinding>(object)),
         other => panic!("unexpected sample kind {other}"),
     }
 }
 
-fn of<T: DeserializeOwned>(objects: &[Value], kind: &str) -> Vec<T> {
+fn objects_of_kind<T: DeserializeOwned>(objects: &[Value], kind: &str) -> Vec<T> {
     let of_kind = objects.iter().filter(|object| object["kind"] == kind);
     of_kind
         .map(|object| serde_json::from_value(object.clone()).expect("a sample"))
@@ -77,22 +77,22 @@ fn of<T: DeserializeOwned>(objects: &[Value], kind: &str) -> Vec<T> {
 }
 
 /// Returns the first store in a file.
-pub fn store(file: &str) -> PrivacyDataStore {
-    of(&documents(&read(file)), "PrivacyDataStore").remove(0)
+pub fn load_store(file: &str) -> PrivacyDataStore {
+    objects_of_kind(&parse_documents(&read_repo_file(file)), "PrivacyDataStore").remove(0)
 }
 
 /// Returns the samples' residency policy and Regions.
-pub fn law() -> (ResidencyPolicy, Vec<Region>) {
+pub fn policy_and_regions() -> (ResidencyPolicy, Vec<Region>) {
     let objects = kustomize("config/samples");
     (
-        of(&objects, "ResidencyPolicy").remove(0),
-        of(&objects, "Region"),
+        objects_of_kind(&objects, "ResidencyPolicy").remove(0),
+        objects_of_kind(&objects, "Region"),
     )
 }
 
 /// Returns the operator's validation errors for a store, joined into one message, or `None` if
 /// there are none.
-pub fn refusal(
+pub fn operator_rejection(
     store: &PrivacyDataStore,
     policy: Option<&ResidencyPolicy>,
     ceiling: Option<&ResidencyPolicy>,
@@ -134,28 +134,28 @@ pub fn refusal(
         predecessor_objects: vec![],
     };
     let problems = match validate::validate(&observed) {
-        Ok(lawful) => lawful.problems,
+        Ok(validated) => validated.problems,
         Err(problem) => vec![problem],
     };
-    let words: Vec<String> = problems
+    let messages: Vec<String> = problems
         .into_iter()
         .map(|problem| problem.message)
         .collect();
-    (!words.is_empty()).then(|| words.join("; "))
+    (!messages.is_empty()).then(|| messages.join("; "))
 }
 
 /// Returns the labels of a namespace that is defined in the samples or in `objects`.
-pub fn labels_of(namespace: Option<&str>, objects: &[Value]) -> BTreeMap<String, String> {
-    let mut all = kustomize("config/samples");
-    all.extend_from_slice(objects);
-    all.iter()
+pub fn namespace_labels(namespace: Option<&str>, objects: &[Value]) -> BTreeMap<String, String> {
+    let mut candidates = kustomize("config/samples");
+    candidates.extend_from_slice(objects);
+    candidates.iter()
         .find(|o| o["kind"] == "Namespace" && o["metadata"]["name"].as_str() == namespace)
         .and_then(|o| serde_json::from_value(o["metadata"]["labels"].clone()).ok())
         .unwrap_or_default()
 }
 
 /// Returns the rejection message that a file in `refused/` quotes.
-pub fn words(text: &str) -> String {
+pub fn expected_message(text: &str) -> String {
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix("# Refused: "));
@@ -163,7 +163,7 @@ pub fn words(text: &str) -> String {
 }
 
 /// Returns the rejection message for a pod on the test bed's node c1, in eu-central-1.
-fn pod_refusal(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> Option<String> {
+fn pod_rejection(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> Option<String> {
     let node = |name: &str, region: &str| NodeFacts {
         name: name.to_owned(),
         labels: [(
@@ -193,17 +193,17 @@ fn pod_refusal(pod: &Value, policy: &ResidencyPolicy, regions: &[Region]) -> Opt
 }
 
 #[test]
-fn samples_are_read_in_full() {
+fn samples_have_no_unknown_fields() {
     let objects = kustomize("config/samples");
     assert_eq!(objects.len(), 12);
-    objects.iter().for_each(check);
+    objects.iter().for_each(assert_parses_strictly);
     let everywhere = kustomize("config/everywhere");
     assert_eq!(everywhere.len(), 18);
-    everywhere.iter().for_each(check);
+    everywhere.iter().for_each(assert_parses_strictly);
     let backups = kustomize("config/backups");
     assert_eq!(backups.len(), objects.len() + 2);
-    backups.iter().for_each(check);
-    let store: PrivacyDataStore = of(&backups, "PrivacyDataStore").remove(0);
+    backups.iter().for_each(assert_parses_strictly);
+    let store: PrivacyDataStore = objects_of_kind(&backups, "PrivacyDataStore").remove(0);
     assert!(
         store
             .spec
@@ -211,31 +211,31 @@ fn samples_are_read_in_full() {
             .is_some_and(|b| b.location_ref.name == "west")
     );
     let databases = kustomize("config/databases");
-    databases.iter().for_each(check);
-    let store: PrivacyDataStore = of(&databases, "PrivacyDataStore").remove(0);
+    databases.iter().for_each(assert_parses_strictly);
+    let store: PrivacyDataStore = objects_of_kind(&databases, "PrivacyDataStore").remove(0);
     assert_eq!((store.spec.databases.len(), store.spec.roles.len()), (1, 2));
-    let workflow: RightsWorkflow = of(&everywhere, "RightsWorkflow").remove(0);
+    let workflow: RightsWorkflow = objects_of_kind(&everywhere, "RightsWorkflow").remove(0);
     assert_eq!(workflow.spec.targets.len(), 4);
-    for folder in ["config/samples/refused", "config/samples/drills"] {
-        for name in names(folder, ".yaml") {
-            let objects = documents(&read(&format!("{folder}/{name}")));
-            objects.iter().for_each(check);
+    for dir in ["config/samples/refused", "config/samples/drills"] {
+        for name in file_names(dir, ".yaml") {
+            let objects = parse_documents(&read_repo_file(&format!("{dir}/{name}")));
+            objects.iter().for_each(assert_parses_strictly);
         }
     }
 }
 
 #[test]
 #[should_panic(expected = ".spec.storage.sise is no field")]
-fn an_unknown_field_is_noticed() {
+fn detects_unknown_field() {
     let text =
-        read("config/samples/30-privacy-data-store.yaml").replace("size:", "size: 1Gi\n    sise:");
-    documents(&text).iter().for_each(check);
+        read_repo_file("config/samples/30-privacy-data-store.yaml").replace("size:", "size: 1Gi\n    sise:");
+    parse_documents(&text).iter().for_each(assert_parses_strictly);
 }
 
 #[test]
-fn every_sample_is_in_the_kustomization_and_none_that_is_refused() {
-    let text = read("config/samples/kustomization.yaml");
-    for name in names("config/samples", ".yaml")
+fn kustomization_lists_all_samples_except_rejected_and_drills() {
+    let text = read_repo_file("config/samples/kustomization.yaml");
+    for name in file_names("config/samples", ".yaml")
         .iter()
         .filter(|n| *n != "kustomization.yaml")
     {
@@ -245,44 +245,44 @@ fn every_sample_is_in_the_kustomization_and_none_that_is_refused() {
 }
 
 #[test]
-fn the_sample_drills_are_of_the_sample_store() {
-    let store = store("config/samples/30-privacy-data-store.yaml").metadata;
-    for name in names("config/samples/drills", ".yaml") {
-        let objects = documents(&read(&format!("config/samples/drills/{name}")));
-        let drill: FailoverDrill = of(&objects, "FailoverDrill").remove(0);
+fn sample_drills_reference_sample_store() {
+    let store = load_store("config/samples/30-privacy-data-store.yaml").metadata;
+    for name in file_names("config/samples/drills", ".yaml") {
+        let objects = parse_documents(&read_repo_file(&format!("config/samples/drills/{name}")));
+        let drill: FailoverDrill = objects_of_kind(&objects, "FailoverDrill").remove(0);
         assert_eq!(Some(drill.spec.store_ref.name), store.name, "{name}");
         assert_eq!(drill.metadata.namespace, store.namespace, "{name}");
     }
 }
 
 #[test]
-fn the_sample_store_is_lawful() {
-    let (policy, regions) = law();
-    let store = store("config/samples/30-privacy-data-store.yaml");
+fn sample_store_complies_with_policy() {
+    let (policy, regions) = policy_and_regions();
+    let store = load_store("config/samples/30-privacy-data-store.yaml");
     assert_eq!(
         store.spec.storage.storage_class_name, None,
         "the cluster's default"
     );
-    let labels = labels_of(store.metadata.namespace.as_deref(), &[]);
+    let labels = namespace_labels(store.metadata.namespace.as_deref(), &[]);
     assert_eq!(labels["pod-security.kubernetes.io/enforce"], "restricted");
-    assert_eq!(refusal(&store, Some(&policy), None, &regions, labels), None);
+    assert_eq!(operator_rejection(&store, Some(&policy), None, &regions, labels), None);
 }
 
 /// Keeps the messages quoted in the samples in sync with the code.
 #[test]
-fn what_is_refused_is_refused_in_the_words_given() {
-    let (policy, regions) = law();
-    let definitions = names("crds", ".yaml")
+fn invalid_samples_are_rejected_with_quoted_message() {
+    let (policy, regions) = policy_and_regions();
+    let crds = file_names("crds", ".yaml")
         .iter()
-        .map(|n| read(&format!("crds/{n}")))
+        .map(|n| read_repo_file(&format!("crds/{n}")))
         .collect::<String>();
-    let definitions = definitions.split_whitespace().collect::<Vec<_>>().join(" ");
-    for name in names("config/samples/refused", ".yaml") {
-        let text = read(&format!("config/samples/refused/{name}"));
-        let words = words(&text);
+    let crds = crds.split_whitespace().collect::<Vec<_>>().join(" ");
+    for name in file_names("config/samples/refused", ".yaml") {
+        let text = read_repo_file(&format!("config/samples/refused/{name}"));
+        let expected = expected_message(&text);
         if text.contains("Rejected by the CustomResourceDefinition") {
             assert!(
-                definitions.contains(&words),
+                crds.contains(&expected),
                 "{name}: no CRD rule has this message"
             );
             continue;
@@ -291,16 +291,16 @@ fn what_is_refused_is_refused_in_the_words_given() {
             text.contains("Rejected by admission"),
             "{name} must state which component rejects it"
         );
-        let objects = documents(&text);
+        let objects = parse_documents(&text);
         if text.contains("Rejected by admission when the pod is bound") {
-            assert_eq!(pod_refusal(&objects[0], &policy, &regions), Some(words));
+            assert_eq!(pod_rejection(&objects[0], &policy, &regions), Some(expected));
             continue;
         }
-        let store: PrivacyDataStore = of(&objects, "PrivacyDataStore").remove(0);
-        let labels = labels_of(store.metadata.namespace.as_deref(), &objects);
+        let store: PrivacyDataStore = objects_of_kind(&objects, "PrivacyDataStore").remove(0);
+        let labels = namespace_labels(store.metadata.namespace.as_deref(), &objects);
         assert_eq!(
-            refusal(&store, Some(&policy), None, &regions, labels),
-            Some(words),
+            operator_rejection(&store, Some(&policy), None, &regions, labels),
+            Some(expected),
             "{name}"
         );
     }

@@ -6,20 +6,20 @@ use domicile::connectors::Connector;
 use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
-use super::mysql::MariaDb;
-use super::postgres::{Postgres, ROLE, taken, world};
-use super::suite::{Piece, erase, erased, exported, identifiers, proven};
+use super::mysql::MariaDbFixture;
+use super::postgres::{PostgresFixture, WORKER_ROLE, row_counts, postgres_with_schema};
+use super::suite::{ExportItem, erase, erase_ok, export_ok, identifiers, assert_absent};
 
-enum Server {
-    PostgreSql(Box<Postgres>),
-    MariaDb(Box<MariaDb>),
+enum SqlFixture {
+    PostgreSql(Box<PostgresFixture>),
+    MariaDb(Box<MariaDbFixture>),
 }
 
-impl Server {
-    async fn both(schema: &str) -> [Self; 2] {
+impl SqlFixture {
+    async fn start_both(schema: &str) -> [Self; 2] {
         let (postgres, mariadb) = tokio::join!(
-            Box::pin(world(schema)),
-            Box::pin(MariaDb::with(&[], schema))
+            Box::pin(postgres_with_schema(schema)),
+            Box::pin(MariaDbFixture::with_schema(&[], schema))
         );
         [
             Self::PostgreSql(Box::new(postgres)),
@@ -30,23 +30,23 @@ impl Server {
     fn connector(&self, rules: &Value) -> Box<dyn Connector> {
         let rules: Vec<TableErasure> = serde_json::from_value(rules.clone()).unwrap();
         match self {
-            Self::PostgreSql(world) => world.by(rules),
-            Self::MariaDb(world) => world.by(rules),
+            Self::PostgreSql(fixture) => fixture.connector_for_rules(rules),
+            Self::MariaDb(fixture) => fixture.connector_for_rules(rules),
         }
     }
 
     /// Returns the non-NULL values of a text column, sorted and joined by spaces.
-    async fn values(&self, table: &str, column: &str) -> String {
+    async fn column_values(&self, table: &str, column: &str) -> String {
         match self {
-            Self::PostgreSql(world) => {
+            Self::PostgreSql(fixture) => {
                 let sql =
                     format!("SELECT string_agg({column}, ' ' ORDER BY {column}) FROM {table}");
-                world.server.value(&sql).await
+                fixture.server.query_value(&sql).await
             }
-            Self::MariaDb(world) => {
+            Self::MariaDb(fixture) => {
                 let sql =
                     format!("SELECT {column} FROM {table} WHERE {column} IS NOT NULL ORDER BY 1");
-                world.server.column(&sql).await.join(" ")
+                fixture.server.query_column(&sql).await.join(" ")
             }
         }
     }
@@ -54,21 +54,21 @@ impl Server {
     /// Revokes all of the worker's privileges except those needed to erase from `users`.
     async fn restrict_to_users(&self) {
         match self {
-            Self::PostgreSql(world) => {
+            Self::PostgreSql(fixture) => {
                 let sql = format!(
-                    "REVOKE ALL ON ALL TABLES IN SCHEMA public FROM \"{ROLE}\"; GRANT SELECT, DELETE ON users TO \"{ROLE}\""
+                    "REVOKE ALL ON ALL TABLES IN SCHEMA public FROM \"{WORKER_ROLE}\"; GRANT SELECT, DELETE ON users TO \"{WORKER_ROLE}\""
                 );
-                world.server.sql(&sql).await;
+                fixture.server.execute(&sql).await;
             }
-            Self::MariaDb(world) => {
+            Self::MariaDb(fixture) => {
                 let sql = "REVOKE ALL ON shop.* FROM worker; GRANT REFERENCES ON shop.* TO worker; GRANT SELECT, DELETE ON shop.users TO worker";
-                world.server.sql(sql).await;
+                fixture.server.execute(sql).await;
             }
         }
     }
 }
 
-fn subjects(ids: &[&str]) -> Vec<Identifiers> {
+fn customers_by_id(ids: &[&str]) -> Vec<Identifiers> {
     ids.iter()
         .map(|id| identifiers(&[("customerId", id)]))
         .collect()
@@ -90,10 +90,10 @@ async fn omissions(connector: &dyn Connector) -> Vec<String> {
 }
 
 /// Returns `table:value` for the `label` column of each exported row, sorted.
-fn labels(pieces: &[Piece], label: &str) -> Vec<String> {
-    let records = pieces.iter().filter_map(|piece| match piece {
-        Piece::Record(table, record) => Some(format!("{table}:{}", record.get(label)?.as_str()?)),
-        Piece::File(..) => None,
+fn exported_labels(items: &[ExportItem], label: &str) -> Vec<String> {
+    let records = items.iter().filter_map(|item| match item {
+        ExportItem::Record(table, record) => Some(format!("{table}:{}", record.get(label)?.as_str()?)),
+        ExportItem::File(..) => None,
     });
     let mut labels: Vec<String> = records.collect();
     labels.sort();
@@ -101,7 +101,7 @@ fn labels(pieces: &[Piece], label: &str) -> Vec<String> {
 }
 
 /// Customers 3 and 4 share an address, and customer 5 shares one with a staff member.
-const ADDRESSES: &str = "
+const ADDRESS_SCHEMA: &str = "
     CREATE TABLE address (address_id int PRIMARY KEY, street varchar(50));
     CREATE TABLE customer (customer_id int PRIMARY KEY, address_id int, FOREIGN KEY (address_id) REFERENCES address (address_id));
     CREATE TABLE staff (id int PRIMARY KEY, home int, FOREIGN KEY (home) REFERENCES address (address_id));
@@ -111,14 +111,14 @@ const ADDRESSES: &str = "
     INSERT INTO staff VALUES (1, 4);
     INSERT INTO directions VALUES (1, 1, 'Bo'), (2, 2, 'Una'), (3, 3, 'Flat')";
 
-fn customer() -> Value {
+fn customer_rule() -> Value {
     json!({"table": "customer", "where": {"customer_id": "customerId"}})
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_join_against_the_foreign_key_is_refused_and_changes_nothing() {
-    for server in Server::both(ADDRESSES).await {
-        for (wrong, remedy) in [
+async fn rejects_join_against_foreign_key() {
+    for server in SqlFixture::start_both(ADDRESS_SCHEMA).await {
+        for (invalid_rule, remedy) in [
             (
                 json!({"table": "address", "follow": {"address_id": "customer"}, "clearColumns": ["street"]}),
                 "referencedBy: {address_id: customer}",
@@ -128,26 +128,26 @@ async fn a_join_against_the_foreign_key_is_refused_and_changes_nothing() {
                 "`follow` or `referencedBy`",
             ),
         ] {
-            let connector = server.connector(&json!([customer(), wrong]));
+            let connector = server.connector(&json!([customer_rule(), invalid_rule]));
             let findings = connector.check().await.unwrap();
-            let refused = |f: &_| matches!(f, Finding { severity: Severity::Blocking, detail, .. } if detail.contains(remedy));
-            assert!(findings.iter().any(refused), "{findings:?}");
-            let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
+            let is_rejection = |f: &_| matches!(f, Finding { severity: Severity::Blocking, detail, .. } if detail.contains(remedy));
+            assert!(findings.iter().any(is_rejection), "{findings:?}");
+            let failure = erase(&*connector, &customers_by_id(&["1"])).await.unwrap_err();
             assert!(failure.detail.contains(remedy), "{failure}");
         }
         assert_eq!(
-            server.values("address", "street").await,
+            server.column_values("address", "street").await,
             "Bo Flat Office Una"
         );
         assert_eq!(
-            omissions(&*server.connector(&json!([customer()]))).await,
+            omissions(&*server.connector(&json!([customer_rule()]))).await,
             ["address"]
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_join_by_an_auto_increment_key_is_refused_without_any_foreign_key() {
+async fn rejects_join_on_auto_increment_key_without_foreign_key() {
     // `serial` implies AUTO_INCREMENT in MariaDB.
     let schema = "
         CREATE TABLE customer (customer_id serial PRIMARY KEY, home int);
@@ -156,62 +156,62 @@ async fn a_join_by_an_auto_increment_key_is_refused_without_any_foreign_key() {
         INSERT INTO customer VALUES (1, 2), (2, 1);
         INSERT INTO address VALUES (1, 'Bo'), (2, 'Una');
         INSERT INTO profile VALUES (1, 'Una'), (2, 'Bo')";
-    for server in Server::both(schema).await {
-        for wrong in [
+    for server in SqlFixture::start_both(schema).await {
+        for invalid_rule in [
             json!({"table": "address", "where": {"id": "customerId"}}),
             json!({"table": "address", "follow": {"id": "customer"}}),
         ] {
-            let connector = server.connector(&json!([customer(), wrong]));
-            let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
+            let connector = server.connector(&json!([customer_rule(), invalid_rule]));
+            let failure = erase(&*connector, &customers_by_id(&["1"])).await.unwrap_err();
             assert!(failure.detail.contains("other data subjects"), "{failure}");
         }
-        assert_eq!(server.values("address", "street").await, "Bo Una");
-        let shared_key = json!([customer(), {"table": "profile", "where": {"id": "customerId"}}]);
-        erased(&*server.connector(&shared_key), &subjects(&["1"])).await;
-        assert_eq!(server.values("profile", "nickname").await, "Bo");
+        assert_eq!(server.column_values("address", "street").await, "Bo Una");
+        let shared_key = json!([customer_rule(), {"table": "profile", "where": {"id": "customerId"}}]);
+        erase_ok(&*server.connector(&shared_key), &customers_by_id(&["1"])).await;
+        assert_eq!(server.column_values("profile", "nickname").await, "Bo");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_referenced_row_is_erased_with_the_last_data_subject_who_shares_it() {
+async fn erases_shared_row_with_last_subject_that_references_it() {
     // Erase the two subjects who share an address in separate transactions, and in a single one.
     for (clear, batches) in [
         (json!(["street"]), vec![vec!["3"], vec!["4"]]),
         (json!([]), vec![vec!["3", "4"]]),
     ] {
-        for server in Server::both(ADDRESSES).await {
+        for server in SqlFixture::start_both(ADDRESS_SCHEMA).await {
             let connector = server.connector(&json!([
-                customer(),
+                customer_rule(),
                 {"table": "address", "referencedBy": {"address_id": "customer"}, "clearColumns": clear},
                 {"table": "directions", "follow": {"place": "address"}},
             ]));
             assert_eq!(omissions(&*connector).await, ["staff"]);
-            let (_, pieces) = exported(&*connector, &subjects(&["3"])[0]).await;
-            assert_eq!(labels(&pieces, "street"), ["address:Flat"]);
+            let (_, items) = export_ok(&*connector, &customers_by_id(&["3"])[0]).await;
+            assert_eq!(exported_labels(&items, "street"), ["address:Flat"]);
             assert_eq!(
-                labels(&pieces, "hint"),
+                exported_labels(&items, "hint"),
                 [""; 0],
                 "the details of a shared row may be the other subject's"
             );
 
-            let batch = subjects(&["1", "5"]);
-            let evidence = erased(&*connector, &batch).await;
+            let batch = customers_by_id(&["1", "5"]);
+            let evidence = erase_ok(&*connector, &batch).await;
             assert_eq!(
-                taken(&evidence[0]),
+                row_counts(&evidence[0]),
                 ["address 1", "customer 1", "directions 1"]
             );
             assert_eq!(evidence[0].0.get("sharedRowsKeptIn"), None);
-            assert_eq!(taken(&evidence[1]), ["customer 1"]);
+            assert_eq!(row_counts(&evidence[1]), ["customer 1"]);
             assert_eq!(evidence[1].0["sharedRowsKeptIn"], json!(["address"]));
-            proven(&*connector, &batch, &evidence).await;
+            assert_absent(&*connector, &batch, &evidence).await;
 
             for batch in &batches {
-                assert_eq!(server.values("address", "street").await, "Bo Flat Office");
-                assert_eq!(server.values("directions", "hint").await, "Bo Flat");
-                erased(&*connector, &subjects(batch)).await;
+                assert_eq!(server.column_values("address", "street").await, "Bo Flat Office");
+                assert_eq!(server.column_values("directions", "hint").await, "Bo Flat");
+                erase_ok(&*connector, &customers_by_id(batch)).await;
             }
-            assert_eq!(server.values("address", "street").await, "Bo Office");
-            assert_eq!(server.values("directions", "hint").await, "Bo");
+            assert_eq!(server.column_values("address", "street").await, "Bo Office");
+            assert_eq!(server.column_values("directions", "hint").await, "Bo");
         }
     }
 }
@@ -219,40 +219,40 @@ async fn a_referenced_row_is_erased_with_the_last_data_subject_who_shares_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_erasures_do_not_both_keep_a_shared_row() {
     let pairs = (1..=20).map(|n| format!("INSERT INTO address VALUES ({n}, 'Flat'); INSERT INTO customer VALUES ({n}, {n}), ({}, {n})", n + 100));
-    let tables = &ADDRESSES[..ADDRESSES.find("CREATE TABLE staff").unwrap()];
+    let tables = &ADDRESS_SCHEMA[..ADDRESS_SCHEMA.find("CREATE TABLE staff").unwrap()];
     let schema = format!("{tables}{}", pairs.collect::<Vec<_>>().join(";"));
     let rules =
-        json!([customer(), {"table": "address", "referencedBy": {"address_id": "customer"}}]);
-    for server in Server::both(&schema).await {
-        let (one, other) = (server.connector(&rules), server.connector(&rules));
+        json!([customer_rule(), {"table": "address", "referencedBy": {"address_id": "customer"}}]);
+    for server in SqlFixture::start_both(&schema).await {
+        let (first, second) = (server.connector(&rules), server.connector(&rules));
         // Retry after a lock timeout on a loaded machine, as a worker would.
-        let erase_fully = async |connector: &dyn Connector, id: i32| {
-            let subject = subjects(&[&id.to_string()]);
-            crate::servers::until("the erasure succeeds", async || {
-                erase(connector, &subject).await.is_ok_and(|a| a[0].is_ok())
+        let erase_with_retry = async |connector: &dyn Connector, id: i32| {
+            let subject = customers_by_id(&[&id.to_string()]);
+            crate::servers::wait_until("the erasure succeeds", async || {
+                erase(connector, &subject).await.is_ok_and(|results| results[0].is_ok())
             })
             .await;
         };
         for n in 1..=20 {
             tokio::join!(
-                Box::pin(erase_fully(&*one, n)),
-                Box::pin(erase_fully(&*other, n + 100))
+                Box::pin(erase_with_retry(&*first, n)),
+                Box::pin(erase_with_retry(&*second, n + 100))
             );
         }
-        assert_eq!(server.values("address", "street").await, "");
+        assert_eq!(server.column_values("address", "street").await, "");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mariadb_refuses_referenced_by_while_foreign_keys_may_be_invisible() {
-    let world = MariaDb::with(&[], ADDRESSES).await;
-    let narrow = "REVOKE ALL ON shop.* FROM worker; GRANT SELECT, DELETE ON shop.customer TO worker; GRANT SELECT, UPDATE ON shop.address TO worker";
-    world.server.sql(narrow).await;
-    let server = Server::MariaDb(Box::new(world));
+async fn mariadb_rejects_referenced_by_if_foreign_keys_may_be_hidden() {
+    let mariadb = MariaDbFixture::with_schema(&[], ADDRESS_SCHEMA).await;
+    let restrict_grants = "REVOKE ALL ON shop.* FROM worker; GRANT SELECT, DELETE ON shop.customer TO worker; GRANT SELECT, UPDATE ON shop.address TO worker";
+    mariadb.server.execute(restrict_grants).await;
+    let server = SqlFixture::MariaDb(Box::new(mariadb));
     let address = json!({"table": "address", "referencedBy": {"address_id": "customer"}, "clearColumns": ["street"]});
     let failure = erase(
-        &*server.connector(&json!([customer(), address])),
-        &subjects(&["5"]),
+        &*server.connector(&json!([customer_rule(), address])),
+        &customers_by_id(&["5"]),
     )
     .await
     .unwrap_err();
@@ -263,8 +263,8 @@ async fn mariadb_refuses_referenced_by_while_foreign_keys_may_be_invisible() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mariadb_reports_an_unlisted_table_that_restricts_a_deletion() {
-    let server = Server::MariaDb(Box::new(MariaDb::with(&[], ADDRESSES).await));
+async fn mariadb_reports_unlisted_table_that_blocks_deletion() {
+    let server = SqlFixture::MariaDb(Box::new(MariaDbFixture::with_schema(&[], ADDRESS_SCHEMA).await));
     let mut rules = vec![json!({"table": "address", "where": {"street": "street"}})];
     let connector = server.connector(&json!(rules));
     assert_eq!(
@@ -276,7 +276,7 @@ async fn mariadb_reports_an_unlisted_table_that_restricts_a_deletion() {
     assert_eq!(omissions(&*connector).await, ["customer", "staff"]);
 }
 
-const FORUM: &str = "
+const FORUM_SCHEMA: &str = "
     CREATE TABLE users (id int PRIMARY KEY, email varchar(50), label varchar(50));
     CREATE TABLE posts (id int PRIMARY KEY, author int, label varchar(50), FOREIGN KEY (author) REFERENCES users (id) ON DELETE CASCADE);
     CREATE TABLE attachments (id int PRIMARY KEY, post int, label varchar(50), FOREIGN KEY (post) REFERENCES posts (id) ON DELETE CASCADE);
@@ -288,8 +288,8 @@ const FORUM: &str = "
     INSERT INTO comments VALUES (1, 1, 2, 'una-on-una'), (2, 2, 2, 'bo-on-una'), (3, 1, 1, 'una-on-bo'), (4, 2, 1, 'bo-on-bo')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_keys_to_an_anonymized_row_are_reported() {
-    for server in Server::both(FORUM).await {
+async fn reports_foreign_keys_to_anonymized_row() {
+    for server in SqlFixture::start_both(FORUM_SCHEMA).await {
         let users =
             json!({"table": "users", "where": {"id": "customerId"}, "clearColumns": ["email"]});
         let connector = server.connector(&json!([users]));
@@ -316,14 +316,14 @@ async fn foreign_keys_to_an_anonymized_row_are_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_omits() {
-    for server in Server::both(FORUM).await {
+async fn exports_own_rows_of_cascading_tables_once_and_reports_omissions() {
+    for server in SqlFixture::start_both(FORUM_SCHEMA).await {
         let by_id = json!({"table": "users", "where": {"id": "customerId"}});
         let by_email = json!({"table": "users", "where": {"email": "email"}});
         let posts = json!({"table": "posts", "follow": {"author": "users"}});
         let una = identifiers(&[("customerId", "1"), ("email", "u@x.y")]);
         for rules in [json!([by_id]), json!([by_id, by_email, posts])] {
-            let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
+            let (evidence, items) = export_ok(&*server.connector(&rules), &una).await;
             let expected = [
                 "attachments:una",
                 "comments:una-on-bo",
@@ -331,9 +331,9 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
                 "posts:una",
                 "users:una",
             ];
-            assert_eq!(labels(&pieces, "label"), expected, "{rules}");
+            assert_eq!(exported_labels(&items, "label"), expected, "{rules}");
             assert_eq!(
-                taken(&evidence),
+                row_counts(&evidence),
                 ["attachments 1", "comments 2", "posts 1", "users 1"]
             );
             assert_eq!(evidence.0["partlyExportedTables"], json!(["comments"]));
@@ -341,8 +341,8 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
 
         server.restrict_to_users().await;
         let connector = server.connector(&json!([by_id]));
-        let (evidence, pieces) = exported(&*connector, &una).await;
-        assert_eq!(labels(&pieces, "label"), ["users:una"]);
+        let (evidence, items) = export_ok(&*connector, &una).await;
+        assert_eq!(exported_labels(&items, "label"), ["users:una"]);
         assert_eq!(
             evidence.0["unreadableTables"],
             json!(["attachments", "comments", "posts"])
@@ -358,7 +358,7 @@ async fn an_export_has_the_own_rows_of_cascading_tables_once_and_names_what_it_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_sellers_export_omits_the_orders_of_buyers() {
+async fn seller_export_omits_buyers_orders() {
     let schema = "
         CREATE TABLE users (id int PRIMARY KEY);
         CREATE TABLE orders (id int PRIMARY KEY, buyer int, seller int, label varchar(50),
@@ -368,7 +368,7 @@ async fn a_sellers_export_omits_the_orders_of_buyers() {
     let users = json!({"table": "users", "where": {"id": "customerId"}});
     let orders = json!({"table": "orders", "follow": {"buyer": "users"}});
     let una = identifiers(&[("customerId", "1")]);
-    for server in Server::both(schema).await {
+    for server in SqlFixture::start_both(schema).await {
         for (rules, expected) in [
             (json!([users]), vec!["orders:alone"]),
             (
@@ -376,8 +376,8 @@ async fn a_sellers_export_omits_the_orders_of_buyers() {
                 vec!["orders:alone", "orders:bought"],
             ),
         ] {
-            let (evidence, pieces) = exported(&*server.connector(&rules), &una).await;
-            assert_eq!(labels(&pieces, "label"), expected, "{rules}");
+            let (evidence, items) = export_ok(&*server.connector(&rules), &una).await;
+            assert_eq!(exported_labels(&items, "label"), expected, "{rules}");
             assert_eq!(evidence.0["partlyExportedTables"], json!(["orders"]));
         }
     }
@@ -385,9 +385,9 @@ async fn a_sellers_export_omits_the_orders_of_buyers() {
 
 /// The Pagila sample database declares the foreign keys of `payment` on its partitions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_key_of_a_partition_counts_as_its_tables() {
-    let server = Server::PostgreSql(Box::new(
-        world(
+async fn attributes_partition_foreign_key_to_parent_table() {
+    let server = SqlFixture::PostgreSql(Box::new(
+        postgres_with_schema(
             "CREATE TABLE users (id int PRIMARY KEY, email text); \
              CREATE TABLE payment (payer int, at int) PARTITION BY RANGE (at); \
              CREATE TABLE payment_1 PARTITION OF payment (FOREIGN KEY (payer) REFERENCES users) FOR VALUES FROM (0) TO (9); \
@@ -406,9 +406,9 @@ async fn a_foreign_key_of_a_partition_counts_as_its_tables() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_join_against_a_partitions_foreign_key_to_an_unlisted_table_is_refused() {
-    let server = Server::PostgreSql(Box::new(
-        world(
+async fn rejects_join_against_partition_foreign_key_to_unlisted_table() {
+    let server = SqlFixture::PostgreSql(Box::new(
+        postgres_with_schema(
             "CREATE TABLE customer (customer_id int PRIMARY KEY); \
              CREATE TABLE rental (id int PRIMARY KEY); \
              CREATE TABLE payment (rental_id int, day int, payer text) PARTITION BY RANGE (day); \
@@ -418,11 +418,11 @@ async fn a_join_against_a_partitions_foreign_key_to_an_unlisted_table_is_refused
         .await,
     ));
     let payment = json!({"table": "payment", "follow": {"rental_id": "customer"}});
-    let connector = server.connector(&json!([customer(), payment]));
-    let failure = erase(&*connector, &subjects(&["1"])).await.unwrap_err();
+    let connector = server.connector(&json!([customer_rule(), payment]));
+    let failure = erase(&*connector, &customers_by_id(&["1"])).await.unwrap_err();
     assert!(
         failure.detail.contains("refers to rental, not to customer"),
         "{failure}"
     );
-    assert_eq!(server.values("payment", "payer").await, "Bo");
+    assert_eq!(server.column_values("payment", "payer").await, "Bo");
 }

@@ -19,14 +19,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use super::kafka_client::{Client, PARTITIONS, record};
-use super::suite::{CANARY, Piece, Trouble, World, identifiers, secret_document, with_withhold};
-use crate::servers::{Authority, folder, until};
+use super::kafka_client::{KafkaTestClient, PARTITION_COUNT, record};
+use super::suite::{CANARY, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold};
+use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 const PASSWORD: &str = "worker-pass-word";
 /// Topic settings under which compaction is due within a minute and tombstones are not retained.
-pub const CLEANED: [(&str, &str); 3] = [
+pub const COMPACTED_TOPIC_CONFIG: [(&str, &str); 3] = [
     ("cleanup.policy", "compact"),
     ("max.compaction.lag.ms", "60000"),
     ("delete.retention.ms", "0"),
@@ -44,25 +44,25 @@ pub fn topic(name: &str, key: Option<&str>) -> Topic {
 }
 
 /// Returns the directory that contains Kafka's JAR files.
-fn libraries() -> PathBuf {
-    let missing = "DOMICILE_TEST_KAFKA names no folder with Kafka 4: `make soak` fetches one by Maven; or unpack the archive of \
+fn libs_dir() -> PathBuf {
+    let hint = "DOMICILE_TEST_KAFKA names no folder with Kafka 4: `make soak` fetches one by Maven; or unpack the archive of \
                    kafka.apache.org, and name its folder";
     let dir: PathBuf = std::env::var_os("DOMICILE_TEST_KAFKA")
-        .expect(missing)
+        .expect(hint)
         .into();
-    let libraries = dir.join("libs");
-    assert!(libraries.exists(), "{missing}");
-    libraries
+    let libs = dir.join("libs");
+    assert!(libs.exists(), "{hint}");
+    libs
 }
 
 /// A single Kafka process that acts as both broker and controller.
-pub struct Server {
+pub struct KafkaServer {
     pub address: String,
     pub dir: TempDir,
     process: Mutex<Option<Child>>,
 }
 
-impl Drop for Server {
+impl Drop for KafkaServer {
     fn drop(&mut self) {
         if let Some(mut child) = self.process.lock().unwrap().take() {
             let _ = child.kill();
@@ -71,19 +71,19 @@ impl Drop for Server {
     }
 }
 
-impl Server {
-    async fn start(authority: &Authority) -> Self {
-        let (address, dir) = (Subnet::new().at(1).to_string(), folder());
-        let (cert, key) = authority.pair(&[address.as_str()]);
-        let line = |pem: &str| pem.trim().replace('\r', "").replace('\n', "\\n");
-        let doors = [("PLAIN", 9092), ("NAMED", 9094), ("SECURE", 9095)];
-        let doors = doors
+impl KafkaServer {
+    async fn start(ca: &TestCa) -> Self {
+        let (address, dir) = (Subnet::new().address(1).to_string(), temp_dir());
+        let (cert, key) = ca.issue_pem(&[address.as_str()]);
+        let escape_pem = |pem: &str| pem.trim().replace('\r', "").replace('\n', "\\n");
+        let listeners = [("PLAIN", 9092), ("NAMED", 9094), ("SECURE", 9095)];
+        let listeners = listeners
             .map(|(name, port)| format!("{name}://{address}:{port}"))
             .join(",");
-        let login = "org.apache.kafka.common.security";
+        let security_package = "org.apache.kafka.common.security";
         let mut settings = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@{address}:9093\n\
-             listeners={doors},CONTROLLER://{address}:9093\nadvertised.listeners={doors}\n\
+             listeners={listeners},CONTROLLER://{address}:9093\nadvertised.listeners={listeners}\n\
              listener.security.protocol.map=PLAIN:PLAINTEXT,CONTROLLER:PLAINTEXT,NAMED:SASL_PLAINTEXT,SECURE:SASL_SSL\n\
              inter.broker.listener.name=PLAIN\ncontroller.listener.names=CONTROLLER\n\
              sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512\n\
@@ -95,16 +95,16 @@ impl Server {
              listener.name.secure.ssl.keystore.certificate.chain={}\n\
              listener.name.secure.ssl.keystore.key={}\n",
             dir.path().display(),
-            line(&cert),
-            line(&key),
+            escape_pem(&cert),
+            escape_pem(&key),
         );
-        for door in ["named", "secure"] {
+        for listener in ["named", "secure"] {
             settings += &format!(
-                "listener.name.{door}.plain.sasl.jaas.config={login}.plain.PlainLoginModule required user_worker=\"{PASSWORD}\";\n"
+                "listener.name.{listener}.plain.sasl.jaas.config={security_package}.plain.PlainLoginModule required user_worker=\"{PASSWORD}\";\n"
             );
             for scram in ["scram-sha-256", "scram-sha-512"] {
                 settings += &format!(
-                    "listener.name.{door}.{scram}.sasl.jaas.config={login}.scram.ScramLoginModule required;\n"
+                    "listener.name.{listener}.{scram}.sasl.jaas.config={security_package}.scram.ScramLoginModule required;\n"
                 );
             }
         }
@@ -114,9 +114,9 @@ impl Server {
             dir,
             process: Mutex::new(None),
         };
-        let user = |scram: &str| format!("{scram}=[name=worker,password={PASSWORD}]");
-        let formatted = server
-            .java("kafka.tools.StorageTool")
+        let scram_user = |scram: &str| format!("{scram}=[name=worker,password={PASSWORD}]");
+        let format_output = server
+            .java_command("kafka.tools.StorageTool")
             .args([
                 "format",
                 "-t",
@@ -124,46 +124,46 @@ impl Server {
                 "-c",
                 "server.properties",
             ])
-            .args(["--add-scram", &user("SCRAM-SHA-256")])
-            .args(["--add-scram", &user("SCRAM-SHA-512")])
+            .args(["--add-scram", &scram_user("SCRAM-SHA-256")])
+            .args(["--add-scram", &scram_user("SCRAM-SHA-512")])
             .output()
             .unwrap();
-        assert!(formatted.status.success(), "{formatted:?}");
-        server.run().await;
+        assert!(format_output.status.success(), "{format_output:?}");
+        server.launch().await;
         server
     }
 
-    fn java(&self, class: &str) -> Command {
+    fn java_command(&self, class: &str) -> Command {
         let mut java = Command::new("java");
         java.current_dir(self.dir.path())
-            .env("CLASSPATH", libraries().join("*"))
+            .env("CLASSPATH", libs_dir().join("*"))
             .args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
             .arg(class)
             .stdin(Stdio::null());
         java
     }
 
-    async fn run(&self) {
+    async fn launch(&self) {
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
         let child = self
-            .java("kafka.Kafka")
+            .java_command("kafka.Kafka")
             .arg("server.properties")
             .stdout(log.try_clone().unwrap())
             .stderr(log)
             .spawn()
             .unwrap();
         *self.process.lock().unwrap() = Some(child);
-        until("Kafka is ready", async || {
-            let ended = self.process.lock().unwrap().as_mut().unwrap().try_wait();
+        wait_until("Kafka is ready", async || {
+            let exit_status = self.process.lock().unwrap().as_mut().unwrap().try_wait();
             let log = || std::fs::read_to_string(self.dir.path().join("log"));
-            assert!(ended.unwrap().is_none(), "Kafka exited:{}", log().unwrap());
-            self.client().create("mails", &CLEANED).await
+            assert!(exit_status.unwrap().is_none(), "Kafka exited:{}", log().unwrap());
+            self.client().create_topic("mails", &COMPACTED_TOPIC_CONFIG).await
         })
         .await;
     }
 
-    pub fn client(&self) -> Client {
-        Client(format!("{}:9092", self.address))
+    pub fn client(&self) -> KafkaTestClient {
+        KafkaTestClient(format!("{}:9092", self.address))
     }
 
     fn stop(&self) {
@@ -179,20 +179,20 @@ impl Server {
     }
 }
 
-pub struct Kafka {
-    pub server: Server,
+pub struct KafkaFixture {
+    pub server: KafkaServer,
     pub credentials: TempDir,
-    authority: Authority,
+    ca: TestCa,
 }
 
-impl Kafka {
-    pub fn write(&self, target: &str, password: &str) {
+impl KafkaFixture {
+    pub fn write_credentials(&self, target: &str, password: &str) {
         let dir = self.credentials.path().join(target);
         std::fs::create_dir_all(&dir).unwrap();
         for (file, content) in [
             (files::USERNAME, "worker"),
             (files::PASSWORD, password),
-            (files::CA, &self.authority.pem),
+            (files::CA, &self.ca.pem),
         ] {
             std::fs::write(dir.join(file), content).unwrap();
         }
@@ -221,88 +221,88 @@ impl Kafka {
         }
     }
 
-    pub fn connector_to(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
-        let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
-        build_connector(target, none, folder, "x", limits).unwrap()
+    pub fn connector_for_target(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
+        let (no_tls_dir, credentials_dir) = (Path::new("/nonexistent"), self.credentials.path());
+        build_connector(target, no_tls_dir, credentials_dir, "x", limits).unwrap()
     }
 
     /// Returns a connector for the given topics instead of the suite's.
-    pub fn connector_with(&self, topics: &[Topic], limits: ConnectorLimits) -> Box<dyn Connector> {
-        self.write("other", PASSWORD);
+    pub fn connector_for_topics(&self, topics: &[Topic], limits: ConnectorLimits) -> Box<dyn Connector> {
+        self.write_credentials("other", PASSWORD);
         let target = self.target("other", SaslMechanism::ScramSha256, false, topics);
-        self.connector_to(&target, limits)
+        self.connector_for_target(&target, limits)
     }
 }
 
 /// Returns the subject's record key in each topic.
-fn keys(person: &Identifiers) -> [(&'static str, String); 3] {
-    let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
+fn record_keys(subject: &Identifiers) -> [(&'static str, String); 3] {
+    let identifier = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
     [
-        ("profiles", format!("customer-{}", of("customerId"))),
-        ("mails", of("email")),
-        ("kept", of("customerId")),
+        ("profiles", format!("customer-{}", identifier("customerId"))),
+        ("mails", identifier("email")),
+        ("kept", identifier("customerId")),
     ]
 }
 
-impl World for Kafka {
+impl TargetFixture for KafkaFixture {
     /// Consumers always read from the partition leader, so a stale replica never serves them.
-    const HAS_COPIES: bool = false;
-    const EXPORTS: bool = true;
-    const LONG_VALUE: usize = 300_000;
+    const HAS_REPLICAS: bool = false;
+    const SUPPORTS_EXPORT: bool = true;
+    const LONG_VALUE_BYTES: usize = 300_000;
 
     async fn new() -> Self {
-        let authority = Authority::new();
-        let server = Server::start(&authority).await;
+        let ca = TestCa::new();
+        let server = KafkaServer::start(&ca).await;
         for topic in ["profiles", "kept"] {
-            assert!(server.client().create(topic, &CLEANED).await);
+            assert!(server.client().create_topic(topic, &COMPACTED_TOPIC_CONFIG).await);
         }
-        let world = Self {
+        let fixture = Self {
             server,
-            credentials: folder(),
-            authority,
+            credentials: temp_dir(),
+            ca,
         };
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let topics = [
             topic("profiles", Some("customer-{customerId}")),
             topic("mails", Some("{email}")),
             topic("kept", Some("{customerId}")),
         ];
         let target = self.target("events", SaslMechanism::Plain, true, &topics);
-        self.connector_to(&with_withhold(target, entries), limits)
+        self.connector_for_target(&with_withhold(target, entries), limits)
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
-        let [_, (mails, key), _] = keys(subject);
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let [_, (mails, key), _] = record_keys(subject);
         let records = [record(&key, Some(secret_document(repeats).as_bytes()))];
         self.server
             .client()
-            .put(mails, 0, &records, Compression::None)
+            .produce(mails, 0, &records, Compression::None)
             .await;
         &["mails.json.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
+    async fn seed(&self, subject: &Identifiers) {
         let client = self.server.client();
-        let [(profiles, profile), (mails, mail), _] = keys(person);
-        let partition = i32::try_from(profile.len()).unwrap() % PARTITIONS;
-        let twice = [
+        let [(profiles, profile), (mails, mail), _] = record_keys(subject);
+        let partition = i32::try_from(profile.len()).unwrap() % PARTITION_COUNT;
+        let versions = [
             record(&profile, Some(b"old")),
             record(&profile, Some(b"new")),
         ];
         client
-            .put(profiles, partition, &twice, Compression::None)
+            .produce(profiles, partition, &versions, Compression::None)
             .await;
         // Simulate a second producer that uses a different partitioner.
-        let elsewhere = (partition + 1) % PARTITIONS;
+        let other_partition = (partition + 1) % PARTITION_COUNT;
         client
-            .put(profiles, elsewhere, &twice[..1], Compression::None)
+            .produce(profiles, other_partition, &versions[..1], Compression::None)
             .await;
         client
-            .put(
+            .produce(
                 mails,
                 0,
                 &[record(&mail, Some(b"hello"))],
@@ -311,33 +311,33 @@ impl World for Kafka {
             .await;
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let mut left = 0;
-        for (topic, key) in keys(person) {
-            let living = self.server.client().living(topic).await;
-            left += living.keys().filter(|(_, other)| *other == key).count();
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let mut count = 0;
+        for (topic, key) in record_keys(subject) {
+            let latest = self.server.client().latest_values(topic).await;
+            count += latest.keys().filter(|(_, record_key)| *record_key == key).count();
         }
-        left
+        count
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        let mut all = BTreeSet::new();
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
         for topic in ["profiles", "mails", "kept"] {
-            let living = self.server.client().living(topic).await;
-            for ((partition, key), value) in living {
-                all.insert(format!("{topic}/{partition} {key:?} {value:?}"));
+            let latest = self.server.client().latest_values(topic).await;
+            for ((partition, key), value) in latest {
+                lines.insert(format!("{topic}/{partition} {key:?} {value:?}"));
             }
         }
-        all
+        lines
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let tombstones = evidence.0["tombstones"].as_object().unwrap();
         assert_eq!(tombstones.len(), 3);
         tombstones.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "*",
             "?",
@@ -366,81 +366,81 @@ impl World for Kafka {
         self.server.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         self.server.stop();
     }
 
-    async fn up(&mut self) {
-        self.server.run().await;
+    async fn start_server(&mut self) {
+        self.server.launch().await;
     }
 
-    fn forge(&self) {
-        self.write("events", "wrong");
+    fn break_credentials(&self) {
+        self.write_credentials("events", "wrong");
     }
 
-    fn mend(&self) {
-        self.write("events", PASSWORD);
+    fn restore_credentials(&self) {
+        self.write_credentials("events", PASSWORD);
     }
 
-    async fn poison(&self, poisoned: &Identifiers) {
+    async fn block_erasure(&self, subject: &Identifiers) {
         let client = self.server.client();
-        let [_, _, (kept, key)] = keys(poisoned);
+        let [_, _, (topic_name, key)] = record_keys(subject);
         client
-            .put(kept, 1, &[record(&key, Some(b"x"))], Compression::None)
+            .produce(topic_name, 1, &[record(&key, Some(b"x"))], Compression::None)
             .await;
-        client.set(kept, "max.message.bytes", Some("1")).await;
+        client.set_topic_config(topic_name, "max.message.bytes", Some("1")).await;
     }
 
-    async fn cure(&self, _: &Identifiers) {
+    async fn unblock_erasure(&self, _: &Identifiers) {
         self.server
             .client()
-            .set("kept", "max.message.bytes", None)
+            .set_topic_config("kept", "max.message.bytes", None)
             .await;
     }
 
-    async fn lose(&self) -> Option<String> {
-        self.server.client().delete("mails").await;
+    async fn drop_referenced_object(&self) -> Option<String> {
+        self.server.client().delete_topic("mails").await;
         Some("mails".into())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         unreachable!("Kafka never serves reads from a stale replica")
     }
 
     /// Also matches an earlier record with the same key.
-    fn shows(piece: &Piece, line: &str) -> bool {
-        let Piece::Record(topic, record) = piece else {
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        let ExportItem::Record(topic, record) = item else {
             return false;
         };
         let key = Bytes::copy_from_slice(record["key"].as_str().unwrap().as_bytes());
         line.starts_with(&format!("{topic}/{} {key:?} ", record["partition"]))
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
         let client = self.server.client();
         for topic in ["profiles", "mails"] {
-            match trouble {
+            match fault {
                 // Allow the worker only READ (3) and DESCRIBE_CONFIGS (10).
-                Trouble::ReadOnly => client.allow(topic, &[3, 10]).await,
-                Trouble::LimitReached => client.set(topic, "max.message.bytes", Some("1")).await,
-                Trouble::DiskFull | Trouble::Busy => return false,
+                InjectedFault::ReadOnly => client.grant_operations(topic, &[3, 10]).await,
+                InjectedFault::LimitReached => client.set_topic_config(topic, "max.message.bytes", Some("1")).await,
+                InjectedFault::DiskFull | InjectedFault::Busy => return false,
             }
         }
         true
     }
 
-    async fn relieve(&self, trouble: Trouble) {
+    async fn clear_fault(&self, fault: InjectedFault) {
         let client = self.server.client();
         for topic in ["profiles", "mails"] {
-            match trouble {
-                Trouble::ReadOnly => client.allow(topic, &[4]).await,
-                Trouble::LimitReached => client.set(topic, "max.message.bytes", None).await,
-                Trouble::DiskFull | Trouble::Busy => {}
+            match fault {
+                InjectedFault::ReadOnly => client.grant_operations(topic, &[4]).await,
+                InjectedFault::LimitReached => client.set_topic_config(topic, "max.message.bytes", None).await,
+                InjectedFault::DiskFull | InjectedFault::Busy => {}
             }
         }
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
@@ -448,18 +448,18 @@ impl World for Kafka {
         self.server.stop();
     }
 
-    async fn revive(&self) {
-        self.server.run().await;
+    async fn restart_after_kill(&self) {
+        self.server.launch().await;
     }
 
-    async fn rotate(&self) -> bool {
-        let new = "another-pass-word";
+    async fn rotate_credentials(&self) -> bool {
+        let new_password = "another-pass-word";
         let file = self.server.dir.path().join("server.properties");
         let settings = std::fs::read_to_string(&file).unwrap();
         self.server.stop();
-        std::fs::write(file, settings.replace(PASSWORD, new)).unwrap();
-        self.server.run().await;
-        self.write("events", new);
+        std::fs::write(file, settings.replace(PASSWORD, new_password)).unwrap();
+        self.server.launch().await;
+        self.write_credentials("events", new_password);
         true
     }
 }

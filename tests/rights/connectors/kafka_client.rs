@@ -25,17 +25,17 @@ use kafka_protocol::records::{
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::servers::until;
+use crate::servers::wait_until;
 
 /// The number of partitions in every topic.
-pub const PARTITIONS: i32 = 3;
+pub const PARTITION_COUNT: i32 = 3;
 /// The protocol's resource type for topics, in both configuration and ACL requests.
-const TOPIC: i8 = 2;
+const RESOURCE_TYPE_TOPIC: i8 = 2;
 
 /// A client for the broker at the given `host:port`.
-pub struct Client(pub String);
+pub struct KafkaTestClient(pub String);
 
-fn text(text: &str) -> StrBytes {
+fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
@@ -58,106 +58,106 @@ pub fn record(key: &str, value: Option<&[u8]>) -> Record {
     }
 }
 
-impl Client {
+impl KafkaTestClient {
     /// Sends one request on a new connection. Returns `None` on an I/O error.
-    async fn ask<A: Decodable + HeaderVersion, Q: Encodable + HeaderVersion>(
+    async fn send_request<A: Decodable + HeaderVersion, Q: Encodable + HeaderVersion>(
         &self,
-        key: ApiKey,
+        api_key: ApiKey,
         version: i16,
-        question: &Q,
+        request: &Q,
     ) -> Option<A> {
         let mut frame = BytesMut::new();
         let header = RequestHeader::default()
-            .with_request_api_key(key as i16)
+            .with_request_api_key(api_key as i16)
             .with_request_api_version(version);
         header
             .encode(&mut frame, Q::header_version(version))
             .unwrap();
-        question.encode(&mut frame, version).unwrap();
+        request.encode(&mut frame, version).unwrap();
         let mut length = BytesMut::new();
         length.put_u32(u32::try_from(frame.len()).unwrap());
         let mut stream = TcpStream::connect(&self.0).await.ok()?;
         stream.write_all(&[length, frame].concat()).await.ok()?;
         let length = stream.read_u32().await.ok()?;
-        let mut answer = vec![0; length as usize];
-        stream.read_exact(&mut answer).await.ok()?;
-        let mut answer = Bytes::from(answer);
-        ResponseHeader::decode(&mut answer, A::header_version(version)).unwrap();
-        let said = A::decode(&mut answer, version).unwrap();
-        assert!(!answer.has_remaining());
-        Some(said)
+        let mut response = vec![0; length as usize];
+        stream.read_exact(&mut response).await.ok()?;
+        let mut response = Bytes::from(response);
+        ResponseHeader::decode(&mut response, A::header_version(version)).unwrap();
+        let decoded = A::decode(&mut response, version).unwrap();
+        assert!(!response.has_remaining());
+        Some(decoded)
     }
 
     /// Creates a topic unless it exists. Returns false if the broker is unreachable or returns an
     /// error.
-    pub async fn create(&self, name: &str, settings: &[(&str, &str)]) -> bool {
+    pub async fn create_topic(&self, name: &str, settings: &[(&str, &str)]) -> bool {
         let settings = settings.iter().map(|(name, value)| {
             CreatableTopicConfig::default()
-                .with_name(text(name))
-                .with_value(Some(text(value)))
+                .with_name(str_bytes(name))
+                .with_value(Some(str_bytes(value)))
         });
         let topic = CreatableTopic::default()
-            .with_name(TopicName(text(name)))
-            .with_num_partitions(PARTITIONS)
+            .with_name(TopicName(str_bytes(name)))
+            .with_num_partitions(PARTITION_COUNT)
             .with_replication_factor(1)
             .with_configs(settings.collect());
-        let question = CreateTopicsRequest::default().with_topics(vec![topic]);
-        let answer: Option<CreateTopicsResponse> =
-            self.ask(ApiKey::CreateTopics, 5, &question).await;
+        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let response: Option<CreateTopicsResponse> =
+            self.send_request(ApiKey::CreateTopics, 5, &request).await;
         // Error code 36 is TOPIC_ALREADY_EXISTS.
-        answer.is_some_and(|a| matches!(a.topics[0].error_code, 0 | 36))
+        response.is_some_and(|body| matches!(body.topics[0].error_code, 0 | 36))
     }
 
-    pub async fn delete(&self, name: &str) {
-        let question = DeleteTopicsRequest::default()
-            .with_topic_names(vec![TopicName(text(name))])
+    pub async fn delete_topic(&self, name: &str) {
+        let request = DeleteTopicsRequest::default()
+            .with_topic_names(vec![TopicName(str_bytes(name))])
             .with_timeout_ms(30_000);
-        let answer: DeleteTopicsResponse =
-            self.ask(ApiKey::DeleteTopics, 3, &question).await.unwrap();
-        assert_eq!(answer.responses[0].error_code, 0);
+        let response: DeleteTopicsResponse =
+            self.send_request(ApiKey::DeleteTopics, 3, &request).await.unwrap();
+        assert_eq!(response.responses[0].error_code, 0);
     }
 
     /// Sets a topic's configuration entry, or resets it to the broker's default if `value` is
     /// `None`.
-    pub async fn set(&self, topic: &str, name: &str, value: Option<&str>) {
+    pub async fn set_topic_config(&self, topic: &str, name: &str, value: Option<&str>) {
         let setting = AlterableConfig::default()
-            .with_name(text(name))
+            .with_name(str_bytes(name))
             .with_config_operation(i8::from(value.is_none()))
-            .with_value(value.map(text));
+            .with_value(value.map(str_bytes));
         let resource = AlterConfigsResource::default()
-            .with_resource_type(TOPIC)
-            .with_resource_name(text(topic))
+            .with_resource_type(RESOURCE_TYPE_TOPIC)
+            .with_resource_name(str_bytes(topic))
             .with_configs(vec![setting]);
-        let question = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-        let answer: Option<IncrementalAlterConfigsResponse> = self
-            .ask(ApiKey::IncrementalAlterConfigs, 1, &question)
+        let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+        let response: Option<IncrementalAlterConfigsResponse> = self
+            .send_request(ApiKey::IncrementalAlterConfigs, 1, &request)
             .await;
-        assert_eq!(answer.unwrap().responses[0].error_code, 0);
+        assert_eq!(response.unwrap().responses[0].error_code, 0);
     }
 
     /// Adds ACLs that allow the worker the given operations (protocol codes) on a topic. Once a
     /// topic has an ACL, the broker denies everything that no ACL allows.
-    pub async fn allow(&self, topic: &str, operations: &[i8]) {
-        let rules = operations.iter().map(|operation| {
+    pub async fn grant_operations(&self, topic: &str, operations: &[i8]) {
+        let acls = operations.iter().map(|operation| {
             AclCreation::default()
-                .with_resource_type(TOPIC)
-                .with_resource_name(text(topic))
+                .with_resource_type(RESOURCE_TYPE_TOPIC)
+                .with_resource_name(str_bytes(topic))
                 .with_resource_pattern_type(3)
-                .with_principal(text("User:worker"))
-                .with_host(text("*"))
+                .with_principal(str_bytes("User:worker"))
+                .with_host(str_bytes("*"))
                 .with_operation(*operation)
                 .with_permission_type(3)
         });
-        let question = CreateAclsRequest::default().with_creations(rules.collect());
-        let answer: CreateAclsResponse = self.ask(ApiKey::CreateAcls, 2, &question).await.unwrap();
+        let request = CreateAclsRequest::default().with_creations(acls.collect());
+        let response: CreateAclsResponse = self.send_request(ApiKey::CreateAcls, 2, &request).await.unwrap();
         assert!(
-            answer.results.iter().all(|r| r.error_code == 0),
-            "{answer:?}"
+            response.results.iter().all(|r| r.error_code == 0),
+            "{response:?}"
         );
     }
 
     /// Produces one batch of records to a partition, retrying until the partition has a leader.
-    pub async fn put(&self, topic: &str, partition: i32, records: &[Record], by: Compression) {
+    pub async fn produce(&self, topic: &str, partition: i32, records: &[Record], compression: Compression) {
         let records: Vec<Record> = (0..)
             .zip(records)
             .map(|(number, record)| Record {
@@ -168,7 +168,7 @@ impl Client {
             .collect();
         let options = RecordEncodeOptions {
             version: 2,
-            compression: by,
+            compression,
         };
         let mut batch = BytesMut::new();
         RecordBatchEncoder::encode(&mut batch, &records, &options).unwrap();
@@ -176,15 +176,15 @@ impl Client {
             .with_index(partition)
             .with_records(Some(batch.freeze()));
         let data = TopicProduceData::default()
-            .with_name(TopicName(text(topic)))
+            .with_name(TopicName(str_bytes(topic)))
             .with_partition_data(vec![data]);
-        let question = ProduceRequest::default()
+        let request = ProduceRequest::default()
             .with_acks(-1)
             .with_timeout_ms(30_000)
             .with_topic_data(vec![data]);
-        until("the partition accepts records", async || {
-            let answer: ProduceResponse = self.ask(ApiKey::Produce, 9, &question).await.unwrap();
-            let code = answer.responses[0].partition_responses[0].error_code;
+        wait_until("the partition accepts records", async || {
+            let response: ProduceResponse = self.send_request(ApiKey::Produce, 9, &request).await.unwrap();
+            let code = response.responses[0].partition_responses[0].error_code;
             // Error codes 3, 5 and 6: the topic is so new that the broker does not know it or has
             // no leader for it yet.
             assert!(matches!(code, 0 | 3 | 5 | 6), "{topic}/{partition}: {code}");
@@ -195,35 +195,35 @@ impl Client {
 
     /// Returns the latest value for each partition and key, omitting keys whose latest record is a
     /// tombstone. Returns an empty map if the topic does not exist.
-    pub async fn living(&self, topic: &str) -> BTreeMap<(i32, Bytes), Bytes> {
-        let mut living = BTreeMap::new();
-        for partition in 0..PARTITIONS {
-            let mut at = 0;
+    pub async fn latest_values(&self, topic: &str) -> BTreeMap<(i32, Bytes), Bytes> {
+        let mut latest = BTreeMap::new();
+        for partition in 0..PARTITION_COUNT {
+            let mut offset = 0;
             loop {
-                let wanted = FetchPartition::default()
+                let fetch = FetchPartition::default()
                     .with_partition(partition)
-                    .with_fetch_offset(at)
+                    .with_fetch_offset(offset)
                     .with_partition_max_bytes(1 << 24);
-                let wanted = FetchTopic::default()
-                    .with_topic(TopicName(text(topic)))
-                    .with_partitions(vec![wanted]);
-                let question = FetchRequest::default().with_topics(vec![wanted]);
-                let answer: FetchResponse = self.ask(ApiKey::Fetch, 11, &question).await.unwrap();
-                let part = answer.responses[0].partitions[0].clone();
-                if part.error_code != 0 || at >= part.high_watermark {
+                let fetch = FetchTopic::default()
+                    .with_topic(TopicName(str_bytes(topic)))
+                    .with_partitions(vec![fetch]);
+                let request = FetchRequest::default().with_topics(vec![fetch]);
+                let response: FetchResponse = self.send_request(ApiKey::Fetch, 11, &request).await.unwrap();
+                let partition_data = response.responses[0].partitions[0].clone();
+                if partition_data.error_code != 0 || offset >= partition_data.high_watermark {
                     break;
                 }
-                let sets = RecordBatchDecoder::decode_all(&mut part.records.unwrap()).unwrap();
-                for record in sets.into_iter().flat_map(|set| set.records) {
-                    at = record.offset + 1;
-                    let place = (partition, record.key.unwrap());
+                let batches = RecordBatchDecoder::decode_all(&mut partition_data.records.unwrap()).unwrap();
+                for record in batches.into_iter().flat_map(|batch| batch.records) {
+                    offset = record.offset + 1;
+                    let key = (partition, record.key.unwrap());
                     match record.value {
-                        Some(value) => living.insert(place, value),
-                        None => living.remove(&place),
+                        Some(value) => latest.insert(key, value),
+                        None => latest.remove(&key),
                     };
                 }
             }
         }
-        living
+        latest
     }
 }

@@ -49,29 +49,29 @@ mod webhook_answers;
 
 use crate::conformance;
 
-conformance!(mariadb_server, super::mysql::MariaDb);
-conformance!(nats_server, super::nats::Nats);
-conformance!(postgresql, super::postgres::Postgres);
-conformance!(redis_server, super::redis::Redis);
-conformance!(s3_store, super::s3::Bucket);
-conformance!(webhook_example, super::webhook::Example);
+conformance!(mariadb_server, super::mysql::MariaDbFixture);
+conformance!(nats_server, super::nats::NatsFixture);
+conformance!(postgresql, super::postgres::PostgresFixture);
+conformance!(redis_server, super::redis::RedisFixture);
+conformance!(s3_store, super::s3::S3Fixture);
+conformance!(webhook_example, super::webhook::WebhookFixture);
 conformance!(
     #[ignore = "make soak: MySQL isn't a package of Debian's"]
     mysql_server,
-    super::mysql::Original
+    super::mysql::MySqlFixture
 );
 conformance!(
     #[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
     opensearch_server,
-    super::opensearch::OpenSearch
+    super::opensearch::OpenSearchFixture
 );
 conformance!(
     #[ignore = "make soak: Kafka is a large program that `make setup` doesn't install"]
     kafka_broker,
-    super::kafka::Kafka
+    super::kafka::KafkaFixture
 );
 conformance!(
     #[ignore = "make soak: MongoDB is a large program that `make setup` doesn't install"]
     mongodb_server,
-    super::mongodb::MongoDb
+    super::mongodb::MongoDbFixture
 );

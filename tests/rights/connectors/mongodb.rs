@@ -18,48 +18,48 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use super::suite::{CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, with_withhold};
-use crate::servers::{folder, until};
+use super::suite::{CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, with_withhold};
+use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 pub const PORT: u16 = 27017;
 pub const DATABASE: &str = "shop";
 
 /// A MongoDB server process, which is killed on drop.
-pub struct Member {
+pub struct MongoServer {
     pub address: String,
     dir: TempDir,
-    program: &'static str,
+    binary: &'static str,
     options: Vec<String>,
     process: Option<Child>,
 }
 
-impl Drop for Member {
+impl Drop for MongoServer {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }
 
-impl Member {
+impl MongoServer {
     /// Starts `mongod` or `mongos` with the given options.
-    pub fn start(program: &'static str, address: String, options: &[&str]) -> Self {
-        let mut member = Self {
+    pub fn start(binary: &'static str, address: String, options: &[&str]) -> Self {
+        let mut server = Self {
             address,
-            dir: folder(),
-            program,
+            dir: temp_dir(),
+            binary,
             options: options.iter().map(|o| (*o).to_owned()).collect(),
             process: None,
         };
-        member.run();
-        member
+        server.spawn();
+        server
     }
 
-    pub fn run(&mut self) {
-        let folder = std::env::var_os("DOMICILE_TEST_MONGODB").map(PathBuf::from);
-        let program =
-            folder.map_or_else(|| self.program.into(), |f| f.join("bin").join(self.program));
-        let mut command = Command::new(program);
-        if self.program == "mongod" {
+    pub fn spawn(&mut self) {
+        let install_dir = std::env::var_os("DOMICILE_TEST_MONGODB").map(PathBuf::from);
+        let binary_path =
+            install_dir.map_or_else(|| self.binary.into(), |f| f.join("bin").join(self.binary));
+        let mut command = Command::new(binary_path);
+        if self.binary == "mongod" {
             command.args(["--wiredTigerCacheSizeGB", "0.25", "--dbpath"]);
             command.arg(self.dir.path());
         }
@@ -75,7 +75,7 @@ impl Member {
         self.process = Some(child);
     }
 
-    pub fn end(&mut self) {
+    pub fn stop(&mut self) {
         if let Some(mut child) = self.process.take() {
             let _ = child.kill();
             let _ = child.wait();
@@ -92,13 +92,13 @@ impl Member {
     }
 
     /// Returns a client that authenticates as `root`.
-    pub async fn admin(&self) -> Client {
+    pub async fn root_client(&self) -> Client {
         let url = format!("mongodb://root:root@{}/?directConnection=true", self.host());
         Client::with_uri_str(url).await.unwrap()
     }
 
     /// Returns an unauthenticated client.
-    pub async fn client(&self) -> Client {
+    pub async fn anonymous_client(&self) -> Client {
         let url = format!(
             "mongodb://{}/?directConnection=true&serverSelectionTimeoutMS=1000",
             self.host()
@@ -108,30 +108,30 @@ impl Member {
 
     /// Initiates a replica set with this server as its only member, and waits until it is the
     /// primary.
-    pub async fn initiate(&self, mut set: Document) {
-        set.insert("members", vec![doc! {"_id": 0, "host": self.host()}]);
-        let admin = self.client().await.database("admin");
-        until("the replica set is initiated", async || {
-            let begun = admin
-                .run_command(doc! {"replSetInitiate": set.clone()})
+    pub async fn initiate_replica_set(&self, mut config: Document) {
+        config.insert("members", vec![doc! {"_id": 0, "host": self.host()}]);
+        let admin = self.anonymous_client().await.database("admin");
+        wait_until("the replica set is initiated", async || {
+            let result = admin
+                .run_command(doc! {"replSetInitiate": config.clone()})
                 .await;
-            begun.is_ok()
+            result.is_ok()
         })
         .await;
-        until("the server is the primary", async || self.is_primary().await).await;
+        wait_until("the server is the primary", async || self.is_primary().await).await;
     }
 
     pub async fn is_primary(&self) -> bool {
-        let admin = self.client().await.database("admin");
+        let admin = self.anonymous_client().await.database("admin");
         let hello = admin.run_command(doc! {"hello": 1}).await;
         hello.is_ok_and(|hello| hello.get_bool("isWritablePrimary").unwrap())
     }
 }
 
 /// A replica set with the database `shop`.
-pub struct MongoDb {
+pub struct MongoDbFixture {
     subnet: Subnet,
-    pub members: Mutex<Vec<Member>>,
+    pub members: Mutex<Vec<MongoServer>>,
     pub credentials: TempDir,
     client: Client,
 }
@@ -173,13 +173,13 @@ pub fn write_url(credentials: &Path, url: &str) {
     std::fs::write(dir.join("url"), format!("{url}\n")).unwrap();
 }
 
-fn of<'p>(person: &'p Identifiers, name: &str) -> &'p str {
-    &person.values(name)[0]
+fn first_value<'p>(subject: &'p Identifiers, name: &str) -> &'p str {
+    &subject.values(name)[0]
 }
 
 /// Converts an identifier to the BSON type in which the application stores it: integers as numbers,
 /// UUIDs as binary.
-fn kept(identifier: &str) -> Bson {
+fn stored_bson(identifier: &str) -> Bson {
     if let Ok(number) = identifier.parse::<i32>() {
         return number.into();
     }
@@ -190,13 +190,13 @@ fn kept(identifier: &str) -> Bson {
     uuid.map_or_else(|_| identifier.into(), Bson::from)
 }
 
-impl MongoDb {
-    pub fn primary(&self) -> String {
+impl MongoDbFixture {
+    pub fn primary_host(&self) -> String {
         self.members.lock().unwrap()[0].host()
     }
 
     pub fn url(&self, password: &str) -> String {
-        format!("mongodb://eraser:{password}@{}/{DATABASE}", self.primary())
+        format!("mongodb://eraser:{password}@{}/{DATABASE}", self.primary_host())
     }
 
     pub fn database(&self) -> Database {
@@ -207,50 +207,50 @@ impl MongoDb {
         self.database().collection(name)
     }
 
-    pub fn admin(&self) -> Database {
+    pub fn admin_database(&self) -> Database {
         self.client.database("admin")
     }
 
-    pub fn connector_to(&self, target: &Target) -> Box<dyn Connector> {
-        connector(target, self.credentials.path())
+    pub fn connector_for_target(&self, target: &Target) -> Box<dyn Connector> {
+        new_connector(target, self.credentials.path())
     }
 
     /// Replaces the roles of the worker's user with `role`.
-    async fn may(&self, role: &str) {
-        let change = doc! {"updateUser": "eraser", "roles": [role]};
-        self.database().run_command(change).await.unwrap();
+    async fn set_worker_role(&self, role: &str) {
+        let command = doc! {"updateUser": "eraser", "roles": [role]};
+        self.database().run_command(command).await.unwrap();
     }
 
-    async fn await_primary(&self) {
+    async fn wait_for_primary(&self) {
         let member = self.members.lock().unwrap().remove(0);
-        until("the server is the primary", async || member.is_primary().await).await;
+        wait_until("the server is the primary", async || member.is_primary().await).await;
         self.members.lock().unwrap().insert(0, member);
     }
 
     /// Adds a member to the replica set and returns its host. The member does not vote unless
     /// `settings` overrides that.
-    pub async fn join(&self, settings: Document) -> String {
-        let number = self.members.lock().unwrap().len();
-        let address = self.subnet.at(u8::try_from(number + 1).unwrap());
-        let member = member(address.to_string(), self.credentials.path());
+    pub async fn add_member(&self, settings: Document) -> String {
+        let index = self.members.lock().unwrap().len();
+        let address = self.subnet.address(u8::try_from(index + 1).unwrap());
+        let member = start_member(address.to_string(), self.credentials.path());
         let host = member.host();
-        let config = self.admin().run_command(doc! {"replSetGetConfig": 1}).await;
+        let config = self.admin_database().run_command(doc! {"replSetGetConfig": 1}).await;
         let mut config = config.unwrap().get_document("config").unwrap().clone();
         let version = config.get_i32("version").unwrap();
         config.insert("version", version + 1);
-        let mut joining = doc! {
-            "_id": i32::try_from(number).unwrap(), "host": &host, "priority": 0, "votes": 0,
+        let mut member_config = doc! {
+            "_id": i32::try_from(index).unwrap(), "host": &host, "priority": 0, "votes": 0,
         };
-        joining.extend(settings);
+        member_config.extend(settings);
         config
             .get_array_mut("members")
             .unwrap()
-            .push(joining.into());
-        let change = doc! {"replSetReconfig": config};
-        self.admin().run_command(change).await.unwrap();
+            .push(member_config.into());
+        let command = doc! {"replSetReconfig": config};
+        self.admin_database().run_command(command).await.unwrap();
         self.members.lock().unwrap().push(member);
-        until("the member has joined", async || {
-            let status = self.admin().run_command(doc! {"replSetGetStatus": 1}).await;
+        wait_until("the member has joined", async || {
+            let status = self.admin_database().run_command(doc! {"replSetGetStatus": 1}).await;
             let status = status.unwrap();
             let members = status.get_array("members").unwrap();
             members.iter().all(|member| {
@@ -264,66 +264,66 @@ impl MongoDb {
 }
 
 /// Starts a replica set member that authenticates to its peers with the key file in `key_dir`.
-fn member(address: String, folder: &Path) -> Member {
-    let key = folder.join("key");
+fn start_member(address: String, key_dir: &Path) -> MongoServer {
+    let key = key_dir.join("key");
     let options = ["--replSet", "shop", "--keyFile", key.to_str().unwrap()];
-    Member::start("mongod", address, &options)
+    MongoServer::start("mongod", address, &options)
 }
 
-pub fn connector(target: &Target, credentials: &Path) -> Box<dyn Connector> {
-    let none = Path::new("/nonexistent");
-    build_connector(target, none, credentials, "x", LIMITS).unwrap()
+pub fn new_connector(target: &Target, credentials: &Path) -> Box<dyn Connector> {
+    let no_tls_dir = Path::new("/nonexistent");
+    build_connector(target, no_tls_dir, credentials, "x", TEST_LIMITS).unwrap()
 }
 
-impl World for MongoDb {
-    const EXPORTS: bool = true;
+impl TargetFixture for MongoDbFixture {
+    const SUPPORTS_EXPORT: bool = true;
 
     async fn new() -> Self {
-        let (subnet, credentials) = (Subnet::new(), folder());
+        let (subnet, credentials) = (Subnet::new(), temp_dir());
         let key = credentials.path().join("key");
         std::fs::write(&key, "domicile".repeat(8)).unwrap();
         std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
-        let member = member(subnet.at(1).to_string(), credentials.path());
-        member.initiate(doc! {"_id": "shop"}).await;
-        let first = member.client().await.database("admin");
+        let member = start_member(subnet.address(1).to_string(), credentials.path());
+        member.initiate_replica_set(doc! {"_id": "shop"}).await;
+        let admin = member.anonymous_client().await.database("admin");
         let root = doc! {"createUser": "root", "pwd": "root", "roles": ["root"]};
-        first.run_command(root).await.unwrap();
-        let client = member.admin().await;
+        admin.run_command(root).await.unwrap();
+        let client = member.root_client().await;
         let members = Mutex::new(vec![member]);
-        let world = Self {
+        let fixture = Self {
             subnet,
             members,
             credentials,
             client,
         };
         let eraser = doc! {"createUser": "eraser", "pwd": "secret", "roles": ["readWrite"]};
-        world.database().run_command(eraser).await.unwrap();
+        fixture.database().run_command(eraser).await.unwrap();
         for name in ["orders", "mails", "accounts"] {
-            world.database().create_collection(name).await.unwrap();
+            fixture.database().create_collection(name).await.unwrap();
         }
         // The validator forbids removing the customer from a locked invoice.
-        let valid = doc! {"$or": [{"locked": {"$ne": true}}, {"customer": {"$exists": true}}]};
-        let shop = world.database();
-        let invoices = shop.create_collection("invoices").validator(valid);
+        let validator = doc! {"$or": [{"locked": {"$ne": true}}, {"customer": {"$exists": true}}]};
+        let shop = fixture.database();
+        let invoices = shop.create_collection("invoices").validator(validator);
         invoices.await.unwrap();
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target(rules()), entries);
-        let none = Path::new("/nonexistent");
-        build_connector(&target, none, self.credentials.path(), "x", limits).unwrap()
+        let no_tls_dir = Path::new("/nonexistent");
+        build_connector(&target, no_tls_dir, self.credentials.path(), "x", limits).unwrap()
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
-        let order = doc! {"customerId": kept(of(subject, "customerId")), "cards": [{"pin": SECRET.repeat(repeats)}]};
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let order = doc! {"customerId": stored_bson(first_value(subject, "customerId")), "cards": [{"pin": SECRET.repeat(repeats)}]};
         self.collection("orders").insert_one(order).await.unwrap();
         &["orders.cards.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let id = kept(of(person, "customerId"));
+    async fn seed(&self, subject: &Identifiers) {
+        let id = stored_bson(first_value(subject, "customerId"));
         let orders = [
             doc! {"customerId": &id, "item": 1},
             doc! {"customerId": [&id, 0], "item": 2},
@@ -331,7 +331,7 @@ impl World for MongoDb {
         self.collection("orders").insert_many(orders).await.unwrap();
         let to = [
             doc! {"address": "all@example.org"},
-            doc! {"address": of(person, "email")},
+            doc! {"address": first_value(subject, "email")},
         ];
         let mail = doc! {"subject": "Hello", "to": &to[..]};
         self.collection("mails").insert_one(mail).await.unwrap();
@@ -342,40 +342,40 @@ impl World for MongoDb {
             .insert_one(invoice)
             .await
             .unwrap();
-        if let Some(account) = person.values("account").first() {
-            let account = doc! {"_id": kept(account), "since": 2020};
-            let (accounts, this) = (self.collection("accounts"), doc! {"_id": &account["_id"]});
+        if let Some(account) = subject.values("account").first() {
+            let account = doc! {"_id": stored_bson(account), "since": 2020};
+            let (accounts, filter) = (self.collection("accounts"), doc! {"_id": &account["_id"]});
             accounts
-                .replace_one(this, account)
+                .replace_one(filter, account)
                 .upsert(true)
                 .await
                 .unwrap();
         }
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let id = kept(of(person, "customerId"));
-        let mut left = 0;
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let id = stored_bson(first_value(subject, "customerId"));
+        let mut count = 0;
         for (collection, filter) in [
             ("orders", doc! {"customerId": {"$eq": &id}}),
-            ("mails", doc! {"to.address": {"$eq": of(person, "email")}}),
+            ("mails", doc! {"to.address": {"$eq": first_value(subject, "email")}}),
             ("invoices", doc! {"customer.id": {"$eq": &id}}),
             (
                 "accounts",
-                doc! {"_id": {"$eq": kept(of(person, "account"))}},
+                doc! {"_id": {"$eq": stored_bson(first_value(subject, "account"))}},
             ),
         ] {
-            left += self
+            count += self
                 .collection(collection)
                 .count_documents(filter)
                 .await
                 .unwrap();
         }
-        usize::try_from(left).unwrap()
+        usize::try_from(count).unwrap()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        let mut all = BTreeSet::new();
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
         for rule in rules() {
             let documents = self
                 .collection(&rule.collection)
@@ -383,20 +383,20 @@ impl World for MongoDb {
                 .await
                 .unwrap();
             let documents: Vec<Document> = documents.try_collect().await.unwrap();
-            all.extend(documents.iter().map(|d| format!("{} {d}", rule.collection)));
+            lines.extend(documents.iter().map(|d| format!("{} {d}", rule.collection)));
         }
-        all
+        lines
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let documents = evidence.0["documents"].as_object().unwrap();
         assert_eq!(documents.len(), rules().len());
         documents.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         let id = ObjectId::from_bytes([7; 12]).to_hex();
-        let all = [
+        let values = [
             "{\"$gt\": \"\"}",
             "{ $ne: null }",
             "$where",
@@ -416,11 +416,11 @@ impl World for MongoDb {
             id.as_str(),
             "99999999999999999999999",
         ];
-        let people = all.iter().map(|id| {
+        let subjects = values.iter().map(|id| {
             let email = format!("{CANARY}{id}*");
             identifiers(&[("customerId", id), ("email", &email), ("account", id)])
         });
-        people.collect()
+        subjects.collect()
     }
 
     fn freeze(&self) {
@@ -431,85 +431,85 @@ impl World for MongoDb {
         self.members.lock().unwrap()[0].signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
-        self.members.lock().unwrap()[0].end();
+    async fn stop_server(&mut self) {
+        self.members.lock().unwrap()[0].stop();
     }
 
-    async fn up(&mut self) {
-        self.members.lock().unwrap()[0].run();
-        self.await_primary().await;
+    async fn start_server(&mut self) {
+        self.members.lock().unwrap()[0].spawn();
+        self.wait_for_primary().await;
     }
 
-    fn forge(&self) {
+    fn break_credentials(&self) {
         write_url(self.credentials.path(), &self.url("wrong"));
     }
 
-    fn mend(&self) {
+    fn restore_credentials(&self) {
         write_url(self.credentials.path(), &self.url("secret"));
     }
 
-    async fn poison(&self, person: &Identifiers) {
-        let (this, lock) = (
-            kept(of(person, "customerId")),
+    async fn block_erasure(&self, subject: &Identifiers) {
+        let (customer_id, lock) = (
+            stored_bson(first_value(subject, "customerId")),
             doc! {"$set": {"locked": true}},
         );
         let invoices = self.collection("invoices");
         invoices
-            .update_many(doc! {"customer.id": this}, lock)
+            .update_many(doc! {"customer.id": customer_id}, lock)
             .await
             .unwrap();
     }
 
-    async fn cure(&self, person: &Identifiers) {
-        let (this, open) = (
-            kept(of(person, "customerId")),
+    async fn unblock_erasure(&self, subject: &Identifiers) {
+        let (customer_id, unlock) = (
+            stored_bson(first_value(subject, "customerId")),
             doc! {"$unset": {"locked": ""}},
         );
         let invoices = self.collection("invoices");
         invoices
-            .update_many(doc! {"customer.id": this}, open)
+            .update_many(doc! {"customer.id": customer_id}, unlock)
             .await
             .unwrap();
     }
 
-    async fn lose(&self) -> Option<String> {
+    async fn drop_referenced_object(&self) -> Option<String> {
         self.collection("mails").drop().await.unwrap();
         Some("mails".into())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
-        let host = self.join(doc! {"secondaryDelaySecs": 3600}).await;
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
+        let host = self.add_member(doc! {"secondaryDelaySecs": 3600}).await;
         let credentials = self.credentials.path().join("stale");
         let url = format!("mongodb://eraser:secret@{host}/{DATABASE}?directConnection=true");
         write_url(&credentials, &url);
-        connector(&target(rules()), &credentials)
+        new_connector(&target(rules()), &credentials)
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        if trouble == Trouble::ReadOnly {
-            self.may("read").await;
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        if fault == InjectedFault::ReadOnly {
+            self.set_worker_role("read").await;
         }
-        trouble == Trouble::ReadOnly
+        fault == InjectedFault::ReadOnly
     }
 
-    async fn relieve(&self, _: Trouble) {
-        self.may("readWrite").await;
+    async fn clear_fault(&self, _: InjectedFault) {
+        self.set_worker_role("readWrite").await;
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
     fn kill(&self) {
-        self.members.lock().unwrap()[0].end();
+        self.members.lock().unwrap()[0].stop();
     }
 
-    async fn revive(&self) {
-        self.members.lock().unwrap()[0].run();
-        self.await_primary().await;
+    async fn restart_after_kill(&self) {
+        self.members.lock().unwrap()[0].spawn();
+        self.wait_for_primary().await;
     }
 
-    async fn rotate(&self) -> bool {
+    async fn rotate_credentials(&self) -> bool {
         let shop = self.database();
         shop.run_command(doc! {"dropUser": "eraser"}).await.unwrap();
         let eraser = doc! {"createUser": "eraser", "pwd": "another", "roles": ["readWrite"]};
@@ -518,18 +518,18 @@ impl World for MongoDb {
         true
     }
 
-    async fn touch(&self, person: &Identifiers) -> bool {
-        let (this, more) = (kept(of(person, "customerId")), doc! {"$inc": {"item": 1}});
+    async fn modify_subject(&self, subject: &Identifiers) -> bool {
+        let (customer_id, increment) = (stored_bson(first_value(subject, "customerId")), doc! {"$inc": {"item": 1}});
         let orders = self.collection("orders");
         orders
-            .update_many(doc! {"customerId": this}, more)
+            .update_many(doc! {"customerId": customer_id}, increment)
             .await
             .unwrap();
         true
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
-        let Piece::Record(collection, record) = piece else {
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        let ExportItem::Record(collection, record) = item else {
             return false;
         };
         // Every document has a unique `_id`.
@@ -537,7 +537,7 @@ impl World for MongoDb {
             serde_json::Value::String(id) => id.clone(),
             id => id.to_string(),
         };
-        let id = Uuid::parse_str(&id).map_or_else(|_| id.clone(), |_| kept(&id).to_string());
+        let id = Uuid::parse_str(&id).map_or_else(|_| id.clone(), |_| stored_bson(&id).to_string());
         line.starts_with(collection) && line.contains(&id)
     }
 }

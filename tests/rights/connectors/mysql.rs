@@ -22,9 +22,9 @@ use tokio::sync::{MappedMutexGuard, Mutex as AsyncMutex, MutexGuard};
 use super::postgres::rule;
 use super::redis::write_url;
 use super::suite::{
-    CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, secret_document, with_withhold,
+    CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
 };
-use crate::servers::{Authority, folder, until};
+use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 const PORT: u16 = 13306;
@@ -52,8 +52,8 @@ GRANT SELECT, DELETE ON shop.newsletters TO worker;
 GRANT SELECT, UPDATE (customer_id, name, address) ON shop.invoices TO worker";
 
 /// Returns the schema for the server type. Only MariaDB has a UUID type.
-fn schema(is_original: bool) -> String {
-    let uuid = if is_original { "char(36)" } else { "uuid" };
+fn schema(is_mysql: bool) -> String {
+    let uuid = if is_mysql { "char(36)" } else { "uuid" };
     SCHEMA.replace("UUID", uuid)
 }
 
@@ -95,64 +95,64 @@ pub fn target(name: &str, erase: Vec<TableErasure>) -> Target {
 
 /// The environment variable that names the installation directory of Oracle MySQL, which Debian
 /// does not package.
-const ORIGINAL_FOLDER: &str = "DOMICILE_TEST_MYSQL";
+const MYSQL_DIR_ENV: &str = "DOMICILE_TEST_MYSQL";
 
 /// Returns a command that runs the `mysqld` of Oracle MySQL.
-fn original() -> Command {
-    let folder = std::env::var_os(ORIGINAL_FOLDER);
-    let folder = PathBuf::from(folder.expect("DOMICILE_TEST_MYSQL: a folder with bin/mysqld"));
-    let mut command = Command::new(folder.join("bin/mysqld"));
-    let base = format!("--basedir={}", folder.display());
+fn mysqld_command() -> Command {
+    let install_dir = std::env::var_os(MYSQL_DIR_ENV);
+    let install_dir = PathBuf::from(install_dir.expect("DOMICILE_TEST_MYSQL: a folder with bin/mysqld"));
+    let mut command = Command::new(install_dir.join("bin/mysqld"));
+    let base = format!("--basedir={}", install_dir.display());
     command.args(["--no-defaults", &base, "--innodb-redo-log-capacity=8M"]);
     command
 }
 
 /// Returns a directory with an initialized data directory, which is created once and copied for
 /// each server.
-fn template(is_original: bool) -> &'static Path {
+fn template_dir(is_mysql: bool) -> &'static Path {
     static TEMPLATES: [OnceLock<TempDir>; 2] = [OnceLock::new(), OnceLock::new()];
-    let template = TEMPLATES[usize::from(is_original)].get_or_init(|| {
-        let dir = folder();
-        let mut command = if is_original {
-            let mut command = original();
+    let template = TEMPLATES[usize::from(is_mysql)].get_or_init(|| {
+        let dir = temp_dir();
+        let mut command = if is_mysql {
+            let mut command = mysqld_command();
             command.arg("--initialize-insecure");
             command
         } else {
             let mut command = Command::new("mariadb-install-db");
             command
                 .args(["--no-defaults", "--skip-test-db", "--skip-name-resolve"])
-                .args(["--auth-root-authentication-method=normal", MARIADB_LOG]);
+                .args(["--auth-root-authentication-method=normal", MARIADB_REDO_LOG_ARG]);
             command
         };
-        let made = command
+        let output = command
             .arg(format!("--datadir={}", dir.path().join("data").display()))
             .stdin(Stdio::null())
             .output()
             .expect("mariadb-install-db: install the package mariadb-server");
         assert!(
-            made.status.success(),
+            output.status.success(),
             "{}",
-            String::from_utf8_lossy(&made.stderr)
+            String::from_utf8_lossy(&output.stderr)
         );
         dir
     });
     template.path()
 }
 
-const MARIADB_LOG: &str = "--innodb-log-file-size=4M";
+const MARIADB_REDO_LOG_ARG: &str = "--innodb-log-file-size=4M";
 
 /// A MariaDB or MySQL server that hosts the application database `shop`.
-pub struct Server {
+pub struct MySqlServer {
     pub address: String,
     dir: TempDir,
     settings: Vec<String>,
-    is_original: bool,
+    is_mysql: bool,
     process: Mutex<Option<Child>>,
     /// The connection with which tests insert and inspect data.
-    own: AsyncMutex<Option<Conn>>,
+    admin_conn: AsyncMutex<Option<Conn>>,
 }
 
-impl Drop for Server {
+impl Drop for MySqlServer {
     fn drop(&mut self) {
         if let Some(mut child) = self.process.lock().unwrap().take() {
             let _ = child.kill();
@@ -161,22 +161,22 @@ impl Drop for Server {
     }
 }
 
-impl Server {
-    async fn start(authority: &Authority, settings: &[&str], is_original: bool) -> Self {
+impl MySqlServer {
+    async fn start(ca: &TestCa, settings: &[&str], is_mysql: bool) -> Self {
         let server = Self {
-            address: Subnet::new().at(1).to_string(),
-            dir: folder(),
+            address: Subnet::new().address(1).to_string(),
+            dir: temp_dir(),
             settings: settings.iter().map(|s| format!("--{s}")).collect(),
-            is_original,
+            is_mysql,
             process: Mutex::new(None),
-            own: AsyncMutex::new(None),
+            admin_conn: AsyncMutex::new(None),
         };
-        let copied = Command::new("cp")
+        let copy_status = Command::new("cp")
             .arg("-r")
-            .args([template(is_original).join("data"), server.path("data")])
+            .args([template_dir(is_mysql).join("data"), server.path("data")])
             .status();
-        assert!(copied.unwrap().success());
-        let (certificate, key) = authority.pair(&[&server.address]);
+        assert!(copy_status.unwrap().success());
+        let (certificate, key) = ca.issue_pem(&[&server.address]);
         std::fs::write(server.path("tls.crt"), certificate).unwrap();
         std::fs::write(server.path("tls.key"), key).unwrap();
         let users = format!(
@@ -185,7 +185,7 @@ impl Server {
              CREATE USER worker IDENTIFIED BY '{PASSWORD}' REQUIRE SSL;\n"
         );
         std::fs::write(server.path("users.sql"), users).unwrap();
-        server.run(true).await;
+        server.launch(true).await;
         std::fs::remove_file(server.path("users.sql")).unwrap();
         server
     }
@@ -194,15 +194,15 @@ impl Server {
         self.dir.path().join(file)
     }
 
-    async fn run(&self, first: bool) {
+    async fn launch(&self, first_start: bool) {
         let option = |name: &str, file: &str| format!("--{name}={}", self.path(file).display());
-        let mut command = if self.is_original {
-            let mut command = original();
+        let mut command = if self.is_mysql {
+            let mut command = mysqld_command();
             command.arg("--mysqlx=OFF");
             command
         } else {
             let mut command = Command::new("mariadbd");
-            command.args(["--no-defaults", MARIADB_LOG]);
+            command.args(["--no-defaults", MARIADB_REDO_LOG_ARG]);
             command
         };
         command
@@ -224,7 +224,7 @@ impl Server {
                 option("log-error", "log"),
             ])
             .args(&self.settings);
-        if first {
+        if first_start {
             command.arg(option("init-file", "users.sql"));
         }
         let child = command
@@ -234,12 +234,12 @@ impl Server {
             .spawn();
         *self.process.lock().unwrap() =
             Some(child.expect("mariadbd: install the package mariadb-server"));
-        *self.own.lock().await = None;
-        until("the server accepts connections", async || self.connect().await.is_ok()).await;
+        *self.admin_conn.lock().await = None;
+        wait_until("the server accepts connections", async || self.connect().await.is_ok()).await;
     }
 
     /// Returns a command that runs the `mariadb` client as `root`.
-    pub fn client(&self) -> Command {
+    pub fn client_command(&self) -> Command {
         let mut client = Command::new("mariadb");
         client
             .args(["--no-defaults", "--user=root", "--database=shop"])
@@ -258,35 +258,35 @@ impl Server {
         Conn::new(options).await
     }
 
-    async fn own(&self) -> MappedMutexGuard<'_, Conn> {
-        let mut own = self.own.lock().await;
-        if own.is_none() {
-            *own = Some(self.connect().await.unwrap());
+    async fn lock_admin_conn(&self) -> MappedMutexGuard<'_, Conn> {
+        let mut conn = self.admin_conn.lock().await;
+        if conn.is_none() {
+            *conn = Some(self.connect().await.unwrap());
         }
-        MutexGuard::map(own, |own| own.as_mut().unwrap())
+        MutexGuard::map(conn, |conn| conn.as_mut().unwrap())
     }
 
     /// Executes statements that are separated by semicolons.
-    pub async fn sql(&self, statements: &str) {
-        let mut own = self.own().await;
+    pub async fn execute(&self, statements: &str) {
+        let mut conn = self.lock_admin_conn().await;
         for statement in statements.split(';').filter(|s| !s.trim().is_empty()) {
-            own.query_drop(statement).await.unwrap();
+            conn.query_drop(statement).await.unwrap();
         }
     }
 
-    pub async fn run_with(&self, statement: &str, values: &[&str]) {
+    pub async fn execute_with_params(&self, statement: &str, values: &[&str]) {
         let values: Vec<Value> = values.iter().map(|v| Value::from(*v)).collect();
-        let mut own = self.own().await;
+        let mut conn = self.lock_admin_conn().await;
         // Some statements cannot be prepared.
         match values.is_empty() {
-            true => own.query_drop(statement).await.unwrap(),
-            false => own.exec_drop(statement, values).await.unwrap(),
+            true => conn.query_drop(statement).await.unwrap(),
+            false => conn.exec_drop(statement, values).await.unwrap(),
         }
     }
 
     /// Returns the first column of every row.
-    pub async fn column(&self, query: &str) -> Vec<String> {
-        let rows: Vec<Option<String>> = self.own().await.query(query).await.unwrap();
+    pub async fn query_column(&self, query: &str) -> Vec<String> {
+        let rows: Vec<Option<String>> = self.lock_admin_conn().await.query(query).await.unwrap();
         rows.into_iter().map(Option::unwrap_or_default).collect()
     }
 
@@ -298,107 +298,107 @@ impl Server {
 }
 
 /// A database server and the credentials of a target that connects to it.
-pub struct Database<const IS_ORIGINAL: bool> {
-    pub server: Server,
-    pub authority: Authority,
-    replica: Mutex<Option<Server>>,
+pub struct MySqlFamilyFixture<const IS_MYSQL: bool> {
+    pub server: MySqlServer,
+    pub ca: TestCa,
+    replica: Mutex<Option<MySqlServer>>,
     pub credentials: TempDir,
 }
 
 /// The fixture on Debian's MariaDB.
-pub type MariaDb = Database<false>;
+pub type MariaDbFixture = MySqlFamilyFixture<false>;
 /// The fixture on Oracle MySQL.
-pub type Original = Database<true>;
+pub type MySqlFixture = MySqlFamilyFixture<true>;
 
-impl<const IS_ORIGINAL: bool> Database<IS_ORIGINAL> {
+impl<const IS_MYSQL: bool> MySqlFamilyFixture<IS_MYSQL> {
     /// Starts a server with the given options and schema. The worker may read, update and delete
     /// rows in all tables.
-    pub async fn with(settings: &[&str], schema: &str) -> Self {
-        let world = Self::bare(settings).await;
-        world.server.sql(schema).await;
-        world
+    pub async fn with_schema(settings: &[&str], schema: &str) -> Self {
+        let fixture = Self::empty(settings).await;
+        fixture.server.execute(schema).await;
+        fixture
             .server
-            .sql("GRANT SELECT, UPDATE, DELETE ON shop.* TO worker")
+            .execute("GRANT SELECT, UPDATE, DELETE ON shop.* TO worker")
             .await;
-        world
+        fixture
     }
 
-    async fn bare(settings: &[&str]) -> Self {
-        let authority = Authority::new();
-        let world = Self {
-            server: Server::start(&authority, settings, IS_ORIGINAL).await,
-            authority,
+    async fn empty(settings: &[&str]) -> Self {
+        let ca = TestCa::new();
+        let fixture = Self {
+            server: MySqlServer::start(&ca, settings, IS_MYSQL).await,
+            ca,
             replica: Mutex::new(None),
-            credentials: folder(),
+            credentials: temp_dir(),
         };
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 
-    fn write(&self, target: &str, server: &Server, password: &str) {
+    fn write_credentials(&self, target: &str, server: &MySqlServer, password: &str) {
         let url = format!("mysql://worker:{password}@{}:{PORT}/shop", server.address);
         write_url(self.credentials.path(), target, &url);
-        let ca = self.credentials.path().join(target).join("ca.crt");
-        std::fs::write(ca, &self.authority.pem).unwrap();
+        let ca_file = self.credentials.path().join(target).join("ca.crt");
+        std::fs::write(ca_file, &self.ca.pem).unwrap();
     }
 
     /// Returns a connector to this server with the given rules.
-    pub fn by(&self, rules: Vec<TableErasure>) -> Box<dyn Connector> {
-        self.of(&target("shop", rules))
+    pub fn connector_for_rules(&self, rules: Vec<TableErasure>) -> Box<dyn Connector> {
+        self.connector_for_target(&target("shop", rules))
     }
 
-    pub fn of(&self, target: &Target) -> Box<dyn Connector> {
-        let none = Path::new("/nonexistent");
-        build_connector(target, none, self.credentials.path(), "x", LIMITS).unwrap()
+    pub fn connector_for_target(&self, target: &Target) -> Box<dyn Connector> {
+        let no_tls_dir = Path::new("/nonexistent");
+        build_connector(target, no_tls_dir, self.credentials.path(), "x", TEST_LIMITS).unwrap()
     }
 }
 
-fn of(person: &Identifiers, name: &str) -> String {
-    person.values(name).first().cloned().unwrap_or_default()
+fn first_value(subject: &Identifiers, name: &str) -> String {
+    subject.values(name).first().cloned().unwrap_or_default()
 }
 
-impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
-    const EXPORTS: bool = true;
+impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
+    const SUPPORTS_EXPORT: bool = true;
 
     async fn new() -> Self {
-        let world = Self::bare(&[]).await;
-        world.server.sql(&schema(IS_ORIGINAL)).await;
-        world
+        let fixture = Self::empty(&[]).await;
+        fixture.server.execute(&schema(IS_MYSQL)).await;
+        fixture
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target("shop", rules()), entries);
-        let none = Path::new("/nonexistent");
-        build_connector(&target, none, self.credentials.path(), "x", limits).unwrap()
+        let no_tls_dir = Path::new("/nonexistent");
+        build_connector(&target, no_tls_dir, self.credentials.path(), "x", limits).unwrap()
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
         let widen = "ALTER TABLE Profiles MODIFY Bio longtext; ALTER TABLE invoices MODIFY address longtext";
-        self.server.sql(widen).await;
-        let column = "UPDATE Profiles SET Bio = ? WHERE Account = ?";
+        self.server.execute(widen).await;
+        let set_column = "UPDATE Profiles SET Bio = ? WHERE Account = ?";
         self.server
-            .run_with(column, &[&SECRET.repeat(repeats), &of(subject, "account")])
+            .execute_with_params(set_column, &[&SECRET.repeat(repeats), &first_value(subject, "account")])
             .await;
-        let nested = "UPDATE invoices SET address = ? WHERE customer_id = ?";
+        let set_nested_field = "UPDATE invoices SET address = ? WHERE customer_id = ?";
         self.server
-            .run_with(
-                nested,
-                &[&secret_document(repeats), &of(subject, "customerId")],
+            .execute_with_params(
+                set_nested_field,
+                &[&secret_document(repeats), &first_value(subject, "customerId")],
             )
             .await;
         &["Profiles.Bio", "shop.invoices.address.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let (id, mail, account) = (
-            of(person, "customerId"),
-            of(person, "email"),
-            of(person, "account"),
+    async fn seed(&self, subject: &Identifiers) {
+        let (id, email, account) = (
+            first_value(subject, "customerId"),
+            first_value(subject, "email"),
+            first_value(subject, "account"),
         );
-        let (id, mail, account) = (id.as_str(), mail.as_str(), account.as_str());
+        let (id, email, account) = (id.as_str(), email.as_str(), account.as_str());
         for (sql, values) in [
             ("START TRANSACTION", vec![]),
-            ("INSERT INTO customers VALUES (?, ?)", vec![id, mail]),
+            ("INSERT INTO customers VALUES (?, ?)", vec![id, email]),
             (
                 "INSERT INTO orders (customer_id) VALUES (?), (?)",
                 vec![id, id],
@@ -409,11 +409,11 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
             ),
             (
                 "INSERT INTO invoices (customer_id, name, address) VALUES (?, ?, 'somewhere')",
-                vec![id, mail],
+                vec![id, email],
             ),
             (
                 "INSERT INTO messages (sender, recipient) VALUES (?, 'nobody'), ('nobody', ?)",
-                vec![mail, mail],
+                vec![email, email],
             ),
             (
                 "INSERT INTO Profiles (Account, Bio) VALUES (?, 'x')",
@@ -423,39 +423,39 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
                 "INSERT INTO devices (owner) VALUES (UNHEX(REPLACE(?, '-', '')))",
                 vec![account],
             ),
-            ("INSERT INTO newsletters (email) VALUES (?)", vec![mail]),
+            ("INSERT INTO newsletters (email) VALUES (?)", vec![email]),
             ("COMMIT", vec![]),
         ] {
-            self.server.run_with(sql, &values).await;
+            self.server.execute_with_params(sql, &values).await;
         }
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let (id, mail, account) = (
-            of(person, "customerId"),
-            of(person, "email"),
-            of(person, "account"),
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let (id, email, account) = (
+            first_value(subject, "customerId"),
+            first_value(subject, "email"),
+            first_value(subject, "account"),
         );
-        let mail = format!("CAST(UNHEX('{}') AS BINARY)", hex(&mail));
+        let email = format!("CAST(UNHEX('{}') AS BINARY)", hex(&email));
         let count = self
             .server
-            .column(&format!(
-                "SELECT CAST((SELECT count(*) FROM customers WHERE id = {id} OR CAST(email AS BINARY) = {mail}) \
+            .query_column(&format!(
+                "SELECT CAST((SELECT count(*) FROM customers WHERE id = {id} OR CAST(email AS BINARY) = {email}) \
                  + (SELECT count(*) FROM orders WHERE customer_id = {id}) \
                  + (SELECT count(*) FROM items JOIN orders ON orders.id = order_id WHERE customer_id = {id}) \
-                 + (SELECT count(*) FROM invoices WHERE customer_id = {id} OR CAST(name AS BINARY) = {mail}) \
-                 + (SELECT count(*) FROM messages WHERE {mail} IN (CAST(sender AS BINARY), CAST(recipient AS BINARY))) \
+                 + (SELECT count(*) FROM invoices WHERE customer_id = {id} OR CAST(name AS BINARY) = {email}) \
+                 + (SELECT count(*) FROM messages WHERE {email} IN (CAST(sender AS BINARY), CAST(recipient AS BINARY))) \
                  + (SELECT count(*) FROM Profiles WHERE Account = '{account}') \
                  + (SELECT count(*) FROM devices WHERE owner = UNHEX(REPLACE('{account}', '-', ''))) \
-                 + (SELECT count(*) FROM newsletters WHERE CAST(email AS BINARY) = {mail}) AS CHAR)"
+                 + (SELECT count(*) FROM newsletters WHERE CAST(email AS BINARY) = {email}) AS CHAR)"
             ))
             .await;
         count[0].parse().unwrap()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        let mut all = BTreeSet::new();
-        let tables = self.server.column("SHOW TABLES").await;
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
+        let tables = self.server.query_column("SHOW TABLES").await;
         for (table, columns) in [
             ("customers", "id, HEX(email)"),
             ("orders", "id, customer_id"),
@@ -466,21 +466,21 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
             ("devices", "n, HEX(owner)"),
             ("newsletters", "id, HEX(email)"),
         ] {
-            if !tables.iter().any(|there| there == table) {
+            if !tables.iter().any(|existing| existing == table) {
                 continue;
             }
             let query = format!("SELECT CONCAT_WS('|', '{table}', {columns}) FROM {table}");
-            all.extend(self.server.column(&query).await);
+            lines.extend(self.server.query_column(&query).await);
         }
-        all
+        lines
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let rows = evidence.0["rows"].as_object().unwrap();
         rows.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "'; DROP TABLE customers; --",
             "' OR '1'='1",
@@ -515,16 +515,16 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
         ]
         .iter()
         .enumerate()
-        .map(|(n, mail)| {
+        .map(|(n, email)| {
             let uuid = uuid::Uuid::from_u128(0x7301_9940_0000_4000_8000_0000_0001_0000 + n as u128);
-            let mail = if n % 2 == 0 {
-                (*mail).to_owned()
+            let email = if n % 2 == 0 {
+                (*email).to_owned()
             } else {
-                format!("{CANARY}{mail}")
+                format!("{CANARY}{email}")
             };
             identifiers(&[
                 ("customerId", &format!("{}", 7_301_994_900 + n)),
-                ("email", &mail),
+                ("email", &email),
                 ("account", &uuid.to_string()),
             ])
         })
@@ -539,62 +539,62 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
         self.server.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         self.kill();
     }
 
-    async fn up(&mut self) {
-        self.server.run(false).await;
+    async fn start_server(&mut self) {
+        self.server.launch(false).await;
         for table in ["items", "orders", "invoices", "customers"] {
-            self.server.sql(&format!("DELETE FROM {table}")).await;
+            self.server.execute(&format!("DELETE FROM {table}")).await;
         }
     }
 
-    fn forge(&self) {
-        self.write("shop", &self.server, "wrong");
+    fn break_credentials(&self) {
+        self.write_credentials("shop", &self.server, "wrong");
     }
 
-    fn mend(&self) {
-        self.write("shop", &self.server, PASSWORD);
+    fn restore_credentials(&self) {
+        self.write_credentials("shop", &self.server, PASSWORD);
     }
 
-    async fn poison(&self, person: &Identifiers) {
-        let id = of(person, "customerId");
+    async fn block_erasure(&self, subject: &Identifiers) {
+        let id = first_value(subject, "customerId");
         let sql = "INSERT INTO disputes (customer_id) VALUES (?)";
-        self.server.run_with(sql, &[&id]).await;
+        self.server.execute_with_params(sql, &[&id]).await;
     }
 
-    async fn cure(&self, _: &Identifiers) {
-        self.server.sql("DELETE FROM disputes").await;
+    async fn unblock_erasure(&self, _: &Identifiers) {
+        self.server.execute("DELETE FROM disputes").await;
     }
 
-    async fn lose(&self) -> Option<String> {
-        self.server.sql("RENAME TABLE messages TO letters").await;
+    async fn drop_referenced_object(&self) -> Option<String> {
+        self.server.execute("RENAME TABLE messages TO letters").await;
         Some("messages".into())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         // Simulate a stale replica: a read-only server with the tables but none of the later
         // writes.
-        let replica = Server::start(&self.authority, &["read-only"], IS_ORIGINAL).await;
-        replica.sql(&schema(IS_ORIGINAL)).await;
-        self.write("stale", &replica, PASSWORD);
+        let replica = MySqlServer::start(&self.ca, &["read-only"], IS_MYSQL).await;
+        replica.execute(&schema(IS_MYSQL)).await;
+        self.write_credentials("stale", &replica, PASSWORD);
         *self.replica.lock().unwrap() = Some(replica);
-        self.of(&target("stale", rules()))
+        self.connector_for_target(&target("stale", rules()))
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        if trouble == Trouble::ReadOnly {
-            self.server.sql("SET GLOBAL read_only = 1").await;
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        if fault == InjectedFault::ReadOnly {
+            self.server.execute("SET GLOBAL read_only = 1").await;
         }
-        trouble == Trouble::ReadOnly
+        fault == InjectedFault::ReadOnly
     }
 
-    async fn relieve(&self, _: Trouble) {
-        self.server.sql("SET GLOBAL read_only = 0").await;
+    async fn clear_fault(&self, _: InjectedFault) {
+        self.server.execute("SET GLOBAL read_only = 0").await;
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
@@ -604,24 +604,24 @@ impl<const IS_ORIGINAL: bool> World for Database<IS_ORIGINAL> {
         child.wait().unwrap();
     }
 
-    async fn revive(&self) {
-        self.server.run(false).await;
+    async fn restart_after_kill(&self) {
+        self.server.launch(false).await;
     }
 
-    async fn rotate(&self) -> bool {
-        let other = "another-pass-word";
-        let change = format!("ALTER USER worker IDENTIFIED BY '{other}'");
-        self.server.sql(&change).await;
-        self.write("shop", &self.server, other);
-        let sessions = "SELECT id FROM information_schema.PROCESSLIST WHERE user = 'worker'";
-        for session in self.server.column(sessions).await {
-            self.server.sql(&format!("KILL {session}")).await;
+    async fn rotate_credentials(&self) -> bool {
+        let new_password = "another-pass-word";
+        let sql = format!("ALTER USER worker IDENTIFIED BY '{new_password}'");
+        self.server.execute(&sql).await;
+        self.write_credentials("shop", &self.server, new_password);
+        let sessions_sql = "SELECT id FROM information_schema.PROCESSLIST WHERE user = 'worker'";
+        for session in self.server.query_column(sessions_sql).await {
+            self.server.execute(&format!("KILL {session}")).await;
         }
         true
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
-        let Piece::Record(table, record) = piece else {
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        let ExportItem::Record(table, record) = item else {
             return false;
         };
         let plain = |name: &str| match &record[name] {

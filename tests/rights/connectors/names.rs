@@ -6,36 +6,36 @@ use domicile::connectors::Connector;
 use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::json;
 
-use super::mysql::MariaDb;
-use super::postgres::{rule, taken, world};
-use super::suite::{erased, exported, identifiers, proven};
+use super::mysql::MariaDbFixture;
+use super::postgres::{rule, row_counts, postgres_with_schema};
+use super::suite::{erase_ok, export_ok, identifiers, assert_absent};
 
 /// Table names as written in a workflow, where a name that contains a dot must be quoted.
-const BUYERS: &str = r#""Käufer.eu 100%s ""?"" :a""#;
-const ITEMS: &str = "order-items '$1'";
+const BUYERS_TABLE: &str = r#""Käufer.eu 100%s ""?"" :a""#;
+const ITEMS_TABLE: &str = "order-items '$1'";
 /// Column names, which a workflow never quotes.
-const MAIL: &str = r#"e-mail "privat" %s :b ?"#;
-const BUYER: &str = "Käufer.Nr";
+const EMAIL_COLUMN: &str = r#"e-mail "privat" %s :b ?"#;
+const BUYER_COLUMN: &str = "Käufer.Nr";
 
-fn by<T: Clone>(column: &str, what: T) -> std::collections::BTreeMap<String, T> {
-    [(column.to_owned(), what)].into()
+fn column_map<T: Clone>(column: &str, value: T) -> std::collections::BTreeMap<String, T> {
+    [(column.to_owned(), value)].into()
 }
 
 fn rules() -> Vec<TableErasure> {
     let buyers = TableErasure {
-        only: by("Art`", "Mensch".to_owned()),
+        only: column_map("Art`", "Mensch".to_owned()),
         compare: vec![Comparison {
-            column: MAIL.into(),
+            column: EMAIL_COLUMN.into(),
             like: ComparisonMode::AnyCase,
             country_code: None,
         }],
-        ..rule(BUYERS, MAIL, "email", &[])
+        ..rule(BUYERS_TABLE, EMAIL_COLUMN, "email", &[])
     };
     let items = TableErasure {
-        table: ITEMS.into(),
-        follow: by(BUYER, BUYERS.to_owned()),
-        clear_columns: vec![BUYER.into(), "Straße, Nr.".into()],
-        clear_with: by("Straße, Nr.", "weg {random}".to_owned()),
+        table: ITEMS_TABLE.into(),
+        follow: column_map(BUYER_COLUMN, BUYERS_TABLE.to_owned()),
+        clear_columns: vec![BUYER_COLUMN.into(), "Straße, Nr.".into()],
+        clear_with: column_map("Straße, Nr.", "weg {random}".to_owned()),
         ..TableErasure::default()
     };
     vec![buyers, items]
@@ -44,11 +44,11 @@ fn rules() -> Vec<TableErasure> {
 /// Returns the schema, with names quoted by the server's `quote` character.
 fn schema(quote: char) -> String {
     let name = |name: &str| {
-        let twice = format!("{quote}{quote}");
-        format!("{quote}{}{quote}", name.replace(quote, &twice))
+        let escaped_quote = format!("{quote}{quote}");
+        format!("{quote}{}{quote}", name.replace(quote, &escaped_quote))
     };
     let buyers = name(r#"Käufer.eu 100%s "?" :a"#);
-    let (items, mail, buyer) = (name(ITEMS), name(MAIL), name(BUYER));
+    let (items, mail, buyer) = (name(ITEMS_TABLE), name(EMAIL_COLUMN), name(BUYER_COLUMN));
     let (kind, street) = (name("Art`"), name("Straße, Nr."));
     format!(
         "CREATE TABLE {buyers} (id int PRIMARY KEY, {mail} varchar(50), {kind} varchar(9)); \
@@ -59,51 +59,51 @@ fn schema(quote: char) -> String {
     )
 }
 
-async fn one_person_goes(c: &dyn Connector) {
-    let found = c.check().await.unwrap();
+async fn assert_erases_one_subject(connector: &dyn Connector) {
+    let findings = connector.check().await.unwrap();
     assert!(
-        found.iter().all(|f| f.severity == Severity::Advice),
-        "{found:?}"
+        findings.iter().all(|f| f.severity == Severity::Advice),
+        "{findings:?}"
     );
     let wim: [Identifiers; 1] = [identifiers(&[("email", "wim@x")])];
-    let (evidence, _) = exported(c, &wim[0]).await;
-    assert_eq!(evidence.0["rows"], json!({ BUYERS: 1, ITEMS: 1 }));
-    let evidence = erased(c, &wim).await;
+    let (evidence, _) = export_ok(connector, &wim[0]).await;
+    assert_eq!(evidence.0["rows"], json!({ BUYERS_TABLE: 1, ITEMS_TABLE: 1 }));
+    let evidence = erase_ok(connector, &wim).await;
     assert_eq!(
-        taken(&evidence[0]),
-        [format!("{BUYERS} 1"), format!("{ITEMS} 1")]
+        row_counts(&evidence[0]),
+        [format!("{BUYERS_TABLE} 1"), format!("{ITEMS_TABLE} 1")]
     );
-    proven(c, &wim, &evidence).await;
+    assert_absent(connector, &wim, &evidence).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn postgresql_erases_by_any_name() {
-    let w = world(&schema('"')).await;
-    one_person_goes(&*w.by(rules())).await;
-    let left = r#"SELECT string_agg("Straße, Nr.", ', ' ORDER BY no) FROM "order-items '$1'""#;
-    let left = w.server.value(left).await;
+async fn postgresql_supports_special_characters_in_names() {
+    let fixture = postgres_with_schema(&schema('"')).await;
+    assert_erases_one_subject(&*fixture.connector_for_rules(rules())).await;
+    let remaining = r#"SELECT string_agg("Straße, Nr.", ', ' ORDER BY no) FROM "order-items '$1'""#;
+    let remaining = fixture.server.query_value(remaining).await;
     assert!(
-        left.starts_with("weg ") && left.ends_with(", Am Tor 2"),
-        "{left}"
+        remaining.starts_with("weg ") && remaining.ends_with(", Am Tor 2"),
+        "{remaining}"
     );
     // An omission is reported under the name that a rule would need to use.
-    w.server
-        .sql(r#"CREATE SCHEMA "a.b"; CREATE TABLE "a.b"."c ""d""" ("E-Mail" text)"#)
+    fixture.server
+        .execute(r#"CREATE SCHEMA "a.b"; CREATE TABLE "a.b"."c ""d""" ("E-Mail" text)"#)
         .await;
-    let found = w.by(vec![rule(BUYERS, MAIL, "email", &[])]).check().await;
-    let found = found.unwrap();
-    let about: Vec<_> = found.iter().filter_map(|f| f.about.as_deref()).collect();
-    assert!(about.contains(&r#""a.b"."c ""d""""#), "{found:?}");
+    let findings = fixture.connector_for_rules(vec![rule(BUYERS_TABLE, EMAIL_COLUMN, "email", &[])]).check().await;
+    let findings = findings.unwrap();
+    let objects: Vec<_> = findings.iter().filter_map(|f| f.about.as_deref()).collect();
+    assert!(objects.contains(&r#""a.b"."c ""d""""#), "{findings:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn mariadb_erases_by_any_name() {
-    let w = MariaDb::with(&[], &schema('`')).await;
-    one_person_goes(&*w.by(rules())).await;
-    let left = "SELECT `Straße, Nr.` FROM `order-items '$1'` ORDER BY no";
-    let left = w.server.column(left).await;
+async fn mariadb_supports_special_characters_in_names() {
+    let fixture = MariaDbFixture::with_schema(&[], &schema('`')).await;
+    assert_erases_one_subject(&*fixture.connector_for_rules(rules())).await;
+    let remaining = "SELECT `Straße, Nr.` FROM `order-items '$1'` ORDER BY no";
+    let remaining = fixture.server.query_column(remaining).await;
     assert!(
-        left[0].starts_with("weg ") && left[1] == "Am Tor 2",
-        "{left:?}"
+        remaining[0].starts_with("weg ") && remaining[1] == "Am Tor 2",
+        "{remaining:?}"
     );
 }

@@ -16,19 +16,19 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::redis::write_url;
-use super::suite::{LIMITS, Piece, Trouble, World, identifiers, secret_document, with_withhold};
-use crate::servers::{folder, until};
+use super::suite::{TEST_LIMITS, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold};
+use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 pub const PORT: u16 = 14222;
 const PASSWORD: &str = "worker-pass-word";
-pub const SUBJECTS: [&str; 3] = [
+pub const SUBJECT_TEMPLATES: [&str; 3] = [
     "orders.{customerId}.>",
     "profile.{customerId}",
     "seen.*.by-{account}",
 ];
 /// The JetStream API permissions that docs/targets/nats.md requires for the worker's user.
-pub const RIGHTS: [&str; 5] = [
+pub const WORKER_PERMISSIONS: [&str; 5] = [
     "STREAM.LIST",
     "STREAM.INFO.*",
     "STREAM.PURGE.*",
@@ -37,13 +37,13 @@ pub const RIGHTS: [&str; 5] = [
 ];
 
 /// A `nats-server` process, which is killed on drop.
-pub struct Server {
+pub struct NatsServer {
     pub address: String,
     pub dir: TempDir,
     process: Mutex<Option<Child>>,
 }
 
-impl Drop for Server {
+impl Drop for NatsServer {
     fn drop(&mut self) {
         if let Some(mut child) = self.process.lock().unwrap().take() {
             let _ = child.kill();
@@ -52,29 +52,29 @@ impl Drop for Server {
     }
 }
 
-impl Server {
+impl NatsServer {
     /// Starts a server with JetStream, on which the worker's user may call only the given API
     /// subjects.
-    pub async fn start(rights: &[&str]) -> Self {
-        let rights: Vec<String> = rights.iter().map(|r| format!("$JS.API.{r}")).collect();
-        let rights = json!({"publish": rights, "subscribe": ["_INBOX.>"]});
-        let server = Self::with(|dir| {
+    pub async fn start(permissions: &[&str]) -> Self {
+        let permissions: Vec<String> = permissions.iter().map(|r| format!("$JS.API.{r}")).collect();
+        let permissions = json!({"publish": permissions, "subscribe": ["_INBOX.>"]});
+        let server = Self::with_config(|dir| {
             format!(
                 "jetstream {{ store_dir: \"{dir}\" }}\n\
                  accounts {{ APP {{ jetstream: enabled, users: [\n\
                    {{ user: admin, password: admin }}\n\
-                   {{ user: worker, password: \"{PASSWORD}\", permissions: {rights} }}\n\
+                   {{ user: worker, password: \"{PASSWORD}\", permissions: {permissions} }}\n\
                  ] }} }}\n"
             )
         });
-        server.run().await;
+        server.launch().await;
         server
     }
 
     /// Configures a server without starting it. `settings` receives the server's directory and
     /// returns the configuration.
-    pub fn with(settings: impl FnOnce(&str) -> String) -> Self {
-        let (address, dir) = (Subnet::new().at(1).to_string(), folder());
+    pub fn with_config(settings: impl FnOnce(&str) -> String) -> Self {
+        let (address, dir) = (Subnet::new().address(1).to_string(), temp_dir());
         let settings = settings(dir.path().to_str().unwrap());
         let settings = format!("listen: \"{address}:{PORT}\"\n{settings}");
         std::fs::write(dir.path().join("conf"), settings).unwrap();
@@ -99,37 +99,37 @@ impl Server {
     }
 
     /// Starts the server and waits until it accepts connections.
-    pub async fn run(&self) {
+    pub async fn launch(&self) {
         self.spawn();
-        until("NATS accepts connections", async || self.answers().await).await;
+        wait_until("NATS accepts connections", async || self.is_ready().await).await;
     }
 
     /// Replaces `from` with `to` in the configuration, and waits until the server has reloaded it.
-    pub async fn change(&self, from: &str, to: &str) {
+    pub async fn reload_with_change(&self, from: &str, to: &str) {
         let (conf, log) = (self.dir.path().join("conf"), self.dir.path().join("log"));
         let settings = std::fs::read_to_string(&conf).unwrap();
         assert!(settings.contains(from), "{settings}");
         std::fs::write(conf, settings.replace(from, to)).unwrap();
-        let reloads = || {
+        let reload_count = || {
             let log = std::fs::read_to_string(&log).unwrap();
             log.matches("Reloaded server configuration").count()
         };
-        let before = reloads();
+        let before = reload_count();
         self.signal(Signal::SIGHUP);
-        until("the configuration is reloaded", async || reloads() > before).await;
+        wait_until("the configuration is reloaded", async || reload_count() > before).await;
     }
 
-    pub async fn answers(&self) -> bool {
-        self.try_admin().await.is_ok()
+    pub async fn is_ready(&self) -> bool {
+        self.try_connect_as_admin().await.is_ok()
     }
 
-    async fn try_admin(&self) -> Result<Client, async_nats::ConnectError> {
+    async fn try_connect_as_admin(&self) -> Result<Client, async_nats::ConnectError> {
         let options = ConnectOptions::new().user_and_password("admin".into(), "admin".into());
         options.connect(format!("{}:{PORT}", self.address)).await
     }
 
-    pub async fn admin(&self) -> Client {
-        self.try_admin().await.unwrap()
+    pub async fn connect_as_admin(&self) -> Client {
+        self.try_connect_as_admin().await.unwrap()
     }
 
     pub fn signal(&self, signal: Signal) {
@@ -149,22 +149,22 @@ impl Server {
     }
 
     /// Sends a JetStream API request as the admin user.
-    pub async fn ask(&self, question: &str, of: Value) -> Value {
-        ask(&self.admin().await, question, of).await
+    pub async fn api_request(&self, endpoint: &str, body: Value) -> Value {
+        jetstream_request(&self.connect_as_admin().await, endpoint, body).await
     }
 
-    pub async fn make_stream(&self, config: Value) {
-        let question = format!("STREAM.CREATE.{}", config["name"].as_str().unwrap());
-        let answer = self.ask(&question, config).await;
-        assert!(answer["error"].is_null(), "{answer}");
+    pub async fn create_stream(&self, config: Value) {
+        let endpoint = format!("STREAM.CREATE.{}", config["name"].as_str().unwrap());
+        let response = self.api_request(&endpoint, config).await;
+        assert!(response["error"].is_null(), "{response}");
     }
 
     /// Returns the NATS subjects that have messages in a stream, or an empty set if the stream does
     /// not exist.
-    pub async fn subjects(&self, stream: &str) -> BTreeSet<String> {
-        let of = json!({"subjects_filter": ">"});
-        let answer = self.ask(&format!("STREAM.INFO.{stream}"), of).await;
-        let subjects = answer["state"]["subjects"].as_object();
+    pub async fn stream_subjects(&self, stream: &str) -> BTreeSet<String> {
+        let body = json!({"subjects_filter": ">"});
+        let response = self.api_request(&format!("STREAM.INFO.{stream}"), body).await;
+        let subjects = response["state"]["subjects"].as_object();
         subjects
             .into_iter()
             .flatten()
@@ -182,19 +182,19 @@ impl Server {
 }
 
 /// Sends a JetStream API request. A transport error is returned as a JSON `error` field.
-pub async fn ask(client: &Client, question: &str, of: Value) -> Value {
-    let subject = format!("$JS.API.{question}");
-    match client.request(subject, of.to_string().into()).await {
-        Ok(answer) => serde_json::from_slice(&answer.payload).unwrap(),
+pub async fn jetstream_request(client: &Client, endpoint: &str, body: Value) -> Value {
+    let subject = format!("$JS.API.{endpoint}");
+    match client.request(subject, body.to_string().into()).await {
+        Ok(response) => serde_json::from_slice(&response.payload).unwrap(),
         Err(e) => json!({"error": e.to_string()}),
     }
 }
 
 /// Publishes a message and waits for the stream's acknowledgment.
 pub async fn publish(client: &Client, subject: &str, text: &str) {
-    let answer = client.request(subject.to_owned(), text.to_owned().into());
-    let answer: Value = serde_json::from_slice(&answer.await.unwrap().payload).unwrap();
-    assert!(answer["seq"].is_u64(), "{answer}");
+    let ack = client.request(subject.to_owned(), text.to_owned().into());
+    let ack: Value = serde_json::from_slice(&ack.await.unwrap().payload).unwrap();
+    assert!(ack["seq"].is_u64(), "{ack}");
 }
 
 pub fn target(name: &str, stream: &str, subjects: &[&str]) -> Target {
@@ -212,33 +212,33 @@ pub fn target(name: &str, stream: &str, subjects: &[&str]) -> Target {
     }
 }
 
-pub struct Nats {
-    pub server: Server,
+pub struct NatsFixture {
+    pub server: NatsServer,
     /// The proxy server that rejects the erasure of the poisoned data subject.
-    gate: Mutex<Option<Server>>,
+    proxy: Mutex<Option<NatsServer>>,
     pub credentials: TempDir,
 }
 
-impl Nats {
+impl NatsFixture {
     /// Starts a server and creates a stream with the given configuration.
-    pub async fn with(config: Value) -> Self {
-        Self::at(Server::start(&RIGHTS).await, config).await
+    pub async fn with_stream(config: Value) -> Self {
+        Self::from_server(NatsServer::start(&WORKER_PERMISSIONS).await, config).await
     }
 
     /// Creates a stream with the given configuration on a running server.
-    pub async fn at(server: Server, config: Value) -> Self {
-        server.make_stream(config).await;
-        let world = Self {
+    pub async fn from_server(server: NatsServer, config: Value) -> Self {
+        server.create_stream(config).await;
+        let fixture = Self {
             server,
-            gate: Mutex::new(None),
-            credentials: folder(),
+            proxy: Mutex::new(None),
+            credentials: temp_dir(),
         };
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 
     /// Writes the worker's URL for `target` and returns a connector.
-    pub fn connector_to(&self, target: &Target) -> Box<dyn Connector> {
+    pub fn connector_for_target(&self, target: &Target) -> Box<dyn Connector> {
         write_url(
             self.credentials.path(),
             &target.name,
@@ -249,71 +249,71 @@ impl Nats {
 
     /// Returns a connector that uses the URL that is already in the credentials directory.
     pub fn connect(&self, target: &Target) -> Box<dyn Connector> {
-        self.connect_with(target, LIMITS)
+        self.connect_with_limits(target, TEST_LIMITS)
     }
 
     /// Returns a connector with a long response timeout, for responses of several megabytes on a
     /// loaded machine.
-    pub fn patient_connector(&self) -> Box<dyn Connector> {
+    pub fn connector_with_long_timeout(&self) -> Box<dyn Connector> {
         let limits = ConnectorLimits {
-            response: LIMITS.operation,
-            ..LIMITS
+            response: TEST_LIMITS.operation,
+            ..TEST_LIMITS
         };
-        self.connect_with(&target("orders", "ORDERS", &SUBJECTS), limits)
+        self.connect_with_limits(&target("orders", "ORDERS", &SUBJECT_TEMPLATES), limits)
     }
 
-    fn connect_with(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
-        let none = Path::new("/nonexistent");
-        build_connector(target, none, self.credentials.path(), "x", limits).unwrap()
+    fn connect_with_limits(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
+        let no_tls_dir = Path::new("/nonexistent");
+        build_connector(target, no_tls_dir, self.credentials.path(), "x", limits).unwrap()
     }
 }
 
 /// Returns the configuration of the suite's stream. It uses memory storage, because an erasure from
 /// file storage cannot be verified immediately.
-pub fn orders() -> Value {
+pub fn orders_stream_config() -> Value {
     json!({"name": "ORDERS", "subjects": ["orders.>", "profile.>", "seen.>"], "storage": "memory"})
 }
 
-impl Nats {
+impl NatsFixture {
     /// Limits the stream to `max_messages`, or removes the limit if `None`.
-    async fn limit(&self, messages: Option<u64>) {
-        let mut config = orders();
-        if let Some(messages) = messages {
-            config["max_msgs"] = json!(messages);
+    async fn set_message_limit(&self, max_messages: Option<u64>) {
+        let mut config = orders_stream_config();
+        if let Some(max_messages) = max_messages {
+            config["max_msgs"] = json!(max_messages);
             config["discard"] = json!("new");
         }
-        let answer = self.server.ask("STREAM.UPDATE.ORDERS", config).await;
-        assert!(answer["error"].is_null(), "{answer}");
+        let response = self.server.api_request("STREAM.UPDATE.ORDERS", config).await;
+        assert!(response["error"].is_null(), "{response}");
     }
 }
 
-fn is_of(subject: &str, person: &Identifiers) -> bool {
-    let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
-    let (id, account) = (of("customerId"), of("account"));
+fn belongs_to(subject: &str, data_subject: &Identifiers) -> bool {
+    let identifier = |name: &str| data_subject.values(name).first().cloned().unwrap_or_default();
+    let (id, account) = (identifier("customerId"), identifier("account"));
     subject == format!("profile.{id}")
         || subject.starts_with(&format!("orders.{id}."))
         || subject.starts_with("seen.") && subject.ends_with(&format!(".by-{account}"))
 }
 
-impl World for Nats {
-    const EXPORTS: bool = true;
-    const LONG_VALUE: usize = 300_000;
+impl TargetFixture for NatsFixture {
+    const SUPPORTS_EXPORT: bool = true;
+    const LONG_VALUE_BYTES: usize = 300_000;
 
     async fn new() -> Self {
-        Self::with(orders()).await
+        Self::with_stream(orders_stream_config()).await
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
-        self.connect_with(
-            &with_withhold(target("orders", "ORDERS", &SUBJECTS), entries),
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+        self.connect_with_limits(
+            &with_withhold(target("orders", "ORDERS", &SUBJECT_TEMPLATES), entries),
             limits,
         )
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
-        let profile = format!("profile.{}", subject.values("customerId")[0]);
+    async fn seed_secret(&self, data_subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let profile = format!("profile.{}", data_subject.values("customerId")[0]);
         publish(
-            &self.server.admin().await,
+            &self.server.connect_as_admin().await,
             &profile,
             &secret_document(repeats),
         )
@@ -321,10 +321,10 @@ impl World for Nats {
         &["ORDERS.json.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let client = self.server.admin().await;
-        let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
-        let (id, account) = (of("customerId"), of("account"));
+    async fn seed(&self, data_subject: &Identifiers) {
+        let client = self.server.connect_as_admin().await;
+        let identifier = |name: &str| data_subject.values(name).first().cloned().unwrap_or_default();
+        let (id, account) = (identifier("customerId"), identifier("account"));
         for order in ["1", "1", "2.paid", "x.y.z"] {
             publish(&client, &format!("orders.{id}.{order}"), "x").await;
         }
@@ -332,22 +332,22 @@ impl World for Nats {
         publish(&client, &format!("seen.today.by-{account}"), "x").await;
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let all = self.everything().await;
-        all.iter().filter(|subject| is_of(subject, person)).count()
+    async fn count_remaining(&self, data_subject: &Identifiers) -> usize {
+        let subjects = self.dump_contents().await;
+        subjects.iter().filter(|subject| belongs_to(subject, data_subject)).count()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        self.server.subjects("ORDERS").await
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        self.server.stream_subjects("ORDERS").await
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let messages = evidence.0["messages"].as_object().unwrap();
-        assert_eq!(messages.len(), SUBJECTS.len());
+        assert_eq!(messages.len(), SUBJECT_TEMPLATES.len());
         messages.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         // Identifiers that contain '.', '*', '>' or whitespace are rejected, and are tested in
         // `nats_streams`.
         [
@@ -386,21 +386,21 @@ impl World for Nats {
         self.server.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         self.server.stop();
     }
 
-    async fn up(&mut self) {
-        self.server.run().await;
+    async fn start_server(&mut self) {
+        self.server.launch().await;
         // The in-memory stream did not survive the restart.
-        self.server.make_stream(orders()).await;
+        self.server.create_stream(orders_stream_config()).await;
     }
 
-    fn forge(&self) {
+    fn break_credentials(&self) {
         write_url(self.credentials.path(), "orders", &self.server.url("wrong"));
     }
 
-    fn mend(&self) {
+    fn restore_credentials(&self) {
         write_url(
             self.credentials.path(),
             "orders",
@@ -408,104 +408,104 @@ impl World for Nats {
         );
     }
 
-    async fn poison(&self, poisoned: &Identifiers) {
+    async fn block_erasure(&self, data_subject: &Identifiers) {
         // JetStream permissions apply to streams, not to data subjects. The worker therefore
         // connects to a second server, from which this task forwards every request except a purge
         // for this data subject.
-        let gate = Server::with(|_| "authorization { user: admin, password: admin }\n".to_owned());
-        gate.run().await;
-        let door = gate.admin().await;
-        let mut questions = door.subscribe("$JS.API.>").await.unwrap();
-        door.flush().await.unwrap();
-        let url = format!("nats://admin:admin@{}:{PORT}", gate.address);
+        let proxy = NatsServer::with_config(|_| "authorization { user: admin, password: admin }\n".to_owned());
+        proxy.launch().await;
+        let proxy_client = proxy.connect_as_admin().await;
+        let mut requests = proxy_client.subscribe("$JS.API.>").await.unwrap();
+        proxy_client.flush().await.unwrap();
+        let url = format!("nats://admin:admin@{}:{PORT}", proxy.address);
         write_url(self.credentials.path(), "orders", &url);
-        *self.gate.lock().unwrap() = Some(gate);
+        *self.proxy.lock().unwrap() = Some(proxy);
         let (server, id) = (
-            self.server.admin().await,
-            poisoned.values("customerId")[0].clone(),
+            self.server.connect_as_admin().await,
+            data_subject.values("customerId")[0].clone(),
         );
         tokio::spawn(async move {
-            while let Some(question) = questions.next().await {
-                let text = String::from_utf8_lossy(&question.payload).into_owned();
-                let answer = if question.subject.contains("PURGE") && text.contains(&id) {
+            while let Some(request) = requests.next().await {
+                let text = String::from_utf8_lossy(&request.payload).into_owned();
+                let response = if request.subject.contains("PURGE") && text.contains(&id) {
                     let error = json!({"error": {"code": 500, "err_code": 10110}});
                     error.to_string().into()
                 } else {
-                    let answer = server.request(question.subject, question.payload);
-                    answer.await.unwrap().payload
+                    let response = server.request(request.subject, request.payload);
+                    response.await.unwrap().payload
                 };
-                let _ = door.publish(question.reply.unwrap(), answer).await;
+                let _ = proxy_client.publish(request.reply.unwrap(), response).await;
             }
         });
     }
 
-    async fn cure(&self, _: &Identifiers) {
-        self.mend();
+    async fn unblock_erasure(&self, _: &Identifiers) {
+        self.restore_credentials();
     }
 
-    async fn lose(&self) -> Option<String> {
-        self.server.ask("STREAM.DELETE.ORDERS", json!({})).await;
+    async fn drop_referenced_object(&self) -> Option<String> {
+        self.server.api_request("STREAM.DELETE.ORDERS", json!({})).await;
         Some("ORDERS".to_owned())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         // The mirror's origin is an API prefix that no server responds to.
-        let nowhere = json!({"api": "$JS.nowhere.API", "deliver": "nowhere"});
-        let mirror = json!({"name": "ORDERS", "external": nowhere});
+        let unreachable_origin = json!({"api": "$JS.nowhere.API", "deliver": "nowhere"});
+        let mirror = json!({"name": "ORDERS", "external": unreachable_origin});
         let config = json!({"name": "COPY", "mirror": mirror, "storage": "memory"});
-        self.server.make_stream(config).await;
-        self.connector_to(&target("copy", "COPY", &SUBJECTS))
+        self.server.create_stream(config).await;
+        self.connector_for_target(&target("copy", "COPY", &SUBJECT_TEMPLATES))
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
-        matches!(piece, Piece::Record(_, record) if record["subject"] == line)
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        matches!(item, ExportItem::Record(_, record) if record["subject"] == line)
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        match trouble {
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        match fault {
             // Revoke the worker's permission instead of sealing the stream, because `deny_purge`
             // and sealing cannot be undone.
-            Trouble::ReadOnly => self.server.change(".PURGE.", ".NOTHING.").await,
-            Trouble::LimitReached => {
-                let info = self.server.ask("STREAM.INFO.ORDERS", json!({})).await;
-                self.limit(info["state"]["messages"].as_u64()).await;
+            InjectedFault::ReadOnly => self.server.reload_with_change(".PURGE.", ".NOTHING.").await,
+            InjectedFault::LimitReached => {
+                let info = self.server.api_request("STREAM.INFO.ORDERS", json!({})).await;
+                self.set_message_limit(info["state"]["messages"].as_u64()).await;
             }
-            Trouble::DiskFull | Trouble::Busy => return false,
+            InjectedFault::DiskFull | InjectedFault::Busy => return false,
         }
         true
     }
 
-    async fn relieve(&self, trouble: Trouble) {
-        match trouble {
-            Trouble::ReadOnly => self.server.change(".NOTHING.", ".PURGE.").await,
-            Trouble::LimitReached => self.limit(None).await,
-            Trouble::DiskFull | Trouble::Busy => {}
+    async fn clear_fault(&self, fault: InjectedFault) {
+        match fault {
+            InjectedFault::ReadOnly => self.server.reload_with_change(".NOTHING.", ".PURGE.").await,
+            InjectedFault::LimitReached => self.set_message_limit(None).await,
+            InjectedFault::DiskFull | InjectedFault::Busy => {}
         }
     }
 
-    async fn lasting() -> Option<Self> {
-        let mut config = orders();
+    async fn new_durable() -> Option<Self> {
+        let mut config = orders_stream_config();
         config["storage"] = json!("file");
-        Some(Self::with(config).await)
+        Some(Self::with_stream(config).await)
     }
 
     fn kill(&self) {
         self.server.stop();
     }
 
-    async fn revive(&self) {
-        self.server.run().await;
-        until("the stream is recovered", async || {
-            let info = self.server.ask("STREAM.INFO.ORDERS", json!({})).await;
+    async fn restart_after_kill(&self) {
+        self.server.launch().await;
+        wait_until("the stream is recovered", async || {
+            let info = self.server.api_request("STREAM.INFO.ORDERS", json!({})).await;
             info["state"].is_object()
         })
         .await;
     }
 
-    async fn rotate(&self) -> bool {
-        let new = "another-pass-word";
-        write_url(self.credentials.path(), "orders", &self.server.url(new));
-        self.server.change(PASSWORD, new).await;
+    async fn rotate_credentials(&self) -> bool {
+        let new_password = "another-pass-word";
+        write_url(self.credentials.path(), "orders", &self.server.url(new_password));
+        self.server.reload_with_change(PASSWORD, new_password).await;
         true
     }
 }

@@ -9,169 +9,169 @@ use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::nats::{Nats, PORT, SUBJECTS, Server, orders, publish, target};
+use super::nats::{NatsFixture, PORT, SUBJECT_TEMPLATES, NatsServer, orders_stream_config, publish, target};
 use super::redis::write_url;
-use super::suite::{World, erase, erased, is_absent, person, probe, proven};
-use crate::servers::until;
+use super::suite::{TargetFixture, erase, erase_ok, is_absent, test_subject, probe, assert_absent};
+use crate::servers::wait_until;
 
-fn with(config: Value, more: &Value) -> Value {
+fn with_overrides(config: Value, overrides: &Value) -> Value {
     let mut config = config;
-    for (key, value) in more.as_object().unwrap() {
+    for (key, value) in overrides.as_object().unwrap() {
         config[key] = value.clone();
     }
     config
 }
 
 /// Returns the evidence with its erasure time moved `seconds` into the past.
-fn earlier(evidence: &Evidence, seconds: i64) -> Evidence {
+fn backdate(evidence: &Evidence, seconds: i64) -> Evidence {
     let mut evidence = evidence.clone();
-    let at: Timestamp = evidence.0["erasedAt"].as_str().unwrap().parse().unwrap();
-    let at = at - SignedDuration::from_secs(seconds);
-    evidence.0.insert("erasedAt".into(), json!(at));
+    let erased_at: Timestamp = evidence.0["erasedAt"].as_str().unwrap().parse().unwrap();
+    let erased_at = erased_at - SignedDuration::from_secs(seconds);
+    evidence.0.insert("erasedAt".into(), json!(erased_at));
     evidence
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bytes_leave_the_files_at_once() {
-    let world = Nats::with(with(orders(), &json!({"storage": "file"}))).await;
-    let (people, other) = ([person(1)], person(2));
-    let client = world.server.admin().await;
-    world.plant(&other).await;
-    world.plant(&people[0]).await;
-    let id = &people[0].values("customerId")[0];
+async fn erasure_removes_bytes_from_stream_files_immediately() {
+    let fixture = NatsFixture::with_stream(with_overrides(orders_stream_config(), &json!({"storage": "file"}))).await;
+    let (subjects, bystander) = ([test_subject(1)], test_subject(2));
+    let client = fixture.server.connect_as_admin().await;
+    fixture.seed(&bystander).await;
+    fixture.seed(&subjects[0]).await;
+    let id = &subjects[0].values("customerId")[0];
     publish(&client, &format!("orders.{id}.z"), "whatonlytheyhad").await;
-    world.plant(&other).await;
-    assert!(world.server.has_on_disk("whatonlytheyhad") && world.server.has_on_disk(id));
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
+    fixture.seed(&bystander).await;
+    assert!(fixture.server.has_on_disk("whatonlytheyhad") && fixture.server.has_on_disk(id));
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["messages"]["orders.{customerId}.>"], 5);
-    assert!(!world.server.has_on_disk("whatonlytheyhad"));
-    assert!(!world.server.has_on_disk(id));
-    assert!(world.server.has_on_disk(&other.values("customerId")[0]));
+    assert!(!fixture.server.has_on_disk("whatonlytheyhad"));
+    assert!(!fixture.server.has_on_disk(id));
+    assert!(fixture.server.has_on_disk(&bystander.values("customerId")[0]));
     // The server could still crash before the erasure is flushed to disk.
-    let seen = probe(&*c, &people, &evidence).await.unwrap();
-    let Ok(Presence::NotDurable { retry_after: again, .. }) = &seen[0] else {
-        panic!("{seen:?}");
+    let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
+    let Ok(Presence::NotDurable { retry_after, .. }) = &presences[0] else {
+        panic!("{presences:?}");
     };
-    assert!(*again <= Duration::from_secs(60) && *again > Duration::from_secs(50));
-    let seen = probe(&*c, &people, &[]).await.unwrap();
-    assert_eq!(seen[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
-    let later = [earlier(&evidence[0], 60)];
-    let mut said = target("orders", "ORDERS", &SUBJECTS);
+    assert!(*retry_after <= Duration::from_secs(60) && *retry_after > Duration::from_secs(50));
+    let presences = probe(&*connector, &subjects, &[]).await.unwrap();
+    assert_eq!(presences[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
+    let backdated = [backdate(&evidence[0], 60)];
+    let mut orders_target = target("orders", "ORDERS", &SUBJECT_TEMPLATES);
     for days in [30, 7] {
-        let seen = probe(&*world.connect(&said), &people, &later)
+        let presences = probe(&*fixture.connect(&orders_target), &subjects, &backdated)
             .await
             .unwrap();
-        let Ok(Presence::Absent { residue_until: bounded, evidence }) = &seen[0] else {
-            panic!("{seen:?}");
+        let Ok(Presence::Absent { residue_until, evidence }) = &presences[0] else {
+            panic!("{presences:?}");
         };
-        let until = Residue { days }.expires_at(Timestamp::now());
-        let off = bounded.unwrap().duration_since(until).abs();
-        assert!(off < SignedDuration::from_secs(60), "{off:?}");
+        let expected = Residue { days }.expires_at(Timestamp::now());
+        let deviation = residue_until.unwrap().duration_since(expected).abs();
+        assert!(deviation < SignedDuration::from_secs(60), "{deviation:?}");
         assert_eq!(evidence.0.contains_key("residue"), days == 30);
-        said.residue_days = Some(7);
+        orders_target.residue_days = Some(7);
     }
     // The messages must not reappear after the server is killed.
-    world.server.stop();
-    world.server.run().await;
-    assert_eq!(world.left(&people[0]).await, 0);
-    assert!(world.left(&other).await > 0);
+    fixture.server.stop();
+    fixture.server.launch().await;
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
+    assert!(fixture.count_remaining(&bystander).await > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_streams_settings_say_what_can_be_done() {
-    let bucket = json!({"storage": "file", "deny_delete": true, "allow_rollup_hdrs": true});
-    let world = Nats::with(with(orders(), &bucket)).await;
-    let people = [person(1)];
-    world.plant(&person(2)).await;
-    world.plant(&people[0]).await;
-    let c = world.connector();
-    let findings = c.check().await.unwrap();
+async fn erasure_method_depends_on_stream_config() {
+    let kv_settings = json!({"storage": "file", "deny_delete": true, "allow_rollup_hdrs": true});
+    let fixture = NatsFixture::with_stream(with_overrides(orders_stream_config(), &kv_settings)).await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&test_subject(2)).await;
+    fixture.seed(&subjects[0]).await;
+    let connector = fixture.connector();
+    let findings = connector.check().await.unwrap();
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert_eq!(findings[0].severity, Severity::Advice);
     assert!(findings[0].detail.contains("residueDays"));
-    let evidence = erased(&*c, &people).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(true));
     assert!(evidence[0].0.contains_key("bytes"));
-    assert_eq!(world.left(&people[0]).await, 0);
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 
     let config =
         json!({"name": "LOG", "subjects": ["log.>"], "storage": "memory", "deny_purge": true});
-    world.server.make_stream(config.clone()).await;
-    let id = &people[0].values("customerId")[0];
-    let client = world.server.admin().await;
-    let log = target("log", "LOG", &["log.{customerId}"]);
+    fixture.server.create_stream(config.clone()).await;
+    let id = &subjects[0].values("customerId")[0];
+    let client = fixture.server.connect_as_admin().await;
+    let log_target = target("log", "LOG", &["log.{customerId}"]);
     for _ in 0..3 {
         publish(&client, &format!("log.{id}"), "x").await;
     }
-    let c = world.connector_to(&log);
-    assert_eq!(c.check().await.unwrap(), []);
-    let evidence = erased(&*c, &people).await;
+    let connector = fixture.connector_for_target(&log_target);
+    assert_eq!(connector.check().await.unwrap(), []);
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["messages"]["log.{customerId}"], 3);
-    proven(&*c, &people, &evidence).await;
+    assert_absent(&*connector, &subjects, &evidence).await;
 
     publish(&client, &format!("log.{id}"), "x").await;
-    let sealed = with(config, &json!({"sealed": true}));
-    let answer = world.server.ask("STREAM.UPDATE.LOG", sealed).await;
-    assert!(answer["error"].is_null(), "{answer}");
-    let failure = erase(&*c, &people).await.unwrap_err();
+    let sealed = with_overrides(config, &json!({"sealed": true}));
+    let response = fixture.server.api_request("STREAM.UPDATE.LOG", sealed).await;
+    assert!(response["error"].is_null(), "{response}");
+    let failure = erase(&*connector, &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
-    let findings = c.check().await.unwrap();
+    let findings = connector.check().await.unwrap();
     assert_eq!(findings[0].severity, Severity::Blocking);
     assert!(findings[0].detail.contains("sealed"), "{findings:?}");
-    let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
+    let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_that_copy_are_found_and_can_be_targets() {
-    let world = Nats::new().await;
-    let people = [person(1)];
+async fn reports_and_erases_mirroring_and_sourcing_streams() {
+    let fixture = NatsFixture::new().await;
+    let subjects = [test_subject(1)];
     let mirror = json!({"name": "MIRROR", "mirror": {"name": "ORDERS"}, "storage": "memory"});
-    let all = json!({"name": "ALL", "sources": [{"name": "ORDERS"}], "storage": "memory"});
-    world.server.make_stream(mirror).await;
-    world.server.make_stream(all).await;
-    world.plant(&people[0]).await;
-    let planted = world.everything().await;
+    let aggregate = json!({"name": "ALL", "sources": [{"name": "ORDERS"}], "storage": "memory"});
+    fixture.server.create_stream(mirror).await;
+    fixture.server.create_stream(aggregate).await;
+    fixture.seed(&subjects[0]).await;
+    let planted = fixture.dump_contents().await;
     for copy in ["MIRROR", "ALL"] {
-        until("the messages are copied", async || {
-            world.server.subjects(copy).await == planted
+        wait_until("the messages are copied", async || {
+            fixture.server.stream_subjects(copy).await == planted
         })
         .await;
     }
-    let findings = world.connector().check().await.unwrap();
-    let left_out = findings.iter().filter(|f| f.severity == Severity::Omission);
-    let words: Vec<_> = left_out.map(|f| f.detail.as_str()).collect();
-    assert_eq!(words.len(), 2, "{findings:?}");
-    assert!(words.iter().any(|w| w.contains("stream MIRROR")));
-    assert!(words.iter().any(|w| w.contains("stream ALL")));
+    let findings = fixture.connector().check().await.unwrap();
+    let omissions = findings.iter().filter(|f| f.severity == Severity::Omission);
+    let details: Vec<_> = omissions.map(|f| f.detail.as_str()).collect();
+    assert_eq!(details.len(), 2, "{findings:?}");
+    assert!(details.iter().any(|detail| detail.contains("stream MIRROR")));
+    assert!(details.iter().any(|detail| detail.contains("stream ALL")));
     let listed = |stream: &str| {
-        let mut target: Target = target(&stream.to_lowercase(), stream, &SUBJECTS);
+        let mut target: Target = target(&stream.to_lowercase(), stream, &SUBJECT_TEMPLATES);
         if let System::Nats { listed, .. } = &mut target.system {
             *listed = ["ORDERS", "MIRROR", "ALL"].map(str::to_owned).into();
         }
         target
     };
     for stream in ["ORDERS", "MIRROR", "ALL"] {
-        let c = world.connector_to(&listed(stream));
-        assert_eq!(c.check().await.unwrap(), [], "{stream}");
-        let evidence = erased(&*c, &people).await;
-        assert_eq!(Nats::removed(&evidence[0]), 6, "{stream}");
-        until("the copy has caught up with its origin", async || {
-            let seen = probe(&*c, &people, &evidence).await.unwrap();
-            is_absent(&seen[0])
+        let connector = fixture.connector_for_target(&listed(stream));
+        assert_eq!(connector.check().await.unwrap(), [], "{stream}");
+        let evidence = erase_ok(&*connector, &subjects).await;
+        assert_eq!(NatsFixture::removed_count(&evidence[0]), 6, "{stream}");
+        wait_until("the copy has caught up with its origin", async || {
+            let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
+            is_absent(&presences[0])
         })
         .await;
-        assert!(world.server.subjects(stream).await.is_empty());
+        assert!(fixture.server.stream_subjects(stream).await.is_empty());
     }
 }
 
 /// Uses a cluster of three servers, each with a replica of the stream.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_is_away_keeps_a_step_open() {
-    let servers: Vec<Server> = (0..3)
+async fn unavailable_replica_keeps_step_open() {
+    let servers: Vec<NatsServer> = (0..3)
         .map(|n| {
-            Server::with(|dir| {
+            NatsServer::with_config(|dir| {
                 format!(
                     "server_name: s{n}\njetstream {{ store_dir: \"{dir}\" }}\n\
                      accounts {{ APP {{ jetstream: enabled, users: [{{ user: admin, password: admin }}] }} }}\n"
@@ -179,19 +179,19 @@ async fn a_replica_that_is_away_keeps_a_step_open() {
             })
         })
         .collect();
-    let cluster = |own: &str| {
-        let all = servers
+    let cluster_config = |listen_address: &str| {
+        let routes = servers
             .iter()
             .map(|s| format!("\"nats://{}:16222\"", s.address));
-        let all: Vec<_> = all.collect();
+        let routes: Vec<_> = routes.collect();
         format!(
-            "cluster {{ name: c, listen: \"{own}:16222\", routes: [{}] }}\n",
-            all.join(", ")
+            "cluster {{ name: c, listen: \"{listen_address}:16222\", routes: [{}] }}\n",
+            routes.join(", ")
         )
     };
     for server in &servers {
         let conf = server.dir.path().join("conf");
-        let settings = std::fs::read_to_string(&conf).unwrap() + &cluster(&server.address);
+        let settings = std::fs::read_to_string(&conf).unwrap() + &cluster_config(&server.address);
         std::fs::write(&conf, settings).unwrap();
         server.spawn();
     }
@@ -200,42 +200,42 @@ async fn a_replica_that_is_away_keeps_a_step_open() {
         .map(|s| format!("{}:{PORT}", s.address))
         .collect();
     let url = format!("nats://admin:admin@{}", hosts.join(","));
-    until("the first server accepts connections", async || servers[0].answers().await).await;
-    let config = with(orders(), &json!({"num_replicas": 3}));
-    until("the stream is created", async || {
-        let answer = servers[0].ask("STREAM.CREATE.ORDERS", config.clone()).await;
-        answer["error"].is_null()
+    wait_until("the first server accepts connections", async || servers[0].is_ready().await).await;
+    let config = with_overrides(orders_stream_config(), &json!({"num_replicas": 3}));
+    wait_until("the stream is created", async || {
+        let response = servers[0].api_request("STREAM.CREATE.ORDERS", config.clone()).await;
+        response["error"].is_null()
     })
     .await;
-    let world = Nats::new().await;
-    write_url(world.credentials.path(), "orders", &url);
-    let (c, people) = (world.connector(), [person(1)]);
-    let id = &people[0].values("customerId")[0];
-    let client = servers[0].admin().await;
+    let fixture = NatsFixture::new().await;
+    write_url(fixture.credentials.path(), "orders", &url);
+    let (connector, subjects) = (fixture.connector(), [test_subject(1)]);
+    let id = &subjects[0].values("customerId")[0];
+    let client = servers[0].connect_as_admin().await;
     publish(&client, &format!("orders.{id}.1"), "x").await;
-    let evidence = erased(&*c, &people).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(true));
-    let seen = async |evidence: &Evidence| {
-        let seen = probe(&*c, &people, std::slice::from_ref(evidence)).await;
-        seen.ok().and_then(|mut seen| seen.remove(0).ok())
+    let presence = async |evidence: &Evidence| {
+        let presence = probe(&*connector, &subjects, std::slice::from_ref(evidence)).await;
+        presence.ok().and_then(|mut presence| presence.remove(0).ok())
     };
-    until("all replicas have the erasure", async || {
+    wait_until("all replicas have the erasure", async || {
         matches!(
-            seen(&evidence[0]).await,
+            presence(&evidence[0]).await,
             Some(Presence::Absent { residue_until: None, .. })
         )
     })
     .await;
     servers[2].stop();
-    until("the stopped replica is reported", async || {
-        matches!(seen(&evidence[0]).await, Some(Presence::NotDurable { .. }))
+    wait_until("the stopped replica is reported", async || {
+        matches!(presence(&evidence[0]).await, Some(Presence::NotDurable { .. }))
     })
     .await;
-    let long_ago = earlier(&evidence[0], 3600);
-    let Some(Presence::Absent { residue_until: bounded, evidence }) = seen(&long_ago).await else {
+    let backdated = backdate(&evidence[0], 3600);
+    let Some(Presence::Absent { residue_until, evidence }) = presence(&backdated).await else {
         panic!("the probe still waits for the replica after an hour");
     };
-    assert!(bounded.is_some());
+    assert!(residue_until.is_some());
     assert_eq!(
         evidence.0["replicas"],
         json!({"haveIt": 1, "awayOrBehind": 1})

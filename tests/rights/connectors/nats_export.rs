@@ -6,18 +6,18 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::nats::{Nats, publish, target};
-use super::suite::{Piece, World, exported, identifiers};
+use super::nats::{NatsFixture, publish, target};
+use super::suite::{ExportItem, TargetFixture, export_ok, identifiers};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_what_they_bring() {
-    let world = Nats::new().await;
-    let client = world.server.admin().await;
+async fn exports_payloads_as_json_text_base64_or_file() {
+    let fixture = NatsFixture::new().await;
+    let client = fixture.server.connect_as_admin().await;
     let mut headers = HeaderMap::new();
     headers.insert("Kind", "a:b");
     let json = r#"{"total": 12345678901234567890.5, "name": "é"}"#;
-    let asked = client.request_with_headers("orders.1.json", headers, json.into());
-    asked.await.unwrap();
+    let request = client.request_with_headers("orders.1.json", headers, json.into());
+    request.await.unwrap();
     publish(&client, "orders.1.text", "007").await;
     publish(&client, "orders.1.text", "007").await;
     for (subject, bytes) in [
@@ -29,14 +29,14 @@ async fn messages_are_what_they_bring() {
     }
     // Both templates match the same messages.
     let subjects = ["orders.{id}.>", "orders.{id}.*"];
-    let c = world.connector_to(&target("orders", "ORDERS", &subjects));
-    let (evidence, mut pieces) = exported(&*c, &identifiers(&[("id", "1")])).await;
+    let connector = fixture.connector_for_target(&target("orders", "ORDERS", &subjects));
+    let (evidence, mut items) = export_ok(&*connector, &identifiers(&[("id", "1")])).await;
     assert_eq!(
         evidence.0["messages"],
         json!({"orders.{id}.>": 5, "orders.{id}.*": 0})
     );
-    let long = Piece::File("ORDERS/5".into(), vec![7; 600_000]);
-    assert_eq!(pieces.remove(4), long);
+    let long = ExportItem::File("ORDERS/5".into(), vec![7; 600_000]);
+    assert_eq!(items.remove(4), long);
     let expected = [
         json!({"subject": "orders.1.json", "headers": {"Kind": ["a:b"]},
                "json": {"total": "12345678901234567890.5", "name": "é"}}),
@@ -45,10 +45,10 @@ async fn messages_are_what_they_bring() {
         json!({"subject": "orders.1.bytes", "base64": "/wA="}),
         json!({"subject": "orders.1.long", "file": "ORDERS/5"}),
     ];
-    assert_eq!(pieces.len(), expected.len());
-    for (n, (piece, mut expected)) in pieces.into_iter().zip(expected).enumerate() {
-        let Piece::Record(collection, record) = piece else {
-            panic!("{piece:?}");
+    assert_eq!(items.len(), expected.len());
+    for (n, (item, mut expected)) in items.into_iter().zip(expected).enumerate() {
+        let ExportItem::Record(collection, record) = item else {
+            panic!("{item:?}");
         };
         assert_eq!(collection, "ORDERS");
         expected["sequence"] = json!(n + 1);
@@ -61,9 +61,9 @@ async fn messages_are_what_they_bring() {
 
 /// An export writer that publishes another message for the data subject for each record that it
 /// receives. Counts the records.
-struct Feeder(Client, usize);
+struct PublishingWriter(Client, usize);
 
-impl ExportWriter for Feeder {
+impl ExportWriter for PublishingWriter {
     fn write_record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
         self.1 += 1;
         async {
@@ -83,20 +83,20 @@ impl ExportWriter for Feeder {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_comes_later_is_no_part_of_it() {
-    let world = Nats::new().await;
-    let client = world.server.admin().await;
+async fn export_excludes_messages_published_after_it_starts() {
+    let fixture = NatsFixture::new().await;
+    let client = fixture.server.connect_as_admin().await;
     for _ in 0..5 {
         publish(&client, "orders.1.a", "x").await;
     }
-    let mut feeder = Feeder(client, 0);
-    let one = identifiers(&[("customerId", "1"), ("account", "a")]);
-    let subject = Subject { identifiers: &one };
-    let evidence = world
+    let mut writer = PublishingWriter(client, 0);
+    let data_subject = identifiers(&[("customerId", "1"), ("account", "a")]);
+    let subject = Subject { identifiers: &data_subject };
+    let evidence = fixture
         .connector()
-        .export(subject, &mut feeder)
+        .export(subject, &mut writer)
         .await
         .unwrap();
     assert_eq!(evidence.0["messages"]["orders.{customerId}.>"], 5);
-    assert_eq!(feeder.1, 5);
+    assert_eq!(writer.1, 5);
 }

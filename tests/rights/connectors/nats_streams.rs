@@ -9,46 +9,46 @@ use domicile::ledger::model::Severity;
 use futures::future::join_all;
 use serde_json::json;
 
-use super::nats::{Nats, PORT, SUBJECTS, Server, ask, orders, publish, target};
+use super::nats::{NatsFixture, PORT, SUBJECT_TEMPLATES, NatsServer, jetstream_request, orders_stream_config, publish, target};
 use super::redis::write_url;
-use super::suite::{LIMITS, World, erase, erased, identifiers, person, probe, proven};
-use crate::servers::{Authority, folder};
+use super::suite::{TEST_LIMITS, TargetFixture, erase, erase_ok, identifiers, test_subject, probe, assert_absent};
+use crate::servers::{TestCa, temp_dir};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_batch_in_a_large_stream() {
-    let world = Nats::new().await;
-    let client = world.server.admin().await;
+async fn erases_large_batch_from_large_stream() {
+    let fixture = NatsFixture::new().await;
+    let client = fixture.server.connect_as_admin().await;
     // Publish to more NATS subjects than fit in one page of stream info.
     for n in 0..120_000 {
         let subject = format!("orders.x{n}.{n}");
         client.publish(subject, "x".into()).await.unwrap();
     }
-    let people: Vec<_> = (0..600).map(person).collect();
-    for one in &people {
-        let id = &one.values("customerId")[0];
+    let batch: Vec<_> = (0..600).map(test_subject).collect();
+    for data_subject in &batch {
+        let id = &data_subject.values("customerId")[0];
         let subjects = [format!("orders.{id}.a"), format!("orders.{id}.b.c")];
-        let all = subjects.iter().chain(&subjects);
-        join_all(all.map(|subject| publish(&client, subject, "x"))).await;
+        let each_twice = subjects.iter().chain(&subjects);
+        join_all(each_twice.map(|subject| publish(&client, subject, "x"))).await;
     }
-    let connector = world.patient_connector();
-    let seen = probe(&*connector, &people, &[]).await.unwrap();
-    assert!(seen.iter().all(|s| *s == Ok(Presence::Present)));
-    let evidence = erased(&*connector, &people).await;
+    let connector = fixture.connector_with_long_timeout();
+    let presences = probe(&*connector, &batch, &[]).await.unwrap();
+    assert!(presences.iter().all(|s| *s == Ok(Presence::Present)));
+    let evidence = erase_ok(&*connector, &batch).await;
     for evidence in &evidence {
         assert_eq!(evidence.0["messages"]["orders.{customerId}.>"], 4);
     }
-    proven(&*connector, &people, &evidence).await;
-    let info = ask(&client, "STREAM.INFO.ORDERS", json!({})).await;
+    assert_absent(&*connector, &batch, &evidence).await;
+    let info = jetstream_request(&client, "STREAM.INFO.ORDERS", json!({})).await;
     assert_eq!(info["state"]["messages"], 120_000);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_identifier_that_could_be_two_people_erases_neither() {
-    let world = Nats::new().await;
+async fn rejects_identifier_with_wildcard_or_separator() {
+    let fixture = NatsFixture::new().await;
     let twelve = identifiers(&[("customerId", "12"), ("account", "a")]);
-    world.plant(&twelve).await;
-    let before = world.everything().await;
-    for bad in [
+    fixture.seed(&twelve).await;
+    let before = fixture.dump_contents().await;
+    for identifier in [
         "12.1",
         "*",
         ">",
@@ -59,29 +59,29 @@ async fn an_identifier_that_could_be_two_people_erases_neither() {
         ".",
         "\u{a0}12\u{a0}3",
     ] {
-        let one = identifiers(&[("customerId", bad), ("account", "b")]);
-        let answers = erase(&*world.connector(), std::slice::from_ref(&one)).await;
+        let subject = identifiers(&[("customerId", identifier), ("account", "b")]);
+        let results = erase(&*fixture.connector(), std::slice::from_ref(&subject)).await;
         // Surrounding whitespace is not part of an identifier.
-        if bad.trim() == "12" {
-            assert_eq!(answers.unwrap()[0].as_ref().unwrap().found(), Some(true));
-            world.plant(&twelve).await;
+        if identifier.trim() == "12" {
+            assert_eq!(results.unwrap()[0].as_ref().unwrap().found(), Some(true));
+            fixture.seed(&twelve).await;
             continue;
         }
-        let failure = answers.unwrap().remove(0).unwrap_err();
-        assert_eq!(failure.reason, FailureReason::Identifier, "{bad:?}");
-        assert_eq!(world.everything().await, before, "{bad:?}");
+        let failure = results.unwrap().remove(0).unwrap_err();
+        assert_eq!(failure.reason, FailureReason::Identifier, "{identifier:?}");
+        assert_eq!(fixture.dump_contents().await, before, "{identifier:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subject_that_the_stream_never_takes_is_missing() {
-    let world = Nats::new().await;
-    world.plant(&person(1)).await;
-    let c = world.connector_to(&target("typo", "ORDERS", &["oders.{customerId}.>"]));
+async fn reports_subject_template_outside_stream_as_missing() {
+    let fixture = NatsFixture::new().await;
+    fixture.seed(&test_subject(1)).await;
+    let connector = fixture.connector_for_target(&target("typo", "ORDERS", &["oders.{customerId}.>"]));
     for failure in [
-        erase(&*c, &[person(1)]).await.unwrap_err(),
-        probe(&*c, &[person(1)], &[]).await.unwrap_err(),
-        c.check().await.unwrap_err(),
+        erase(&*connector, &[test_subject(1)]).await.unwrap_err(),
+        probe(&*connector, &[test_subject(1)], &[]).await.unwrap_err(),
+        connector.check().await.unwrap_err(),
     ] {
         assert_eq!(failure.reason, FailureReason::Missing);
         assert!(failure.detail.contains("oders.{customerId}.>"), "{failure}");
@@ -90,70 +90,70 @@ async fn a_subject_that_the_stream_never_takes_is_missing() {
 
 /// A consumer has received a message but has not acknowledged it yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_in_flight_isnt_delivered_again() {
-    let mut queue = orders();
+async fn erased_unacknowledged_message_is_not_redelivered() {
+    let mut queue = orders_stream_config();
     queue["retention"] = json!("workqueue");
-    let world = Nats::with(queue).await;
-    let (client, people) = (world.server.admin().await, [person(1)]);
+    let fixture = NatsFixture::with_stream(queue).await;
+    let (client, batch) = (fixture.server.connect_as_admin().await, [test_subject(1)]);
     let consumer = json!({"stream_name": "ORDERS", "config": {
         "durable_name": "c", "ack_policy": "explicit", "ack_wait": 300_000_000, "deliver_policy": "all",
     }});
-    let made = ask(&client, "CONSUMER.DURABLE.CREATE.ORDERS.c", consumer).await;
-    assert!(made["error"].is_null(), "{made}");
-    world.plant(&people[0]).await;
-    let delivers = async || {
-        let of = json!({"batch": 1, "no_wait": true});
+    let created = jetstream_request(&client, "CONSUMER.DURABLE.CREATE.ORDERS.c", consumer).await;
+    assert!(created["error"].is_null(), "{created}");
+    fixture.seed(&batch[0]).await;
+    let fetch_delivers_message = async || {
+        let body = json!({"batch": 1, "no_wait": true});
         let subject = "$JS.API.CONSUMER.MSG.NEXT.ORDERS.c";
         // The message arrives with its original subject, not the reply subject, so use a dedicated
         // inbox.
         let request = Request::new().inbox(client.new_inbox());
         let request = request.timeout(Some(Duration::from_secs(2)));
-        let request = request.payload(of.to_string().into());
-        let answer = client.send_request(subject, request).await;
-        answer.is_ok_and(|message| message.status.is_none())
+        let request = request.payload(body.to_string().into());
+        let response = client.send_request(subject, request).await;
+        response.is_ok_and(|message| message.status.is_none())
     };
-    assert!(delivers().await);
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
-    proven(&*c, &people, &evidence).await;
+    assert!(fetch_delivers_message().await);
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &batch).await;
+    assert_absent(&*connector, &batch, &evidence).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(!delivers().await, "an erased message was redelivered");
+    assert!(!fetch_delivers_message().await, "an erased message was redelivered");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_user_may_not_do_is_found_before_anybody_asks() {
-    let world = Nats::new().await;
-    let findings = world.connector().check().await.unwrap();
+async fn check_reports_missing_permissions() {
+    let fixture = NatsFixture::new().await;
+    let findings = fixture.connector().check().await.unwrap();
     assert_eq!(findings, []);
-    let server = Server::start(&["STREAM.INFO.ORDERS", "STREAM.MSG.GET.ORDERS"]).await;
-    let world = Nats::at(server, orders()).await;
-    world.plant(&person(1)).await;
-    let before = world.everything().await;
-    let c = world.connector();
-    let findings = c.check().await.unwrap();
-    let told = |weight: Severity, word: &str| {
-        let found = findings.iter().filter(|f| f.severity == weight);
-        found.filter(|f| f.detail.contains(word)).count()
+    let server = NatsServer::start(&["STREAM.INFO.ORDERS", "STREAM.MSG.GET.ORDERS"]).await;
+    let fixture = NatsFixture::from_server(server, orders_stream_config()).await;
+    fixture.seed(&test_subject(1)).await;
+    let before = fixture.dump_contents().await;
+    let connector = fixture.connector();
+    let findings = connector.check().await.unwrap();
+    let count_findings = |severity: Severity, text: &str| {
+        let matching = findings.iter().filter(|f| f.severity == severity);
+        matching.filter(|f| f.detail.contains(text)).count()
     };
-    assert_eq!(told(Severity::Blocking, "$JS.API.STREAM.PURGE.ORDERS"), 1);
-    assert_eq!(told(Severity::Blocking, "$JS.API.STREAM.MSG.DELETE.ORDERS"), 1);
-    assert_eq!(told(Severity::Omission, "$JS.API.STREAM.LIST"), 1);
+    assert_eq!(count_findings(Severity::Blocking, "$JS.API.STREAM.PURGE.ORDERS"), 1);
+    assert_eq!(count_findings(Severity::Blocking, "$JS.API.STREAM.MSG.DELETE.ORDERS"), 1);
+    assert_eq!(count_findings(Severity::Omission, "$JS.API.STREAM.LIST"), 1);
     assert_eq!(findings.len(), 3, "{findings:?}");
     // The erasure fails at once, instead of waiting for a response that never arrives.
-    let begun = std::time::Instant::now();
-    let answers = erase(&*c, &[person(1)]).await.unwrap();
-    assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
-    assert!(begun.elapsed() < LIMITS.response / 2);
-    assert_eq!(world.everything().await, before);
+    let started = std::time::Instant::now();
+    let results = erase(&*connector, &[test_subject(1)]).await.unwrap();
+    assert_eq!(results[0].as_ref().unwrap_err().reason, FailureReason::Refused);
+    assert!(started.elapsed() < TEST_LIMITS.response / 2);
+    assert_eq!(fixture.dump_contents().await, before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_url_may_be() {
-    let world = Nats::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    let dir = world.credentials.path();
-    for bad in [
+async fn validates_url_without_leaking_password() {
+    let fixture = NatsFixture::new().await;
+    let batch = [test_subject(1)];
+    fixture.seed(&batch[0]).await;
+    let dir = fixture.credentials.path();
+    for invalid_url in [
         "",
         "http://x",
         "nats://",
@@ -161,84 +161,84 @@ async fn what_the_url_may_be() {
         "nats://u:geheim@127.0.0.1:1/x",
         "nats://u:geheim@localhost:0",
     ] {
-        write_url(dir, "orders", bad);
-        let failure = erase(&*world.connector(), &people).await.unwrap_err();
+        write_url(dir, "orders", invalid_url);
+        let failure = erase(&*fixture.connector(), &batch).await.unwrap_err();
         assert!(
             matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
-            "{bad}: {failure}"
+            "{invalid_url}: {failure}"
         );
         assert!(!failure.detail.contains("geheim"), "{failure}");
     }
     // Request TLS from a server that does not offer it.
-    let plain = format!("tls://admin:admin@{}:{PORT}", world.server.address);
-    write_url(dir, "orders", &plain);
-    let failure = erase(&*world.connector(), &people).await.unwrap_err();
+    let tls_url = format!("tls://admin:admin@{}:{PORT}", fixture.server.address);
+    write_url(dir, "orders", &tls_url);
+    let failure = erase(&*fixture.connector(), &batch).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Credentials);
     // Only one of several hosts is reachable.
-    let several = format!("nats://admin:admin@{0}:1,{0}:{PORT}", world.server.address);
-    write_url(dir, "orders", &several);
-    let seen = probe(&*world.connector(), &people, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
-    assert!(!crate::log::logged().contains("geheim"));
+    let multi_host_url = format!("nats://admin:admin@{0}:1,{0}:{PORT}", fixture.server.address);
+    write_url(dir, "orders", &multi_host_url);
+    let presences = probe(&*fixture.connector(), &batch, &[]).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
+    assert!(!crate::log::captured_logs().contains("geheim"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_is_verified_and_a_token_will_do() {
-    let (authority, other) = (Authority::new(), Authority::new());
-    let server = Server::with(|dir| {
+async fn verifies_tls_and_accepts_token_authentication() {
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    let server = NatsServer::with_config(|dir| {
         format!(
             "jetstream {{ store_dir: \"{dir}\" }}\nauthorization {{ token: \"t0ken\" }}\n\
              tls {{ cert_file: \"{dir}/tls.crt\", key_file: \"{dir}/tls.key\" }}\n"
         )
     });
-    let (certificate, key) = authority.pair(&[&server.address]);
+    let (certificate, key) = ca.issue_pem(&[&server.address]);
     std::fs::write(server.dir.path().join("tls.crt"), certificate).unwrap();
     std::fs::write(server.dir.path().join("tls.key"), key).unwrap();
     server.spawn();
-    let dir = folder();
-    let c = build_connector(
-        &target("orders", "ORDERS", &SUBJECTS),
+    let dir = temp_dir();
+    let connector = build_connector(
+        &target("orders", "ORDERS", &SUBJECT_TEMPLATES),
         dir.path(),
         dir.path(),
         "x",
-        LIMITS,
+        TEST_LIMITS,
     )
     .unwrap();
-    let url = |scheme: &str, token: &str| {
-        let url = format!("{scheme}://{token}@{}:{PORT}", server.address);
-        write_url(dir.path(), "orders", &url);
+    let set_url = |scheme: &str, token: &str| {
+        let set_url = format!("{scheme}://{token}@{}:{PORT}", server.address);
+        write_url(dir.path(), "orders", &set_url);
     };
-    let reason = async || erase(&*c, &[person(1)]).await.unwrap_err().reason;
-    url("tls", "t0ken");
-    std::fs::write(dir.path().join("orders/ca.crt"), &authority.pem).unwrap();
+    let failure_reason = async || erase(&*connector, &[test_subject(1)]).await.unwrap_err().reason;
+    set_url("tls", "t0ken");
+    std::fs::write(dir.path().join("orders/ca.crt"), &ca.pem).unwrap();
     // `Missing` shows that authentication succeeded, since the stream does not exist.
-    crate::servers::until("NATS accepts TLS connections", async || {
-        reason().await == FailureReason::Missing
+    crate::servers::wait_until("NATS accepts TLS connections", async || {
+        failure_reason().await == FailureReason::Missing
     })
     .await;
     // With a `nats://` URL, the connector uses TLS because the server requires it.
-    url("nats", "t0ken");
-    assert_eq!(reason().await, FailureReason::Missing);
-    url("tls", "wrong");
-    assert_eq!(reason().await, FailureReason::Credentials);
-    url("tls", "t0ken");
-    std::fs::write(dir.path().join("orders/ca.crt"), &other.pem).unwrap();
-    assert_eq!(reason().await, FailureReason::Credentials);
+    set_url("nats", "t0ken");
+    assert_eq!(failure_reason().await, FailureReason::Missing);
+    set_url("tls", "wrong");
+    assert_eq!(failure_reason().await, FailureReason::Credentials);
+    set_url("tls", "t0ken");
+    std::fs::write(dir.path().join("orders/ca.crt"), &other_ca.pem).unwrap();
+    assert_eq!(failure_reason().await, FailureReason::Credentials);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn work_has_an_end() {
-    let world = Nats::new().await;
+async fn erasure_respects_operation_timeout() {
+    let fixture = NatsFixture::new().await;
     let limits = ConnectorLimits {
         operation: Duration::ZERO,
-        ..LIMITS
+        ..TEST_LIMITS
     };
     let (orders, dir) = (
-        target("orders", "ORDERS", &SUBJECTS),
-        world.credentials.path(),
+        target("orders", "ORDERS", &SUBJECT_TEMPLATES),
+        fixture.credentials.path(),
     );
-    let c = build_connector(&orders, dir, dir, "x", limits).unwrap();
-    let failure = erase(&*c, &[person(1)]).await.unwrap_err();
+    let connector = build_connector(&orders, dir, dir, "x", limits).unwrap();
+    let failure = erase(&*connector, &[test_subject(1)]).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(failure.maybe_applied);
 }
@@ -246,28 +246,28 @@ async fn work_has_an_end() {
 /// An account's subject mapping can append a token, such as a partition number, without any sign of
 /// it in the stream's configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn subjects_that_a_mapping_changes_are_told_of() {
-    let world = Nats::new().await;
+async fn reports_subjects_rewritten_by_account_mapping() {
+    let fixture = NatsFixture::new().await;
     let mapping = "jetstream: enabled, mappings: { \"orders.*\": \"orders.$1.0\" }, users:";
-    world
+    fixture
         .server
-        .change("jetstream: enabled, users:", mapping)
+        .reload_with_change("jetstream: enabled, users:", mapping)
         .await;
-    let client = world.server.admin().await;
-    let left_out = async |subject: &str| {
-        let c = world.connector_to(&target("mapped", "ORDERS", &[subject]));
-        let findings = c.check().await.unwrap().into_iter();
-        let found = findings.filter(|f| f.severity == Severity::Omission);
-        found.map(|f| f.about.unwrap()).collect::<Vec<_>>()
+    let client = fixture.server.connect_as_admin().await;
+    let omissions = async |subject: &str| {
+        let connector = fixture.connector_for_target(&target("mapped", "ORDERS", &[subject]));
+        let findings = connector.check().await.unwrap().into_iter();
+        let matching = findings.filter(|f| f.severity == Severity::Omission);
+        matching.map(|f| f.about.unwrap()).collect::<Vec<_>>()
     };
     assert!(
-        left_out("orders.{customerId}").await.is_empty(),
+        omissions("orders.{customerId}").await.is_empty(),
         "the stream is empty"
     );
     publish(&client, "orders.12", "x").await;
-    assert_eq!(left_out("orders.{customerId}").await, ["ORDERS:subjects"]);
-    assert!(left_out("orders.{customerId}.*").await.is_empty());
+    assert_eq!(omissions("orders.{customerId}").await, ["ORDERS:subjects"]);
+    assert!(omissions("orders.{customerId}.*").await.is_empty());
     // An email address contains dots itself, which must not be mistaken for appended tokens.
     publish(&client, "orders.mail.a.b@example.org", "x").await;
-    assert!(left_out("orders.mail.{email}").await.is_empty());
+    assert!(omissions("orders.mail.{email}").await.is_empty());
 }

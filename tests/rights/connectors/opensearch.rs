@@ -23,23 +23,23 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::redis::write_url;
-use super::suite::{CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, with_withhold};
-use crate::servers::{folder, until};
+use super::suite::{CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, with_withhold};
+use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 const PORT: u16 = 19200;
 const PASSWORD: &str = "worker-pass-word";
 /// The `Authorization` header for `worker:worker-pass-word`.
-const BASIC: &str = "Basic d29ya2VyOndvcmtlci1wYXNzLXdvcmQ=";
+const BASIC_AUTH_HEADER: &str = "Basic d29ya2VyOndvcmtlci1wYXNzLXdvcmQ=";
 /// The indices that hold the fixture's data.
-const EVERYTHING: &str = "orders-*,mails,visits";
+const FIXTURE_INDICES: &str = "orders-*,mails,visits";
 
 pub fn rule(index: &str, fields: &[(&str, &str)]) -> IndexErasure {
     let fields = fields.iter();
     IndexErasure {
         index: index.into(),
         fields: fields
-            .map(|(field, of)| ((*field).to_owned(), (*of).to_owned()))
+            .map(|(field, identifier)| ((*field).to_owned(), (*identifier).to_owned()))
             .collect(),
         ..IndexErasure::default()
     }
@@ -58,30 +58,30 @@ pub fn target(name: &str, rules: &[IndexErasure]) -> Target {
 }
 
 /// Returns the OpenSearch home directory and the path of its `java` binary.
-fn program() -> (PathBuf, PathBuf) {
-    let missing = "DOMICILE_TEST_OPENSEARCH names no folder with OpenSearch 3: `make soak` fetches one by micromamba; or \
+fn installation_paths() -> (PathBuf, PathBuf) {
+    let hint = "DOMICILE_TEST_OPENSEARCH names no folder with OpenSearch 3: `make soak` fetches one by micromamba; or \
                    unpack the archive of opensearch.org, and name its folder";
     let dir: PathBuf = std::env::var_os("DOMICILE_TEST_OPENSEARCH")
-        .expect(missing)
+        .expect(hint)
         .into();
-    let of_conda = dir.join("libexec/opensearch");
-    let (home, java) = if of_conda.exists() {
-        (of_conda, dir.join("bin/java"))
+    let conda_home = dir.join("libexec/opensearch");
+    let (home, java) = if conda_home.exists() {
+        (conda_home, dir.join("bin/java"))
     } else {
         (dir.clone(), dir.join("jdk/bin/java"))
     };
-    assert!(home.join("lib").exists() && java.exists(), "{missing}");
+    assert!(home.join("lib").exists() && java.exists(), "{hint}");
     (home, java)
 }
 
 /// A single-node OpenSearch process, which is killed on drop.
-pub struct Server {
+pub struct OpenSearchServer {
     address: String,
     dir: TempDir,
     process: Mutex<Option<Child>>,
 }
 
-impl Drop for Server {
+impl Drop for OpenSearchServer {
     fn drop(&mut self) {
         if let Some(mut child) = self.process.lock().unwrap().take() {
             let _ = child.kill();
@@ -90,16 +90,16 @@ impl Drop for Server {
     }
 }
 
-impl Server {
+impl OpenSearchServer {
     async fn start(address: String) -> Self {
-        let (dir, (home, _)) = (folder(), program());
+        let (dir, (home, _)) = (temp_dir(), installation_paths());
         // Build a private home directory, because the installation may be read-only or contain
         // plugins.
-        for part in ["lib", "modules", "agent"] {
-            symlink(home.join(part), dir.path().join(part)).unwrap();
+        for subdir in ["lib", "modules", "agent"] {
+            symlink(home.join(subdir), dir.path().join(subdir)).unwrap();
         }
-        for part in ["config", "plugins", "tmp"] {
-            std::fs::create_dir(dir.path().join(part)).unwrap();
+        for subdir in ["config", "plugins", "tmp"] {
+            std::fs::create_dir(dir.path().join(subdir)).unwrap();
         }
         let settings = format!(
             "discovery.type: single-node\nnetwork.host: {address}\nhttp.port: {PORT}\ntransport.port: 19300\n\
@@ -120,14 +120,14 @@ impl Server {
             dir,
             process: Mutex::new(None),
         };
-        server.run().await;
+        server.launch().await;
         server
     }
 
-    async fn run(&self) {
+    async fn launch(&self) {
         let home = self.dir.path().display();
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
-        let child = Command::new(program().1)
+        let child = Command::new(installation_paths().1)
             .current_dir(self.dir.path())
             .env("HOME", self.dir.path())
             .args([
@@ -151,12 +151,12 @@ impl Server {
             .spawn()
             .unwrap();
         *self.process.lock().unwrap() = Some(child);
-        until("OpenSearch is ready", async || {
-            let ended = self.process.lock().unwrap().as_mut().unwrap().try_wait();
+        wait_until("OpenSearch is ready", async || {
+            let exit_status = self.process.lock().unwrap().as_mut().unwrap().try_wait();
             let log = || std::fs::read_to_string(self.dir.path().join("log"));
-            assert!(ended.unwrap().is_none(), "OpenSearch exited:{}", log().unwrap());
+            assert!(exit_status.unwrap().is_none(), "OpenSearch exited:{}", log().unwrap());
             let health = "/_cluster/health?wait_for_status=yellow&timeout=1s";
-            let health = self.try_ask("GET", health, "").await;
+            let health = self.try_request("GET", health, "").await;
             health.is_some_and(|h| h["timed_out"] == false)
         })
         .await;
@@ -176,7 +176,7 @@ impl Server {
 
     /// Sends a request directly to the server, bypassing the proxy. Returns `None` if there is no
     /// JSON response.
-    async fn try_ask(&self, method: &str, path: &str, body: &str) -> Option<Value> {
+    async fn try_request(&self, method: &str, path: &str, body: &str) -> Option<Value> {
         let mut stream = TcpStream::connect((self.address.as_str(), PORT))
             .await
             .ok()?;
@@ -187,125 +187,125 @@ impl Server {
         );
         stream.write_all(head.as_bytes()).await.ok()?;
         stream.write_all(body.as_bytes()).await.ok()?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await.ok()?;
-        let answer = String::from_utf8(answer).unwrap();
-        let (_, body) = answer.split_once("\r\n\r\n")?;
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).await.ok()?;
+        let response = String::from_utf8(response).unwrap();
+        let (_, body) = response.split_once("\r\n\r\n")?;
         serde_json::from_str(body).ok()
     }
 
     /// Sends a request and asserts that it succeeds.
-    pub async fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
+    pub async fn request(&self, method: &str, path: &str, body: &Value) -> Value {
         let body = if body.is_null() {
             String::new()
         } else {
             body.to_string()
         };
-        let answer = self.try_ask(method, path, &body).await.unwrap();
-        assert!(answer.get("error").is_none(), "{method} {path}: {answer}");
-        answer
+        let response = self.try_request(method, path, &body).await.unwrap();
+        assert!(response.get("error").is_none(), "{method} {path}: {response}");
+        response
     }
 
     /// Indexes `(index, document)` pairs with one bulk request.
-    pub async fn put(&self, documents: &[(&str, Value)]) {
+    pub async fn index_documents(&self, documents: &[(&str, Value)]) {
         let lines = documents.iter().map(|(index, document)| {
             let action = json!({"index": {"_index": index}});
             format!("{action}\n{document}\n")
         });
         let lines: String = lines.collect();
-        let answer = self.try_ask("POST", "/_bulk", &lines).await.unwrap();
-        assert_eq!(answer["errors"], false, "{answer}");
+        let response = self.try_request("POST", "/_bulk", &lines).await.unwrap();
+        assert_eq!(response["errors"], false, "{response}");
     }
 
     /// Refreshes `indices` and returns their documents, up to 10,000.
     pub async fn documents(&self, indices: &str) -> Vec<Value> {
         let options = "ignore_unavailable=true&expand_wildcards=open,hidden";
         let refresh = format!("/{indices}/_refresh?{options}");
-        self.ask("POST", &refresh, &Value::Null).await;
+        self.request("POST", &refresh, &Value::Null).await;
         let search = format!("/{indices}/_search?size=10000&{options}");
-        let answer = self.ask("GET", &search, &Value::Null).await;
-        answer["hits"]["hits"].as_array().unwrap().clone()
+        let response = self.request("GET", &search, &Value::Null).await;
+        response["hits"]["hits"].as_array().unwrap().clone()
     }
 }
 
 /// The state of the proxy that enforces basic authentication.
-struct Guard {
+struct AuthProxy {
     /// The `Authorization` value that the first request of a connection must contain.
-    password: String,
+    authorization: String,
     /// Whether to reject requests with status 429.
     busy: bool,
     /// One task for each client connection.
-    passing: JoinSet<()>,
+    connections: JoinSet<()>,
 }
 
-async fn guard(address: String, server: String, guard: Arc<Mutex<Guard>>) {
+async fn run_proxy(address: String, upstream: String, proxy: Arc<Mutex<AuthProxy>>) {
     let listener = TcpListener::bind((address, PORT)).await.unwrap();
     loop {
         let (client, _) = listener.accept().await.unwrap();
-        let passing = pass(client, server.clone(), guard.clone());
-        guard.lock().unwrap().passing.spawn(passing);
+        let connection = proxy_connection(client, upstream.clone(), proxy.clone());
+        proxy.lock().unwrap().connections.spawn(connection);
     }
 }
 
-async fn pass(mut client: TcpStream, server: String, guard: Arc<Mutex<Guard>>) {
+async fn proxy_connection(mut client: TcpStream, upstream: String, proxy: Arc<Mutex<AuthProxy>>) {
     let mut head = Vec::new();
     while !head.windows(4).any(|w| w == b"\r\n\r\n") {
         if client.read_buf(&mut head).await.unwrap_or(0) == 0 {
             return;
         }
     }
-    let refusal = {
-        let guard = guard.lock().unwrap();
-        if !String::from_utf8_lossy(&head).contains(&guard.password) {
+    let rejection = {
+        let proxy = proxy.lock().unwrap();
+        if !String::from_utf8_lossy(&head).contains(&proxy.authorization) {
             Some("401 Unauthorized")
-        } else if guard.busy {
+        } else if proxy.busy {
             Some("429 Too Many Requests")
         } else {
             None
         }
     };
-    if let Some(status) = refusal {
-        let answer = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-        let _ = client.write_all(answer.as_bytes()).await;
-    } else if let Ok(mut stream) = TcpStream::connect((server, PORT)).await
+    if let Some(status) = rejection {
+        let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        let _ = client.write_all(response.as_bytes()).await;
+    } else if let Ok(mut stream) = TcpStream::connect((upstream, PORT)).await
         && stream.write_all(&head).await.is_ok()
     {
         let _ = copy_bidirectional(&mut client, &mut stream).await;
     }
 }
 
-pub struct OpenSearch {
-    pub server: Arc<Server>,
-    door: String,
-    guard: Arc<Mutex<Guard>>,
+pub struct OpenSearchFixture {
+    pub server: Arc<OpenSearchServer>,
+    proxy_address: String,
+    proxy: Arc<Mutex<AuthProxy>>,
     pub credentials: TempDir,
 }
 
-impl OpenSearch {
+impl OpenSearchFixture {
     /// Changes the proxy's state and closes all existing connections.
-    fn guard(&self, change: impl FnOnce(&mut Guard)) {
-        let mut guard = self.guard.lock().unwrap();
-        change(&mut guard);
-        guard.passing.abort_all();
+    fn reconfigure_proxy(&self, change: impl FnOnce(&mut AuthProxy)) {
+        let mut proxy = self.proxy.lock().unwrap();
+        change(&mut proxy);
+        proxy.connections.abort_all();
     }
 
     /// Sets the index block `setting` on all of the fixture's indices, or removes it if `blocked`
     /// is `None`.
-    async fn block(&self, how: &str, blocked: Option<bool>) {
-        let settings = json!({ how: blocked });
-        let path = format!("/{EVERYTHING}/_settings");
-        self.server.ask("PUT", &path, &settings).await;
+    async fn set_index_block(&self, setting: &str, blocked: Option<bool>) {
+        let settings = json!({ setting: blocked });
+        let path = format!("/{FIXTURE_INDICES}/_settings");
+        self.server.request("PUT", &path, &settings).await;
     }
 
-    fn write(&self, target: &str, password: &str) {
-        let url = format!("http://worker:{password}@{}:{PORT}", self.door);
+    fn write_credentials(&self, target: &str, password: &str) {
+        let url = format!("http://worker:{password}@{}:{PORT}", self.proxy_address);
         write_url(self.credentials.path(), target, &url);
     }
 
-    pub fn connector_with(&self, name: &str, rules: &[IndexErasure]) -> Box<dyn Connector> {
-        self.write(name, PASSWORD);
-        let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
-        build_connector(&target(name, rules), none, folder, "x", LIMITS).unwrap()
+    pub fn connector_for_rules(&self, name: &str, rules: &[IndexErasure]) -> Box<dyn Connector> {
+        self.write_credentials(name, PASSWORD);
+        let (no_tls_dir, credentials_dir) = (Path::new("/nonexistent"), self.credentials.path());
+        build_connector(&target(name, rules), no_tls_dir, credentials_dir, "x", TEST_LIMITS).unwrap()
     }
 
     fn rules() -> [IndexErasure; 3] {
@@ -320,100 +320,100 @@ impl OpenSearch {
     }
 }
 
-fn is_of(document: &Value, person: &Identifiers) -> bool {
-    let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
-    let (id, email) = (of("customerId"), of("email"));
+fn belongs_to(document: &Value, subject: &Identifiers) -> bool {
+    let identifier = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
+    let (id, email) = (identifier("customerId"), identifier("email"));
     let source = &document["_source"];
     source["customer"]["id"] == id.as_str()
         || source["to"] == email.as_str()
         || source["guests"][0]["id"] == id.as_str()
 }
 
-impl World for OpenSearch {
-    const EXPORTS: bool = true;
-    const LONG_VALUE: usize = 300_000;
+impl TargetFixture for OpenSearchFixture {
+    const SUPPORTS_EXPORT: bool = true;
+    const LONG_VALUE_BYTES: usize = 300_000;
 
     async fn new() -> Self {
         let subnet = Subnet::new();
-        let (address, guarded) = (subnet.at(1).to_string(), subnet.at(2).to_string());
-        let server = Server::start(address.clone()).await;
-        let guarding = Arc::new(Mutex::new(Guard {
-            password: BASIC.into(),
+        let (address, proxy_address) = (subnet.address(1).to_string(), subnet.address(2).to_string());
+        let server = OpenSearchServer::start(address.clone()).await;
+        let proxy_state = Arc::new(Mutex::new(AuthProxy {
+            authorization: BASIC_AUTH_HEADER.into(),
             busy: false,
-            passing: JoinSet::new(),
+            connections: JoinSet::new(),
         }));
-        tokio::spawn(guard(guarded.clone(), address, guarding.clone()));
+        tokio::spawn(run_proxy(proxy_address.clone(), address, proxy_state.clone()));
         let keyword = json!({"type": "keyword"});
-        let person = json!({"properties": {"id": keyword}});
+        let customer = json!({"properties": {"id": keyword}});
         let guests = json!({"type": "nested", "properties": {"id": keyword, "email": keyword}});
         let text = json!({"type": "text", "fields": {"raw": keyword}});
         for (index, field, mapping) in [
-            ("orders-1", "customer", &person),
-            ("orders-2", "customer", &person),
+            ("orders-1", "customer", &customer),
+            ("orders-2", "customer", &customer),
             ("mails", "to", &text),
             ("visits", "guests", &guests),
         ] {
             let mappings = json!({"mappings": {"properties": {field: mapping}}});
-            server.ask("PUT", &format!("/{index}"), &mappings).await;
+            server.request("PUT", &format!("/{index}"), &mappings).await;
         }
-        let world = Self {
+        let fixture = Self {
             server: Arc::new(server),
-            door: guarded,
-            guard: guarding,
-            credentials: folder(),
+            proxy_address,
+            proxy: proxy_state,
+            credentials: temp_dir(),
         };
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
-        let (none, folder) = (Path::new("/nonexistent"), self.credentials.path());
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+        let (no_tls_dir, credentials_dir) = (Path::new("/nonexistent"), self.credentials.path());
         let target = with_withhold(target("search", &Self::rules()), entries);
-        build_connector(&target, none, folder, "x", limits).unwrap()
+        build_connector(&target, no_tls_dir, credentials_dir, "x", limits).unwrap()
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
         let customer = json!({"id": subject.values("customerId")[0], "pin": format!("{SECRET} ").repeat(repeats)});
         self.server
-            .put(&[("orders-1", json!({"customer": customer}))])
+            .index_documents(&[("orders-1", json!({"customer": customer}))])
             .await;
         &["*.customer.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
-        let order = json!({"customer": {"id": of("customerId")}, "total": 7});
+    async fn seed(&self, subject: &Identifiers) {
+        let identifier = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
+        let order = json!({"customer": {"id": identifier("customerId")}, "total": 7});
         // The visit also has a second guest, who is not the subject.
         let guests =
-            json!([{"id": of("customerId"), "email": of("email")}, {"id": "0", "email": "x"}]);
+            json!([{"id": identifier("customerId"), "email": identifier("email")}, {"id": "0", "email": "x"}]);
         let documents = [
             ("orders-1", order.clone()),
             ("orders-1", order.clone()),
             ("orders-2", order),
-            ("mails", json!({"to": of("email")})),
+            ("mails", json!({"to": identifier("email")})),
             ("visits", json!({"guests": guests})),
         ];
-        self.server.put(&documents).await;
+        self.server.index_documents(&documents).await;
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let documents = self.server.documents(EVERYTHING).await;
-        documents.iter().filter(|d| is_of(d, person)).count()
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let documents = self.server.documents(FIXTURE_INDICES).await;
+        documents.iter().filter(|d| belongs_to(d, subject)).count()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        let documents = self.server.documents(EVERYTHING).await;
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        let documents = self.server.documents(FIXTURE_INDICES).await;
         let line = |d: &Value| format!("{}/{} {}", d["_index"], d["_id"], d["_source"]);
         documents.iter().map(line).collect()
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let documents = evidence.0["documents"].as_object().unwrap();
         assert_eq!(documents.len(), Self::rules().len());
         documents.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "*",
             "?",
@@ -448,76 +448,76 @@ impl World for OpenSearch {
         self.server.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         self.server.stop();
     }
 
-    async fn up(&mut self) {
-        self.server.run().await;
+    async fn start_server(&mut self) {
+        self.server.launch().await;
     }
 
-    fn forge(&self) {
-        self.write("search", "wrong");
+    fn break_credentials(&self) {
+        self.write_credentials("search", "wrong");
     }
 
-    fn mend(&self) {
-        self.write("search", PASSWORD);
+    fn restore_credentials(&self) {
+        self.write_credentials("search", PASSWORD);
     }
 
-    async fn poison(&self, poisoned: &Identifiers) {
+    async fn block_erasure(&self, subject: &Identifiers) {
         // Put one of the subject's orders in a write-blocked index.
-        let id = &poisoned.values("customerId")[0];
+        let id = &subject.values("customerId")[0];
         let mappings =
             json!({"properties": {"customer": {"properties": {"id": {"type": "keyword"}}}}});
         let index = json!({"mappings": mappings});
-        self.server.ask("PUT", "/orders-kept", &index).await;
+        self.server.request("PUT", "/orders-kept", &index).await;
         let order = json!({"customer": {"id": id}});
-        self.server.put(&[("orders-kept", order)]).await;
+        self.server.index_documents(&[("orders-kept", order)]).await;
         let block = json!({"index.blocks.write": true});
         self.server
-            .ask("PUT", "/orders-kept/_settings", &block)
+            .request("PUT", "/orders-kept/_settings", &block)
             .await;
     }
 
-    async fn cure(&self, _: &Identifiers) {
-        let free = json!({"index.blocks.write": null});
+    async fn unblock_erasure(&self, _: &Identifiers) {
+        let unblock = json!({"index.blocks.write": null});
         self.server
-            .ask("PUT", "/orders-kept/_settings", &free)
+            .request("PUT", "/orders-kept/_settings", &unblock)
             .await;
     }
 
-    async fn lose(&self) -> Option<String> {
-        self.server.ask("DELETE", "/mails", &Value::Null).await;
+    async fn drop_referenced_object(&self) -> Option<String> {
+        self.server.request("DELETE", "/mails", &Value::Null).await;
         Some("mails".into())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         // OpenSearch updates every searchable replica before it acknowledges a write. The closest
         // equivalent of a stale copy is a closed clone, which searches by pattern skip silently.
         let block = json!({"index.blocks.write": true});
-        self.server.ask("PUT", "/orders-1/_settings", &block).await;
+        self.server.request("PUT", "/orders-1/_settings", &block).await;
         let clone = json!({"settings": {"index.number_of_replicas": 0}});
         self.server
-            .ask(
+            .request(
                 "POST",
                 "/orders-1/_clone/old-orders-1?wait_for_active_shards=1",
                 &clone,
             )
             .await;
-        let free = json!({"index.blocks.write": null});
-        self.server.ask("PUT", "/orders-1/_settings", &free).await;
+        let unblock = json!({"index.blocks.write": null});
+        self.server.request("PUT", "/orders-1/_settings", &unblock).await;
         self.server
-            .ask("POST", "/old-orders-1/_close", &Value::Null)
+            .request("POST", "/old-orders-1/_close", &Value::Null)
             .await;
-        self.server.ask("PUT", "/old-orders-2", &Value::Null).await;
-        self.connector_with(
+        self.server.request("PUT", "/old-orders-2", &Value::Null).await;
+        self.connector_for_rules(
             "stale",
             &[rule("old-orders-*", &[("customer.id", "customerId")])],
         )
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
-        let Piece::Record(index, record) = piece else {
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        let ExportItem::Record(index, record) = item else {
             return false;
         };
         let mut source = record.clone();
@@ -525,33 +525,33 @@ impl World for OpenSearch {
         line == format!("\"{index}\"/{id} {source}")
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        match trouble {
-            Trouble::ReadOnly => self.block("index.blocks.write", Some(true)).await,
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        match fault {
+            InjectedFault::ReadOnly => self.set_index_block("index.blocks.write", Some(true)).await,
             // OpenSearch sets this block when the disk is full.
-            Trouble::DiskFull => {
-                let how = "index.blocks.read_only_allow_delete";
-                self.block(how, Some(true)).await;
+            InjectedFault::DiskFull => {
+                let setting = "index.blocks.read_only_allow_delete";
+                self.set_index_block(setting, Some(true)).await;
             }
-            Trouble::Busy => self.guard(|guard| guard.busy = true),
-            Trouble::LimitReached => return false,
+            InjectedFault::Busy => self.reconfigure_proxy(|proxy| proxy.busy = true),
+            InjectedFault::LimitReached => return false,
         }
         true
     }
 
-    async fn relieve(&self, trouble: Trouble) {
-        match trouble {
-            Trouble::ReadOnly => self.block("index.blocks.write", None).await,
-            Trouble::DiskFull => {
-                self.block("index.blocks.read_only_allow_delete", None)
+    async fn clear_fault(&self, fault: InjectedFault) {
+        match fault {
+            InjectedFault::ReadOnly => self.set_index_block("index.blocks.write", None).await,
+            InjectedFault::DiskFull => {
+                self.set_index_block("index.blocks.read_only_allow_delete", None)
                     .await;
             }
-            Trouble::Busy => self.guard(|guard| guard.busy = false),
-            Trouble::LimitReached => {}
+            InjectedFault::Busy => self.reconfigure_proxy(|proxy| proxy.busy = false),
+            InjectedFault::LimitReached => {}
         }
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
@@ -559,22 +559,22 @@ impl World for OpenSearch {
         self.server.stop();
     }
 
-    async fn revive(&self) {
-        self.server.run().await;
+    async fn restart_after_kill(&self) {
+        self.server.launch().await;
     }
 
-    async fn rotate(&self) -> bool {
-        self.write("search", "another");
+    async fn rotate_credentials(&self) -> bool {
+        self.write_credentials("search", "another");
         // The header for `worker:another`.
-        self.guard(|guard| guard.password = "Basic d29ya2VyOmFub3RoZXI=".into());
+        self.reconfigure_proxy(|proxy| proxy.authorization = "Basic d29ya2VyOmFub3RoZXI=".into());
         true
     }
 
-    async fn touch(&self, person: &Identifiers) -> bool {
-        let id = &person.values("customerId")[0];
+    async fn modify_subject(&self, subject: &Identifiers) -> bool {
+        let id = &subject.values("customerId")[0];
         let query = json!({"query": {"term": {"customer.id": id}}});
         let path = "/orders-*/_update_by_query?conflicts=proceed&refresh=true";
-        self.server.ask("POST", path, &query).await;
+        self.server.request("POST", path, &query).await;
         true
     }
 }

@@ -14,70 +14,70 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::opensearch::{rule, target};
-use super::opensearch_mishaps::{Mishap, Mishaps};
+use super::opensearch_mishaps::{InjectedFault, FaultInjector};
 use super::redis::write_url;
-use crate::servers::folder;
+use crate::servers::temp_dir;
 use crate::subnet::Subnet;
 
 /// An HTTP request that the fake received.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct RecordedRequest {
     /// The method and URI, such as `POST /orders/_search?…`.
     pub line: String,
     pub body: Value,
     pub authorization: String,
     /// The `X-Opaque-Id` header, which the response echoes so that the client can match the two.
-    name: String,
+    opaque_id: String,
 }
 
 /// A response: its status, its body, and the `X-Opaque-Id` of the request.
 #[derive(Clone, Debug)]
-pub struct Answer(u16, String, String);
+pub struct FakeResponse(u16, String, String);
 
 /// Returns a status and body to send instead of the default response, or `None` to keep the
 /// default. With status 0, the fake never responds.
-pub type Odd = fn(&Asked) -> Option<(u16, String)>;
+pub type ResponseOverride = fn(&RecordedRequest) -> Option<(u16, String)>;
 
 #[derive(Default)]
-pub struct State {
-    asked: Vec<Asked>,
+pub struct FakeState {
+    requests: Vec<RecordedRequest>,
     /// The number of documents for each subject ID.
     documents: BTreeMap<u64, u64>,
     /// The document counts as of the last refresh, which is what searches see.
     searchable: BTreeMap<u64, u64>,
     /// The remaining documents of each scroll, by scroll ID.
-    portions: BTreeMap<String, Vec<Value>>,
+    scrolls: BTreeMap<String, Vec<Value>>,
     /// The subject whose documents cannot be deleted. A deletion aborts at this subject.
-    stuck: Option<u64>,
+    undeletable: Option<u64>,
     /// How many more deletions fail with version conflicts.
-    conflicts: u32,
+    remaining_conflicts: u32,
     /// The length of each document's text, in bytes.
-    length: usize,
+    document_length: usize,
     settings: Value,
-    odd: Option<Odd>,
-    mishaps: Option<Mishaps>,
+    response_override: Option<ResponseOverride>,
+    fault_injector: Option<FaultInjector>,
     /// The latest response for each method and path.
-    former: BTreeMap<String, Answer>,
+    previous_responses: BTreeMap<String, FakeResponse>,
 }
 
 /// A handle to a running fake server, with the credentials of a target that connects to it.
-pub struct Fake {
-    state: Arc<Mutex<State>>,
+pub struct FakeOpenSearch {
+    state: Arc<Mutex<FakeState>>,
     pub credentials: TempDir,
 }
 
-impl Fake {
+impl FakeOpenSearch {
     /// Starts a fake with one document for each of the given subjects.
-    pub async fn with(people: &[u64]) -> Self {
-        let documents: BTreeMap<u64, u64> = people.iter().map(|person| (*person, 1)).collect();
-        let state = Arc::new(Mutex::new(State {
+    pub async fn start(subject_ids: &[u64]) -> Self {
+        let documents: BTreeMap<u64, u64> = subject_ids.iter().map(|id| (*id, 1)).collect();
+        let state = Arc::new(Mutex::new(FakeState {
             searchable: documents.clone(),
             documents,
             settings: json!({"index.uuid": "a"}),
-            ..State::default()
+            ..FakeState::default()
         }));
         static SUBNET: LazyLock<Subnet> = LazyLock::new(Subnet::new);
-        let address = SUBNET.at(1);
+        let address = SUBNET.address(1);
         let listener = TcpListener::bind((address, 0)).await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let shared = state.clone();
@@ -86,7 +86,7 @@ impl Fake {
                 tokio::spawn(serve(client, shared.clone()));
             }
         });
-        let credentials = folder();
+        let credentials = temp_dir();
         let url = format!("http://worker:p%40ss@{address}:{port}/below/");
         write_url(credentials.path(), "search", &url);
         Self { state, credentials }
@@ -94,182 +94,182 @@ impl Fake {
 
     pub fn connector(&self, limits: ConnectorLimits) -> Box<dyn Connector> {
         let rules = [rule("orders", &[("id", "customerId")])];
-        let (none, folder) = (
+        let (no_tls_dir, credentials_dir) = (
             std::path::Path::new("/nonexistent"),
             self.credentials.path(),
         );
-        build_connector(&target("search", &rules), none, folder, "x", limits).unwrap()
+        build_connector(&target("search", &rules), no_tls_dir, credentials_dir, "x", limits).unwrap()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FakeState> {
         self.state.lock().unwrap()
     }
 
-    pub fn answers(&self, odd: Odd) {
-        self.state().odd = Some(odd);
+    pub fn override_responses(&self, handler: ResponseOverride) {
+        self.state().response_override = Some(handler);
     }
 
-    pub fn sticks(&self, person: u64) {
-        self.state().stuck = Some(person);
+    pub fn make_undeletable(&self, subject_id: u64) {
+        self.state().undeletable = Some(subject_id);
     }
 
-    pub fn conflicts(&self, times: u32) {
-        self.state().conflicts = times;
+    pub fn inject_conflicts(&self, times: u32) {
+        self.state().remaining_conflicts = times;
     }
 
-    pub fn set(&self, setting: &str, value: &str) {
+    pub fn set_index_setting(&self, setting: &str, value: &str) {
         self.state().settings[setting] = json!(value);
     }
 
     /// Gives a subject `count` documents of `length` bytes each. They are not searchable until the
     /// next refresh.
-    pub fn plant(&self, person: u64, count: u64, length: usize) {
+    pub fn insert_documents(&self, subject_id: u64, count: u64, length: usize) {
         let mut state = self.state();
-        state.documents.insert(person, count);
-        state.length = length;
+        state.documents.insert(subject_id, count);
+        state.document_length = length;
     }
 
     /// Sets the source of faults for later requests, or disables faults if `None`.
-    pub fn suffers(&self, mishaps: Option<Mishaps>) {
-        self.state().mishaps = mishaps;
+    pub fn set_fault_injector(&self, injector: Option<FaultInjector>) {
+        self.state().fault_injector = injector;
     }
 
-    pub fn left(&self) -> Vec<u64> {
+    pub fn remaining_subjects(&self) -> Vec<u64> {
         self.state().documents.keys().copied().collect()
     }
 
     /// Returns the requests received since the previous call.
-    pub fn asked(&self) -> Vec<Asked> {
-        std::mem::take(&mut self.state().asked)
+    pub fn take_requests(&self) -> Vec<RecordedRequest> {
+        std::mem::take(&mut self.state().requests)
     }
 }
 
 /// Serves the requests of one connection in order.
-async fn serve(mut client: TcpStream, state: Arc<Mutex<State>>) -> Option<()> {
-    let mut read = Vec::new();
+async fn serve(mut client: TcpStream, state: Arc<Mutex<FakeState>>) -> Option<()> {
+    let mut buffer = Vec::new();
     loop {
-        let asked = question(&mut client, &mut read).await?;
-        let mishap = state
+        let request = read_request(&mut client, &mut buffer).await?;
+        let fault = state
             .lock()
             .unwrap()
-            .mishaps
+            .fault_injector
             .as_mut()
-            .and_then(Mishaps::next);
-        if mishap == Some(Mishap::Lost) {
+            .and_then(FaultInjector::next_fault);
+        if fault == Some(InjectedFault::RequestDropped) {
             return None;
         }
-        if mishap == Some(Mishap::Late) {
+        if fault == Some(InjectedFault::RequestDelayed) {
             // Process the request only after the client has disconnected.
-            while client.read_buf(&mut read).await.ok()? > 0 {}
+            while client.read_buf(&mut buffer).await.ok()? > 0 {}
         }
-        let answer = state.lock().unwrap().answer(&asked, mishap);
-        let Answer(status, text, name) = &answer;
-        if *status == 0 || mishap == Some(Mishap::Unanswered) {
+        let response = state.lock().unwrap().respond(&request, fault);
+        let FakeResponse(status, body, opaque_id) = &response;
+        if *status == 0 || fault == Some(InjectedFault::ResponseDropped) {
             // Never respond, and wait for the client to disconnect.
-            while client.read_buf(&mut read).await.ok()? > 0 {}
+            while client.read_buf(&mut buffer).await.ok()? > 0 {}
             return None;
         }
         let mut bytes = format!(
-            "HTTP/1.1 {status} Some\r\nX-Opaque-Id: {name}\r\nContent-Length: {}\r\n\r\n{text}",
-            text.len()
+            "HTTP/1.1 {status} Some\r\nX-Opaque-Id: {opaque_id}\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
         );
-        match mishap {
-            Some(Mishap::Cut) => bytes.truncate(bytes.len() / 2),
-            Some(Mishap::Doubled) => bytes = bytes.repeat(2),
+        match fault {
+            Some(InjectedFault::ResponseTruncated) => bytes.truncate(bytes.len() / 2),
+            Some(InjectedFault::ResponseDuplicated) => bytes = bytes.repeat(2),
             _ => {}
         }
         client.write_all(bytes.as_bytes()).await.ok()?;
-        if mishap == Some(Mishap::Cut) {
+        if fault == Some(InjectedFault::ResponseTruncated) {
             return None;
         }
     }
 }
 
 /// Reads the next request. Returns `None` if the client has disconnected.
-async fn question(client: &mut TcpStream, read: &mut Vec<u8>) -> Option<Asked> {
-    let end = loop {
-        if let Some(end) = read.windows(4).position(|w| w == b"\r\n\r\n") {
-            break end + 4;
+async fn read_request(client: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<RecordedRequest> {
+    let head_end = loop {
+        if let Some(head_end) = buffer.windows(4).position(|w| w == b"\r\n\r\n") {
+            break head_end + 4;
         }
-        if client.read_buf(read).await.ok()? == 0 {
+        if client.read_buf(buffer).await.ok()? == 0 {
             return None;
         }
     };
-    let head = String::from_utf8(read[..end].to_vec()).unwrap();
+    let head = String::from_utf8(buffer[..head_end].to_vec()).unwrap();
     let header = |name: &str| {
         let mut headers = head.lines().filter_map(|line| line.split_once(": "));
-        let found = headers.find(|(other, _)| other.eq_ignore_ascii_case(name));
-        found.map_or(String::new(), |(_, value)| value.to_owned())
+        let entry = headers.find(|(key, _)| key.eq_ignore_ascii_case(name));
+        entry.map_or(String::new(), |(_, value)| value.to_owned())
     };
     let length: usize = header("content-length").parse().unwrap_or(0);
-    while read.len() < end + length {
-        if client.read_buf(read).await.ok()? == 0 {
+    while buffer.len() < head_end + length {
+        if client.read_buf(buffer).await.ok()? == 0 {
             return None;
         }
     }
-    let body = serde_json::from_slice(&read[end..end + length]).unwrap_or_default();
-    read.drain(..end + length);
+    let body = serde_json::from_slice(&buffer[head_end..head_end + length]).unwrap_or_default();
+    buffer.drain(..head_end + length);
     let line = head.lines().next().unwrap();
-    Some(Asked {
+    Some(RecordedRequest {
         line: line.strip_suffix(" HTTP/1.1").unwrap().to_owned(),
         body,
         authorization: header("authorization"),
-        name: header("x-opaque-id"),
+        opaque_id: header("x-opaque-id"),
     })
 }
 
 /// Returns the subject IDs that a per-subject query matches.
-fn people(query: &Value) -> Vec<u64> {
+fn queried_subject_ids(query: &Value) -> Vec<u64> {
     let ids = query.pointer("/bool/filter/0/terms/id");
     let ids = ids.and_then(Value::as_array).into_iter().flatten();
     ids.filter_map(Value::as_u64).collect()
 }
 
-impl State {
+impl FakeState {
     /// Builds the response to a request, applying `fault` if there is one.
-    fn answer(&mut self, asked: &Asked, mishap: Option<Mishap>) -> Answer {
-        let named = |(status, text)| Answer(status, text, asked.name.clone());
-        let path = asked.line.split('?').next().unwrap().to_owned();
-        let answer = match mishap {
-            Some(Mishap::Busy) => return named((503, r#"{"error": "busy"}"#.into())),
-            Some(Mishap::Page) => return named((200, "<html>Welcome</html>".into())),
-            Some(Mishap::Empty) => return named((200, "{}".into())),
+    fn respond(&mut self, request: &RecordedRequest, fault: Option<InjectedFault>) -> FakeResponse {
+        let with_opaque_id = |(status, body)| FakeResponse(status, body, request.opaque_id.clone());
+        let path = request.line.split('?').next().unwrap().to_owned();
+        let response = match fault {
+            Some(InjectedFault::Overloaded) => return with_opaque_id((503, r#"{"error": "busy"}"#.into())),
+            Some(InjectedFault::HtmlResponse) => return with_opaque_id((200, "<html>Welcome</html>".into())),
+            Some(InjectedFault::EmptyResponse) => return with_opaque_id((200, "{}".into())),
             // Replay the previous response for the same path.
-            Some(Mishap::Former) => match self.former.get(&path) {
-                Some(former) => return former.clone(),
-                None => named(self.usual(asked)),
+            Some(InjectedFault::ResponseReplayed) => match self.previous_responses.get(&path) {
+                Some(previous) => return previous.clone(),
+                None => with_opaque_id(self.default_response(request)),
             },
             // Report a successful deletion without deleting anything.
-            Some(Mishap::Lie) if path.ends_with("_delete_by_query") => {
-                let done = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
-                return named((200, done.to_string()));
+            Some(InjectedFault::FalseSuccess) if path.ends_with("_delete_by_query") => {
+                let success = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
+                return with_opaque_id((200, success.to_string()));
             }
-            Some(Mishap::Partly) if path.ends_with("_refresh") => {
+            Some(InjectedFault::PartialShards) if path.ends_with("_refresh") => {
                 let shards = json!({"_shards": {"total": 2, "successful": 1, "failed": 1}});
-                return named((200, shards.to_string()));
+                return with_opaque_id((200, shards.to_string()));
             }
             // Only half of the shards respond, and they report no matches.
-            Some(Mishap::Partly) => {
-                let (status, text) = self.usual(asked);
-                let text = text.replace("\"successful\":2", "\"successful\":1");
+            Some(InjectedFault::PartialShards) => {
+                let (status, body) = self.default_response(request);
+                let body = body.replace("\"successful\":2", "\"successful\":1");
                 let counts = regex::Regex::new("\"doc_count\":[0-9]+").unwrap();
-                let text = counts.replace_all(&text, "\"doc_count\":0");
-                named((status, text.into_owned()))
+                let body = counts.replace_all(&body, "\"doc_count\":0");
+                with_opaque_id((status, body.into_owned()))
             }
-            _ => named(self.usual(asked)),
+            _ => with_opaque_id(self.default_response(request)),
         };
-        self.former.insert(path, answer.clone());
-        answer
+        self.previous_responses.insert(path, response.clone());
+        response
     }
 
-    fn usual(&mut self, asked: &Asked) -> (u16, String) {
-        self.asked.push(asked.clone());
-        if let Some(answer) = self.odd.and_then(|odd| odd(asked)) {
-            return answer;
+    fn default_response(&mut self, request: &RecordedRequest) -> (u16, String) {
+        self.requests.push(request.clone());
+        if let Some(response) = self.response_override.and_then(|handler| handler(request)) {
+            return response;
         }
-        let (path, options) = asked.line.split_once('?').unwrap_or((&asked.line, ""));
+        let (path, query_string) = request.line.split_once('?').unwrap_or((&request.line, ""));
         let shards = json!({"total": 2, "successful": 2, "failed": 0});
-        let answer = match path.rsplit('/').next().unwrap() {
+        let response = match path.rsplit('/').next().unwrap() {
             _ if path.contains("/_settings/") => json!({"orders": {"settings": self.settings}}),
             "_mapping" => json!({"orders": {"mappings": {"properties": {"id": {"type": "long"}}}}}),
             "_alias" => json!({"orders": {"aliases": {}}}),
@@ -280,85 +280,85 @@ impl State {
             "_flush" => json!({"_shards": shards}),
             // Only Amazon OpenSearch Service has cold storage.
             _ if path.contains("/_cold/") => return (400, r#"{"error": "no handler"}"#.into()),
-            "_search" if options.contains("scroll=") => self.begin(&asked.body),
-            "_search" if asked.body.get("aggs").is_none() => json!({"hits": {"hits": []}}),
+            "_search" if query_string.contains("scroll=") => self.start_scroll(&request.body),
+            "_search" if request.body.get("aggs").is_none() => json!({"hits": {"hits": []}}),
             "scroll" => {
-                let search = asked.body["scroll_id"].as_str().unwrap_or_default();
-                self.portion(search)
+                let scroll_id = request.body["scroll_id"].as_str().unwrap_or_default();
+                self.next_page(scroll_id)
             }
             "_search" => {
-                let filters = asked.body.pointer("/aggs/people/filters/filters").unwrap();
+                let filters = request.body.pointer("/aggs/people/filters/filters").unwrap();
                 let count = |filter: &Value| -> u64 {
-                    let people = people(filter);
-                    people.iter().filter_map(|p| self.searchable.get(p)).sum()
+                    let ids = queried_subject_ids(filter);
+                    ids.iter().filter_map(|id| self.searchable.get(id)).sum()
                 };
                 let buckets = filters.as_array().unwrap().iter().map(count);
                 let buckets: Vec<Value> = buckets.map(|n| json!({"doc_count": n})).collect();
                 json!({"timed_out": false, "_shards": shards, "aggregations": {"people": {"buckets": buckets}}})
             }
-            "_delete_by_query" => return self.delete(&asked.body),
+            "_delete_by_query" => return self.delete_by_query(&request.body),
             "_tasks" => {
                 // A delayed deletion request has no task yet.
-                let is_deletion = |a: &&Asked| a.line.contains("_delete_by_query");
-                let name = self.asked.iter().rfind(is_deletion).map(|a| &a.name);
-                json!({"nodes": {"n": {"tasks": {"n:7": {"headers": {"X-Opaque-Id": name}}}}}})
+                let is_deletion = |recorded: &&RecordedRequest| recorded.line.contains("_delete_by_query");
+                let opaque_id = self.requests.iter().rfind(is_deletion).map(|recorded| &recorded.opaque_id);
+                json!({"nodes": {"n": {"tasks": {"n:7": {"headers": {"X-Opaque-Id": opaque_id}}}}}})
             }
             _ => json!({}),
         };
-        (200, answer.to_string())
+        (200, response.to_string())
     }
 
     /// Opens a scroll over the queried subjects' documents and returns its first page.
-    fn begin(&mut self, body: &Value) -> Value {
-        let text = "x".repeat(self.length);
-        let own = people(&body["query"]).into_iter().flat_map(|person| {
-            let count = self.searchable.get(&person).copied().unwrap_or(0);
-            (0..count).map(move |number| (person, number))
+    fn start_scroll(&mut self, body: &Value) -> Value {
+        let text = "x".repeat(self.document_length);
+        let keys = queried_subject_ids(&body["query"]).into_iter().flat_map(|subject_id| {
+            let count = self.searchable.get(&subject_id).copied().unwrap_or(0);
+            (0..count).map(move |number| (subject_id, number))
         });
-        let documents = own.map(|(person, number)| {
-            let id = format!("{person}-{number}");
-            json!({"_index": "orders", "_id": id, "_source": {"id": person, "text": text}})
+        let documents = keys.map(|(subject_id, number)| {
+            let id = format!("{subject_id}-{number}");
+            json!({"_index": "orders", "_id": id, "_source": {"id": subject_id, "text": text}})
         });
         let size = usize::try_from(body["size"].as_u64().unwrap()).unwrap();
         let documents: Vec<Value> = documents.collect();
-        let search = format!("{size}/{}", documents.len());
-        self.portions.insert(search.clone(), documents);
-        self.portion(&search)
+        let scroll_id = format!("{size}/{}", documents.len());
+        self.scrolls.insert(scroll_id.clone(), documents);
+        self.next_page(&scroll_id)
     }
 
     /// Returns the next page of a scroll. The scroll ID encodes the page size and the total number
     /// of documents.
-    fn portion(&mut self, search: &str) -> Value {
-        let (size, all) = search.split_once('/').unwrap_or(("0", "0"));
-        let (size, all): (usize, u64) = (size.parse().unwrap(), all.parse().unwrap());
-        let left = self.portions.entry(search.to_owned()).or_default();
-        let now: Vec<Value> = left.drain(..size.min(left.len())).collect();
+    fn next_page(&mut self, scroll_id: &str) -> Value {
+        let (size, total) = scroll_id.split_once('/').unwrap_or(("0", "0"));
+        let (size, total): (usize, u64) = (size.parse().unwrap(), total.parse().unwrap());
+        let remaining = self.scrolls.entry(scroll_id.to_owned()).or_default();
+        let page: Vec<Value> = remaining.drain(..size.min(remaining.len())).collect();
         let shards = json!({"total": 2, "successful": 2, "failed": 0});
-        json!({"_scroll_id": search, "timed_out": false, "_shards": shards,
-               "hits": {"total": {"value": all, "relation": "eq"}, "hits": now}})
+        json!({"_scroll_id": scroll_id, "timed_out": false, "_shards": shards,
+               "hits": {"total": {"value": total, "relation": "eq"}, "hits": page}})
     }
 
-    fn delete(&mut self, body: &Value) -> (u16, String) {
-        let each = body.pointer("/query/bool/should").and_then(Value::as_array);
-        let people: Vec<u64> = each.into_iter().flatten().flat_map(people).collect();
-        let mut answer = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
-        if self.conflicts > 0 {
-            self.conflicts -= 1;
-            answer["version_conflicts"] = json!(people.len());
-            return (200, answer.to_string());
+    fn delete_by_query(&mut self, body: &Value) -> (u16, String) {
+        let clauses = body.pointer("/query/bool/should").and_then(Value::as_array);
+        let ids: Vec<u64> = clauses.into_iter().flatten().flat_map(queried_subject_ids).collect();
+        let mut response = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
+        if self.remaining_conflicts > 0 {
+            self.remaining_conflicts -= 1;
+            response["version_conflicts"] = json!(ids.len());
+            return (200, response.to_string());
         }
-        for person in people {
-            if self.stuck == Some(person) {
-                let cause = json!({"type": "security_exception", "reason": format!("no {person}")});
-                answer["failures"] = json!([{"id": "1", "status": 403, "cause": cause}]);
-                return (403, answer.to_string());
+        for subject_id in ids {
+            if self.undeletable == Some(subject_id) {
+                let cause = json!({"type": "security_exception", "reason": format!("no {subject_id}")});
+                response["failures"] = json!([{"id": "1", "status": 403, "cause": cause}]);
+                return (403, response.to_string());
             }
             // Delete only the documents that a search sees.
-            let found = self.searchable.get(&person).copied().unwrap_or(0);
-            let left = self.documents.entry(person).or_default();
-            *left = left.saturating_sub(found);
+            let visible = self.searchable.get(&subject_id).copied().unwrap_or(0);
+            let remaining = self.documents.entry(subject_id).or_default();
+            *remaining = remaining.saturating_sub(visible);
         }
-        self.documents.retain(|_, left| *left > 0);
-        (200, answer.to_string())
+        self.documents.retain(|_, remaining| *remaining > 0);
+        (200, response.to_string())
     }
 }

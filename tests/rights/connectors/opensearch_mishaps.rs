@@ -16,219 +16,219 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use tracing::subscriber::{NoSubscriber, with_default};
 
-use super::opensearch_fake::Fake;
-use super::suite::{LIMITS, identifiers, is_absent, subjects};
+use super::opensearch_fake::FakeOpenSearch;
+use super::suite::{TEST_LIMITS, identifiers, is_absent, as_subjects};
 
 /// The number of concurrent runs on each of the two threads. Each has its own fake server.
-const LANES: u64 = 8;
-const PEOPLE: u64 = 3;
+const RUNNERS_PER_THREAD: u64 = 8;
+const SUBJECTS_PER_RUN: u64 = 3;
 
 /// A fault that affects one request or its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mishap {
+pub enum InjectedFault {
     /// The connection closes before the request is processed.
-    Lost,
+    RequestDropped,
     /// The request is processed, but no response is sent.
-    Unanswered,
+    ResponseDropped,
     /// The request is processed only after the client has disconnected.
-    Late,
+    RequestDelayed,
     /// The connection closes halfway through the response.
-    Cut,
+    ResponseTruncated,
     /// The response is sent twice.
-    Doubled,
+    ResponseDuplicated,
     /// The response to an earlier request is sent instead.
-    Former,
+    ResponseReplayed,
     /// Only some of the shards process the request.
-    Partly,
+    PartialShards,
     /// A deletion reports success without deleting anything.
-    Lie,
+    FalseSuccess,
     /// The server responds with status 503.
-    Busy,
+    Overloaded,
     /// The response is an HTML page, as if from another service.
-    Page,
+    HtmlResponse,
     /// The response is an empty JSON object.
-    Empty,
+    EmptyResponse,
 }
 
-const ALL: [Mishap; 11] = [
-    Mishap::Lost,
-    Mishap::Unanswered,
-    Mishap::Late,
-    Mishap::Cut,
-    Mishap::Doubled,
-    Mishap::Former,
-    Mishap::Partly,
-    Mishap::Lie,
-    Mishap::Busy,
-    Mishap::Page,
-    Mishap::Empty,
+const ALL_FAULTS: [InjectedFault; 11] = [
+    InjectedFault::RequestDropped,
+    InjectedFault::ResponseDropped,
+    InjectedFault::RequestDelayed,
+    InjectedFault::ResponseTruncated,
+    InjectedFault::ResponseDuplicated,
+    InjectedFault::ResponseReplayed,
+    InjectedFault::PartialShards,
+    InjectedFault::FalseSuccess,
+    InjectedFault::Overloaded,
+    InjectedFault::HtmlResponse,
+    InjectedFault::EmptyResponse,
 ];
 
 /// Picks a random fault for a fraction `rate` of the requests.
-pub struct Mishaps {
-    random: StdRng,
+pub struct FaultInjector {
+    rng: StdRng,
     rate: f64,
 }
 
-impl Mishaps {
+impl FaultInjector {
     /// Returns the fault for the next request, if any.
-    pub fn next(&mut self) -> Option<Mishap> {
-        let wrong = self.random.random_bool(self.rate);
-        wrong.then(|| ALL[self.random.random_range(0..ALL.len())])
+    pub fn next_fault(&mut self) -> Option<InjectedFault> {
+        let should_inject = self.rng.random_bool(self.rate);
+        should_inject.then(|| ALL_FAULTS[self.rng.random_range(0..ALL_FAULTS.len())])
     }
 }
 
 #[derive(Clone, Copy, Default, Debug)]
-pub struct Tally {
+pub struct RunStats {
     runs: u64,
     /// The number of probe results that reported a subject as absent.
-    complete: u64,
+    reported_absent: u64,
     /// How many of those subjects still had documents.
-    pub falsely: u64,
+    pub false_absences: u64,
 }
 
-impl Tally {
+impl RunStats {
     /// Probes the subjects and compares the results with the server's state. Returns whether all
     /// were reported as absent.
     async fn probe(
         &mut self,
-        fake: &Fake,
-        c: &dyn Connector,
-        people: &[(u64, Identifiers)],
+        fake: &FakeOpenSearch,
+        connector: &dyn Connector,
+        subjects_by_id: &[(u64, Identifiers)],
     ) -> bool {
-        let all: Vec<Identifiers> = people.iter().map(|(_, one)| one.clone()).collect();
-        let Ok(seen) = c.probe(&subjects(&all), &[]).await else {
+        let batch: Vec<Identifiers> = subjects_by_id.iter().map(|(_, ids)| ids.clone()).collect();
+        let Ok(presences) = connector.probe(&as_subjects(&batch), &[]).await else {
             return false;
         };
-        let left = fake.left();
-        for ((id, _), _) in people.iter().zip(&seen).filter(|(_, seen)| is_absent(seen)) {
-            self.complete += 1;
-            self.falsely += u64::from(left.contains(id));
+        let remaining = fake.remaining_subjects();
+        for ((id, _), _) in subjects_by_id.iter().zip(&presences).filter(|(_, presences)| is_absent(presences)) {
+            self.reported_absent += 1;
+            self.false_absences += u64::from(remaining.contains(id));
         }
-        seen.iter().all(is_absent)
+        presences.iter().all(is_absent)
     }
 
     /// Erases and probes the subjects. Returns whether both succeeded and the server has no
     /// documents left.
-    async fn clear(
+    async fn erase_and_verify(
         &mut self,
-        fake: &Fake,
-        c: &dyn Connector,
-        people: &[(u64, Identifiers)],
+        fake: &FakeOpenSearch,
+        connector: &dyn Connector,
+        subjects_by_id: &[(u64, Identifiers)],
     ) -> bool {
-        let all: Vec<Identifiers> = people.iter().map(|(_, one)| one.clone()).collect();
-        let erased = c.erase(&subjects(&all)).await;
-        let erased = erased.is_ok_and(|answers| answers.iter().all(Result::is_ok));
-        erased && self.probe(fake, c, people).await && fake.left().is_empty()
+        let batch: Vec<Identifiers> = subjects_by_id.iter().map(|(_, ids)| ids.clone()).collect();
+        let result = connector.erase(&as_subjects(&batch)).await;
+        let result = result.is_ok_and(|results| results.iter().all(Result::is_ok));
+        result && self.probe(fake, connector, subjects_by_id).await && fake.remaining_subjects().is_empty()
     }
 
-    async fn run(&mut self, fake: &Fake, c: &dyn Connector, seed: u64) {
-        let mut random = StdRng::seed_from_u64(seed);
-        let ids = (0..PEOPLE).map(|n| 1 + seed * PEOPLE + n);
-        let people: Vec<_> = ids
+    async fn run_seed(&mut self, fake: &FakeOpenSearch, connector: &dyn Connector, seed: u64) {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let subject_ids = (0..SUBJECTS_PER_RUN).map(|n| 1 + seed * SUBJECTS_PER_RUN + n);
+        let subjects_by_id: Vec<_> = subject_ids
             .map(|id| (id, identifiers(&[("customerId", &id.to_string())])))
             .collect();
-        for (id, _) in &people {
-            fake.plant(*id, random.random_range(1..4), 0);
+        for (id, _) in &subjects_by_id {
+            fake.insert_documents(*id, rng.random_range(1..4), 0);
         }
-        let all: Vec<Identifiers> = people.iter().map(|(_, one)| one.clone()).collect();
-        let rate = random.random_range(0.02..0.3);
-        fake.suffers(Some(Mishaps { random, rate }));
+        let batch: Vec<Identifiers> = subjects_by_id.iter().map(|(_, ids)| ids.clone()).collect();
+        let rate = rng.random_range(0.02..0.3);
+        fake.set_fault_injector(Some(FaultInjector { rng, rate }));
         for _ in 0..5 {
-            let _ = c.erase(&subjects(&all)).await;
-            if self.probe(fake, c, &people).await {
+            let _ = connector.erase(&as_subjects(&batch)).await;
+            if self.probe(fake, connector, &subjects_by_id).await {
                 break;
             }
         }
         // Without faults, every subject must be erased, regardless of the earlier faults.
-        fake.suffers(None);
-        let mut tries = 0;
-        while !self.clear(fake, c, &people).await {
-            tries += 1;
-            assert!(tries < 20, "DOMICILE_SEED={seed}");
+        fake.set_fault_injector(None);
+        let mut attempts = 0;
+        while !self.erase_and_verify(fake, connector, &subjects_by_id).await {
+            attempts += 1;
+            assert!(attempts < 20, "DOMICILE_SEED={seed}");
             // Connections affected by earlier faults may still break, and a loaded machine may
             // exceed the short timeout. Fall back to a new connector with the default timeouts.
-            if tries > 5 && self.clear(fake, &*fake.connector(LIMITS), &people).await {
+            if attempts > 5 && self.erase_and_verify(fake, &*fake.connector(TEST_LIMITS), &subjects_by_id).await {
                 break;
             }
         }
-        fake.asked();
+        fake.take_requests();
         self.runs += 1;
     }
 }
 
-async fn lane(seeds: impl Iterator<Item = u64>) -> Tally {
+async fn run_seeds(seeds: impl Iterator<Item = u64>) -> RunStats {
     let limits = ConnectorLimits {
         response: Duration::from_millis(200),
         bisection: Duration::from_secs(1),
-        ..LIMITS
+        ..TEST_LIMITS
     };
-    let fake = Fake::with(&[]).await;
-    let c = fake.connector(limits);
-    let mut tally = Tally::default();
+    let fake = FakeOpenSearch::start(&[]).await;
+    let connector = fake.connector(limits);
+    let mut stats = RunStats::default();
     for seed in seeds {
-        tally.run(&fake, &*c, seed).await;
+        stats.run_seed(&fake, &*connector, seed).await;
     }
-    tally
+    stats
 }
 
-fn number(name: &str, otherwise: u64) -> u64 {
+fn env_number(name: &str, default: u64) -> u64 {
     let value = std::env::var(name).ok();
-    value.map_or(otherwise, |value| value.parse().unwrap())
+    value.map_or(default, |value| value.parse().unwrap())
 }
 
 /// Checks the test harness: it must count a false response that no client could detect.
 #[tokio::test]
-async fn a_perfect_lie_is_counted() {
-    let fake = Fake::with(&[1]).await;
-    fake.answers(|asked| {
-        let nobody = r#"{"timed_out": false, "_shards": {"total": 2, "successful": 2, "failed": 0},
+async fn harness_counts_undetectable_false_response() {
+    let fake = FakeOpenSearch::start(&[1]).await;
+    fake.override_responses(|request| {
+        let no_matches = r#"{"timed_out": false, "_shards": {"total": 2, "successful": 2, "failed": 0},
                          "aggregations": {"people": {"buckets": [{"doc_count": 0}]}}}"#;
-        let is_search = asked.line.contains("_search?");
-        is_search.then(|| (200, nobody.into()))
+        let is_search = request.line.contains("_search?");
+        is_search.then(|| (200, no_matches.into()))
     });
-    let mut tally = Tally::default();
-    let people = [(1, identifiers(&[("customerId", "1")]))];
-    tally.probe(&fake, &*fake.connector(LIMITS), &people).await;
-    assert_eq!((tally.complete, tally.falsely), (1, 1));
+    let mut stats = RunStats::default();
+    let subjects_by_id = [(1, identifiers(&[("customerId", "1")]))];
+    stats.probe(&fake, &*fake.connector(TEST_LIMITS), &subjects_by_id).await;
+    assert_eq!((stats.reported_absent, stats.false_absences), (1, 1));
 }
 
 #[test]
-fn whatever_becomes_of_answers_nobody_counts_as_erased_who_is_there() {
-    assert_eq!(played(300).falsely, 0);
+fn never_reports_false_erasure_under_injected_faults() {
+    assert_eq!(run_simulation(300).false_absences, 0);
 }
 
 /// Performs `DOMICILE_RUNS` runs, or `default_runs` if that is unset, and returns the totals.
-pub fn played(usual: u64) -> Tally {
-    let runs = number("DOMICILE_RUNS", usual);
-    let first = number("DOMICILE_SEED", rand::random::<u32>().into());
-    println!("DOMICILE_SEED={first} DOMICILE_RUNS={runs}");
+pub fn run_simulation(default_runs: u64) -> RunStats {
+    let runs = env_number("DOMICILE_RUNS", default_runs);
+    let first_seed = env_number("DOMICILE_SEED", rand::random::<u32>().into());
+    println!("DOMICILE_SEED={first_seed} DOMICILE_RUNS={runs}");
     let threads = [0, 1].map(|thread| {
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
                 .unwrap();
-            let lanes =
-                (0..LANES).map(|lane| (first..first + runs).skip((2 * lane + thread) as usize));
-            let lanes = lanes.map(|seeds| lane(seeds.step_by(2 * LANES as usize)));
+            let runners =
+                (0..RUNNERS_PER_THREAD).map(|runner| (first_seed..first_seed + runs).skip((2 * runner + thread) as usize));
+            let runners = runners.map(|seeds| run_seeds(seeds.step_by(2 * RUNNERS_PER_THREAD as usize)));
             // Disable logging, because the captured logs of all runs would exhaust memory.
             with_default(NoSubscriber::default(), || {
-                runtime.block_on(futures::future::join_all(lanes))
+                runtime.block_on(futures::future::join_all(runners))
             })
         })
     });
-    let tallies = threads.into_iter().flat_map(|t| t.join().unwrap());
-    let all = tallies.fold(Tally::default(), |a, b| Tally {
+    let runner_stats = threads.into_iter().flat_map(|t| t.join().unwrap());
+    let totals = runner_stats.fold(RunStats::default(), |a, b| RunStats {
         runs: a.runs + b.runs,
-        complete: a.complete + b.complete,
-        falsely: a.falsely + b.falsely,
+        reported_absent: a.reported_absent + b.reported_absent,
+        false_absences: a.false_absences + b.false_absences,
     });
     println!(
         "false completes: {} of {} in {} runs",
-        all.falsely, all.complete, all.runs
+        totals.false_absences, totals.reported_absent, totals.runs
     );
     // Guard against a vacuous pass.
-    assert!(all.runs == runs && all.complete > runs * PEOPLE, "{all:?}");
-    all
+    assert!(totals.runs == runs && totals.reported_absent > runs * SUBJECTS_PER_RUN, "{totals:?}");
+    totals
 }

@@ -22,14 +22,14 @@ use tokio_postgres::Client;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 use super::suite::{
-    CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, secret_document, with_withhold,
+    CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
 };
 use crate::clusters;
 use crate::postgres_server::{self, PORT, connect};
-use crate::servers::{Authority, bin, folder, until};
-use crate::volume::Volume;
+use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
+use crate::volume::TmpfsVolume;
 
-pub const ROLE: &str = "rights-w-worker";
+pub const WORKER_ROLE: &str = "rights-w-worker";
 
 pub const SCHEMA: &str = r#"
 CREATE SCHEMA shop;
@@ -51,7 +51,7 @@ GRANT SELECT, UPDATE (customer_id, name, address) ON shop.invoices TO "rights-w-
 "#;
 
 /// Creates `domicile.replayed` as the instance manager does.
-const REPLAYED_FUNCTION: &str = "CREATE SCHEMA domicile; \
+const CREATE_REPLAYED_FUNCTION_SQL: &str = "CREATE SCHEMA domicile; \
     CREATE FUNCTION domicile.replayed(\"position\" pg_lsn) RETURNS TABLE (standbys integer, replayed integer) \
     LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS \
     'SELECT count(*)::integer, (count(*) FILTER (WHERE r.replay_lsn >= $1))::integer \
@@ -62,11 +62,11 @@ const REPLAYED_FUNCTION: &str = "CREATE SCHEMA domicile; \
 
 /// Builds a rule that matches `column` against `identifier`. The rule clears `clear_columns`, or
 /// deletes the row if there are none.
-pub fn rule(table: &str, column: &str, identifier: &str, clear: &[&str]) -> TableErasure {
+pub fn rule(table: &str, column: &str, identifier: &str, clear_columns: &[&str]) -> TableErasure {
     TableErasure {
         table: table.into(),
         columns: [(column.to_owned(), identifier.to_owned())].into(),
-        clear_columns: clear.iter().map(|c| (*c).to_owned()).collect(),
+        clear_columns: clear_columns.iter().map(|name| (*name).to_owned()).collect(),
         ..TableErasure::default()
     }
 }
@@ -104,33 +104,33 @@ pub fn target(name: &str, store: Option<StoreDatabase>, erase: Vec<TableErasure>
 
 /// Starts a fixture with the given schema. The worker may read, update and delete rows in all
 /// tables of `public`.
-pub async fn world(schema: &str) -> Postgres {
-    let world = Postgres::bare().await;
-    world.server.sql(schema).await;
+pub async fn postgres_with_schema(schema: &str) -> PostgresFixture {
+    let fixture = PostgresFixture::empty().await;
+    fixture.server.execute(schema).await;
     let grant =
-        format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{ROLE}\"");
-    world.server.sql(&grant).await;
-    world
+        format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{WORKER_ROLE}\"");
+    fixture.server.execute(&grant).await;
+    fixture
 }
 
 /// Returns `"table count"` for each table with a nonzero row count in the evidence.
-pub fn taken(evidence: &Evidence) -> Vec<String> {
+pub fn row_counts(evidence: &Evidence) -> Vec<String> {
     let rows = evidence.0["rows"].as_object().unwrap();
-    let some = rows.iter().filter(|(_, n)| n.as_u64() != Some(0));
-    some.map(|(table, n)| format!("{table} {n}")).collect()
+    let nonzero = rows.iter().filter(|(_, n)| n.as_u64() != Some(0));
+    nonzero.map(|(table, n)| format!("{table} {n}")).collect()
 }
 
 /// A query parameter whose `Debug` output omits the value. The driver logs parameters, and the
 /// suite must be able to attribute any identifier in the logs to the connector.
-pub struct Quiet(pub String);
+pub struct RedactedParam(pub String);
 
-impl std::fmt::Debug for Quiet {
+impl std::fmt::Debug for RedactedParam {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Quiet")
     }
 }
 
-impl ToSql for Quiet {
+impl ToSql for RedactedParam {
     fn to_sql(
         &self,
         ty: &Type,
@@ -147,65 +147,65 @@ impl ToSql for Quiet {
 }
 
 /// A PostgreSQL server that hosts the application database `app`.
-pub struct Server(postgres_server::Server);
+pub struct AppServer(postgres_server::PostgresServer);
 
-impl Deref for Server {
-    type Target = postgres_server::Server;
+impl Deref for AppServer {
+    type Target = postgres_server::PostgresServer;
     fn deref(&self) -> &Self::Target {
         &self.0
     }
 }
 
 const SETTINGS: &str = "fsync = off\nshared_buffers = 16MB\nmax_connections = 40\n";
-const HBA: &str = "local all postgres trust\n\
+const PG_HBA: &str = "local all postgres trust\n\
                    hostnossl replication postgres 127.0.0.0/8 trust\n\
                    hostssl all +domicile_rights all cert\n\
                    hostssl all all all scram-sha-256\n\
                    hostnossl all plain all scram-sha-256\n";
 
-impl Server {
+impl AppServer {
     /// Starts a primary. With `fresh_initdb`, the server has its own system identifier instead of
     /// the one that the other test servers share.
-    pub async fn primary(authority: &Authority, alien: bool) -> Self {
-        if !alien {
-            return Self(postgres_server::Server::start(authority, SETTINGS, HBA).await);
+    pub async fn start_primary(ca: &TestCa, fresh_initdb: bool) -> Self {
+        if !fresh_initdb {
+            return Self(postgres_server::PostgresServer::start(ca, SETTINGS, PG_HBA).await);
         }
-        let server = postgres_server::Server::new(authority);
-        clusters::initdb(&server.data());
-        server.configure(SETTINGS, HBA);
-        server.run().await;
+        let server = postgres_server::PostgresServer::new(ca);
+        clusters::initdb(&server.data_dir());
+        server.configure(SETTINGS, PG_HBA);
+        server.start_process().await;
         Self(server)
     }
 
     /// Starts a streaming standby of `primary`.
-    pub async fn standby(primary: &Self, authority: &Authority) -> Self {
-        let server = postgres_server::Server::new(authority);
+    pub async fn start_standby(primary: &Self, ca: &TestCa) -> Self {
+        let server = postgres_server::PostgresServer::new(ca);
         let conninfo = format!(
             "host={} port={PORT} user=postgres sslmode=disable",
             primary.address
         );
-        let mut copy = Command::new(bin().join("pg_basebackup"));
-        copy.args(["-R", "-X", "stream", "-c", "fast", "--no-sync", "-d"]);
-        clusters::run(copy.arg(&conninfo).arg("-D").arg(server.data()));
-        server.run().await;
+        let mut base_backup = Command::new(postgres_bin_dir().join("pg_basebackup"));
+        base_backup.args(["-R", "-X", "stream", "-c", "fast", "--no-sync", "-d"]);
+        clusters::run_checked(base_backup.arg(&conninfo).arg("-D").arg(server.data_dir()));
+        server.start_process().await;
         Self(server)
     }
 
     /// Connects to the application database as the superuser.
-    pub async fn admin(&self) -> Client {
-        connect(&self.as_superuser("app")).await.unwrap()
+    pub async fn connect_as_superuser(&self) -> Client {
+        connect(&self.superuser_config("app")).await.unwrap()
     }
 
-    pub async fn sql(&self, sql: &str) {
-        self.admin().await.batch_execute(sql).await.unwrap();
+    pub async fn execute(&self, sql: &str) {
+        self.connect_as_superuser().await.batch_execute(sql).await.unwrap();
     }
 
     /// Returns the first column of the first row, or an empty string if it is NULL or there is no
     /// row.
-    pub async fn value(&self, sql: &str) -> String {
-        let rows = self.admin().await.simple_query(sql).await.unwrap();
+    pub async fn query_value(&self, sql: &str) -> String {
+        let rows = self.connect_as_superuser().await.simple_query(sql).await.unwrap();
         rows.iter()
-            .find_map(|m| match m {
+            .find_map(|message| match message {
                 tokio_postgres::SimpleQueryMessage::Row(row) => {
                     Some(row.get(0).unwrap_or("").to_owned())
                 }
@@ -216,36 +216,36 @@ impl Server {
 }
 
 /// A single-instance store with an application database.
-pub struct Postgres {
+pub struct PostgresFixture {
     /// The small volume that holds one table in the disk-full test. Declared first, so that it is
     /// unmounted before the server's directory is removed.
-    volume: Mutex<Option<Volume>>,
-    pub server: Server,
-    pub authority: Authority,
-    standby: Mutex<Option<Server>>,
+    volume: Mutex<Option<TmpfsVolume>>,
+    pub server: AppServer,
+    pub ca: TestCa,
+    standby: Mutex<Option<AppServer>>,
     /// The fixture's connection for inserting and inspecting data. It is reused because connecting
     /// each time would dominate the run time.
-    own: AsyncMutex<Option<Client>>,
-    pub tls: TempDir,
+    admin_client: AsyncMutex<Option<Client>>,
+    pub tls_dir: TempDir,
 }
 
-impl Postgres {
+impl PostgresFixture {
     /// Starts a fixture without tables: only the database, the roles and `domicile.replayed`.
-    pub async fn bare() -> Self {
-        Self::on(false).await
+    pub async fn empty() -> Self {
+        Self::start(false).await
     }
 
     /// Like [`PostgresFixture::new`], but the server has a different system identifier.
-    pub async fn alien() -> Self {
-        let world = Self::on(true).await;
-        world.server.sql(SCHEMA).await;
-        world
+    pub async fn with_distinct_system_id() -> Self {
+        let fixture = Self::start(true).await;
+        fixture.server.execute(SCHEMA).await;
+        fixture
     }
 
-    async fn on(alien: bool) -> Self {
-        let authority = Authority::new();
-        let server = Server::primary(&authority, alien).await;
-        let admin = connect(&server.as_superuser("postgres")).await.unwrap();
+    async fn start(fresh_initdb: bool) -> Self {
+        let ca = TestCa::new();
+        let server = AppServer::start_primary(&ca, fresh_initdb).await;
+        let admin = connect(&server.superuser_config("postgres")).await.unwrap();
         for sql in [
             "CREATE ROLE domicile_rights NOLOGIN",
             "CREATE ROLE \"rights-w-worker\" LOGIN IN ROLE domicile_rights",
@@ -253,25 +253,25 @@ impl Postgres {
         ] {
             admin.batch_execute(sql).await.unwrap();
         }
-        server.sql(REPLAYED_FUNCTION).await;
-        let world = Self {
+        server.execute(CREATE_REPLAYED_FUNCTION_SQL).await;
+        let fixture = Self {
             volume: Mutex::new(None),
             server,
-            authority,
+            ca,
             standby: Mutex::new(None),
-            own: AsyncMutex::new(None),
-            tls: folder(),
+            admin_client: AsyncMutex::new(None),
+            tls_dir: temp_dir(),
         };
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 
-    async fn own(&self) -> MappedMutexGuard<'_, Client> {
-        let mut own = self.own.lock().await;
-        if own.as_ref().is_none_or(Client::is_closed) {
-            *own = Some(self.server.admin().await);
+    async fn lock_admin_client(&self) -> MappedMutexGuard<'_, Client> {
+        let mut client = self.admin_client.lock().await;
+        if client.as_ref().is_none_or(Client::is_closed) {
+            *client = Some(self.server.connect_as_superuser().await);
         }
-        MutexGuard::map(own, |own| own.as_mut().unwrap())
+        MutexGuard::map(client, |client| client.as_mut().unwrap())
     }
 
     pub fn database(&self, hosts: &[&str]) -> StoreDatabase {
@@ -285,114 +285,114 @@ impl Postgres {
 
     /// Sets a server parameter, or resets it if `value` is `None`, and waits until `SHOW` returns
     /// `expected`.
-    async fn set(&self, name: &str, value: Option<&str>, shown: &str) {
-        let change = match value {
+    async fn set_parameter(&self, name: &str, value: Option<&str>, expected: &str) {
+        let sql = match value {
             Some(value) => format!("ALTER SYSTEM SET {name} = {value}"),
             None => format!("ALTER SYSTEM RESET {name}"),
         };
-        self.server.sql(&change).await;
-        self.server.value("SELECT pg_reload_conf()").await;
-        until("the parameter is applied", async || {
-            self.server.value(&format!("SHOW {name}")).await == shown
+        self.server.execute(&sql).await;
+        self.server.query_value("SELECT pg_reload_conf()").await;
+        wait_until("the parameter is applied", async || {
+            self.server.query_value(&format!("SHOW {name}")).await == expected
         })
         .await;
     }
 
-    async fn end_sessions(&self) {
-        let end = format!(
-            "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE usename = '{ROLE}'"
+    async fn terminate_worker_sessions(&self) {
+        let sql = format!(
+            "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE usename = '{WORKER_ROLE}'"
         );
-        self.server.value(&end).await;
+        self.server.query_value(&sql).await;
     }
 
     /// Moves a table to a small volume and fills that volume. Returns false if mounting is not
     /// permitted in this environment.
-    async fn fill(&self) -> bool {
+    async fn fill_disk(&self) -> bool {
         let dir = self.server.path("small");
-        let Some(volume) = Volume::over(&dir, 1) else {
+        let Some(volume) = TmpfsVolume::mount(&dir, 1) else {
             return false;
         };
-        let make = format!("CREATE TABLESPACE small LOCATION '{}'", dir.display());
-        self.server.sql(&make).await;
-        let moved = "ALTER TABLE shop.invoices SET TABLESPACE small";
-        self.server.sql(moved).await;
+        let create_tablespace = format!("CREATE TABLESPACE small LOCATION '{}'", dir.display());
+        self.server.execute(&create_tablespace).await;
+        let move_table = "ALTER TABLE shop.invoices SET TABLESPACE small";
+        self.server.execute(move_table).await;
         volume.fill();
-        let admin = self.server.admin().await;
+        let admin = self.server.connect_as_superuser().await;
         for length in [1000, 100, 1] {
-            let row = format!("INSERT INTO shop.invoices (name) VALUES (repeat('x', {length}))");
-            let full = loop {
-                if let Err(e) = admin.batch_execute(&row).await {
+            let insert = format!("INSERT INTO shop.invoices (name) VALUES (repeat('x', {length}))");
+            let error = loop {
+                if let Err(e) = admin.batch_execute(&insert).await {
                     break e;
                 }
             };
-            assert_eq!(full.code().unwrap().code(), "53100", "{full}");
+            assert_eq!(error.code().unwrap().code(), "53100", "{error}");
         }
         *self.volume.lock().unwrap() = Some(volume);
         true
     }
 
     /// Returns a connector to this server with the given rules.
-    pub fn by(&self, rules: Vec<TableErasure>) -> Box<dyn Connector> {
-        self.of(
+    pub fn connector_for_rules(&self, rules: Vec<TableErasure>) -> Box<dyn Connector> {
+        self.connector_for_target(
             &target("app", Some(self.database(&[&self.server.address])), rules),
-            LIMITS,
+            TEST_LIMITS,
         )
     }
 
-    pub fn of(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
+    pub fn connector_for_target(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
         build_connector(
             target,
-            self.tls.path(),
+            self.tls_dir.path(),
             Path::new("/nonexistent"),
-            ROLE,
+            WORKER_ROLE,
             limits,
         )
         .unwrap()
     }
 }
 
-impl World for Postgres {
-    const EXPORTS: bool = true;
+impl TargetFixture for PostgresFixture {
+    const SUPPORTS_EXPORT: bool = true;
 
     async fn new() -> Self {
-        let world = Self::bare().await;
-        world.server.sql(SCHEMA).await;
-        world
+        let fixture = Self::empty().await;
+        fixture.server.execute(SCHEMA).await;
+        fixture
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let store = self.database(&[&self.server.address]);
-        self.of(
+        self.connector_for_target(
             &with_withhold(target("app", Some(store), rules()), entries),
             limits,
         )
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
         let (id, account) = (
             &subject.values("customerId")[0],
             &subject.values("account")[0],
         );
-        let admin = self.own().await;
-        let column = "UPDATE \"Profiles\" SET \"Bio\" = $2 WHERE \"Account\"::text = $1";
-        let nested = "UPDATE shop.invoices SET address = $2 WHERE customer_id::text = $1";
+        let admin = self.lock_admin_client().await;
+        let set_column = "UPDATE \"Profiles\" SET \"Bio\" = $2 WHERE \"Account\"::text = $1";
+        let set_nested_field = "UPDATE shop.invoices SET address = $2 WHERE customer_id::text = $1";
         for (sql, key, value) in [
-            (column, account, SECRET.repeat(repeats)),
-            (nested, id, secret_document(repeats)),
+            (set_column, account, SECRET.repeat(repeats)),
+            (set_nested_field, id, secret_document(repeats)),
         ] {
             admin
-                .execute(sql, &[&Quiet(key.clone()), &Quiet(value)])
+                .execute(sql, &[&RedactedParam(key.clone()), &RedactedParam(value)])
                 .await
                 .unwrap();
         }
         &["Profiles.Bio", "shop.invoices.address.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let of = |name: &str| Quiet(person.values(name).first().cloned().unwrap_or_default());
-        let (id, mail, account) = (of("customerId"), of("email"), of("account"));
-        let mut admin = self.own().await;
-        let plant = admin.transaction().await.unwrap();
+    async fn seed(&self, subject: &Identifiers) {
+        let param = |name: &str| RedactedParam(subject.values(name).first().cloned().unwrap_or_default());
+        let (id, email, account) = (param("customerId"), param("email"), param("account"));
+        let mut admin = self.lock_admin_client().await;
+        let transaction = admin.transaction().await.unwrap();
         for sql in [
             "INSERT INTO shop.customers VALUES ($1::text::bigint, $2::text)",
             "INSERT INTO shop.orders (customer_id) SELECT $1::text::bigint FROM (SELECT $2::text) AS unused, generate_series(1, 3)",
@@ -403,15 +403,15 @@ impl World for Postgres {
              ('2010-01-01', $1::text::bigint, $2::text, 'nobody'), ('2030-01-01', $1::text::bigint, 'nobody', $2::text)",
             "INSERT INTO shop.newsletters (email) SELECT $2::text FROM (SELECT $1::text) AS unused",
         ] {
-            plant.execute(sql, &[&id, &mail]).await.unwrap();
+            transaction.execute(sql, &[&id, &email]).await.unwrap();
         }
         let sql = "INSERT INTO \"Profiles\" (\"Account\", \"Bio\") VALUES ($1::text::uuid, 'x')";
-        plant.execute(sql, &[&account]).await.unwrap();
-        plant.commit().await.unwrap();
+        transaction.execute(sql, &[&account]).await.unwrap();
+        transaction.commit().await.unwrap();
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let of = |name: &str| Quiet(person.values(name).first().cloned().unwrap_or_default());
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let param = |name: &str| RedactedParam(subject.values(name).first().cloned().unwrap_or_default());
         let sql = "SELECT (SELECT count(*) FROM shop.customers WHERE id::text = $1 OR email = $2) \
              + (SELECT count(*) FROM shop.orders WHERE customer_id::text = $1) \
              + (SELECT count(*) FROM shop.items WHERE customer_id::text = $1) \
@@ -419,16 +419,16 @@ impl World for Postgres {
              + (SELECT count(*) FROM shop.messages WHERE customer_id::text = $1 OR sender = $2 OR recipient = $2) \
              + (SELECT count(*) FROM \"Profiles\" WHERE \"Account\"::text = $3) \
              + (SELECT count(*) FROM shop.newsletters WHERE email = $2)";
-        let admin = self.own().await;
+        let admin = self.lock_admin_client().await;
         let row = admin
-            .query_one(sql, &[&of("customerId"), &of("email"), &of("account")])
+            .query_one(sql, &[&param("customerId"), &param("email"), &param("account")])
             .await
             .unwrap();
         usize::try_from(row.get::<_, i64>(0)).unwrap()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        let admin = self.own().await;
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        let admin = self.lock_admin_client().await;
         let sql = "SELECT format('SELECT %L || row_to_json(t)::text FROM %s AS t', c.oid::regclass || ' ', c.oid::regclass) \
              FROM pg_class AS c WHERE c.relkind = 'r' AND c.oid >= 16384";
         let mut lines = BTreeSet::new();
@@ -440,7 +440,7 @@ impl World for Postgres {
         lines
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         evidence.0["rows"]
             .as_object()
             .unwrap()
@@ -449,7 +449,7 @@ impl World for Postgres {
             .sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "'; DROP TABLE shop.customers; --",
             "' OR '1'='1",
@@ -479,16 +479,16 @@ impl World for Postgres {
         ]
         .iter()
         .enumerate()
-        .map(|(n, mail)| {
+        .map(|(n, email)| {
             let uuid = uuid::Uuid::from_u128(0x7301_9940_0000_4000_8000_0000_0001_0000 + n as u128);
             identifiers(&[
                 ("customerId", &format!("{}", 7_301_994_900 + n)),
                 (
                     "email",
                     &if n % 2 == 0 {
-                        (*mail).to_owned()
+                        (*email).to_owned()
                     } else {
-                        format!("{CANARY}{mail}")
+                        format!("{CANARY}{email}")
                     },
                 ),
                 ("account", &uuid.to_string()),
@@ -505,94 +505,94 @@ impl World for Postgres {
         self.server.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         self.server.stop();
     }
 
-    async fn up(&mut self) {
-        *self.own.get_mut() = None;
-        self.server.run().await;
-        self.server.sql("TRUNCATE shop.customers CASCADE").await;
+    async fn start_server(&mut self) {
+        *self.admin_client.get_mut() = None;
+        self.server.start_process().await;
+        self.server.execute("TRUNCATE shop.customers CASCADE").await;
     }
 
-    fn forge(&self) {
-        Authority::new().issue(self.tls.path(), ROLE);
+    fn break_credentials(&self) {
+        TestCa::new().write_tls_secret(self.tls_dir.path(), WORKER_ROLE);
     }
 
-    fn mend(&self) {
-        self.authority.issue(self.tls.path(), ROLE);
+    fn restore_credentials(&self) {
+        self.ca.write_tls_secret(self.tls_dir.path(), WORKER_ROLE);
     }
 
-    async fn poison(&self, person: &Identifiers) {
+    async fn block_erasure(&self, subject: &Identifiers) {
         let sql = "INSERT INTO shop.disputes VALUES ($1::text::bigint)";
-        let id = Quiet(person.values("customerId")[0].clone());
+        let id = RedactedParam(subject.values("customerId")[0].clone());
         self.server
-            .admin()
+            .connect_as_superuser()
             .await
             .execute(sql, &[&id])
             .await
             .unwrap();
     }
 
-    async fn cure(&self, _: &Identifiers) {
-        self.server.sql("DELETE FROM shop.disputes").await;
+    async fn unblock_erasure(&self, _: &Identifiers) {
+        self.server.execute("DELETE FROM shop.disputes").await;
     }
 
-    async fn lose(&self) -> Option<String> {
+    async fn drop_referenced_object(&self) -> Option<String> {
         self.server
-            .sql("ALTER TABLE shop.messages RENAME TO letters")
+            .execute("ALTER TABLE shop.messages RENAME TO letters")
             .await;
         Some("messages".into())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
-        let standby = Server::standby(&self.server, &self.authority).await;
-        standby.value("SELECT pg_wal_replay_pause()").await;
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
+        let standby = AppServer::start_standby(&self.server, &self.ca).await;
+        standby.query_value("SELECT pg_wal_replay_pause()").await;
         let database = self.database(&[&standby.address]);
         *self.standby.lock().unwrap() = Some(standby);
-        self.of(&target("app", Some(database), rules()), LIMITS)
+        self.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS)
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
         // Ignore the table name: the line has the partition's name, and the export has the parent
         // table's.
         let row = line.split_once(' ').unwrap().1;
-        matches!(piece, Piece::Record(_, record) if *record == serde_json::from_str::<Value>(row).unwrap())
+        matches!(item, ExportItem::Record(_, record) if *record == serde_json::from_str::<Value>(row).unwrap())
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        match trouble {
-            Trouble::ReadOnly => {
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        match fault {
+            InjectedFault::ReadOnly => {
                 let name = "default_transaction_read_only";
-                self.set(name, Some("on"), "on").await;
+                self.set_parameter(name, Some("on"), "on").await;
             }
-            Trouble::DiskFull => return self.fill().await,
-            Trouble::LimitReached => return false,
-            Trouble::Busy => {
-                let no_more = format!("ALTER ROLE \"{ROLE}\" CONNECTION LIMIT 0");
-                self.server.sql(&no_more).await;
-                self.end_sessions().await;
+            InjectedFault::DiskFull => return self.fill_disk().await,
+            InjectedFault::LimitReached => return false,
+            InjectedFault::Busy => {
+                let sql = format!("ALTER ROLE \"{WORKER_ROLE}\" CONNECTION LIMIT 0");
+                self.server.execute(&sql).await;
+                self.terminate_worker_sessions().await;
             }
         }
         true
     }
 
-    async fn relieve(&self, trouble: Trouble) {
-        match trouble {
-            Trouble::ReadOnly => {
+    async fn clear_fault(&self, fault: InjectedFault) {
+        match fault {
+            InjectedFault::ReadOnly => {
                 let name = "default_transaction_read_only";
-                self.set(name, None, "off").await;
+                self.set_parameter(name, None, "off").await;
             }
-            Trouble::DiskFull => self.volume.lock().unwrap().as_ref().unwrap().empty(),
-            Trouble::LimitReached => {}
-            Trouble::Busy => {
-                let again = format!("ALTER ROLE \"{ROLE}\" CONNECTION LIMIT -1");
-                self.server.sql(&again).await;
+            InjectedFault::DiskFull => self.volume.lock().unwrap().as_ref().unwrap().free_space(),
+            InjectedFault::LimitReached => {}
+            InjectedFault::Busy => {
+                let sql = format!("ALTER ROLE \"{WORKER_ROLE}\" CONNECTION LIMIT -1");
+                self.server.execute(&sql).await;
             }
         }
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
@@ -600,34 +600,34 @@ impl World for Postgres {
         self.server.kill();
     }
 
-    async fn revive(&self) {
-        *self.own.lock().await = None;
-        self.server.run().await;
+    async fn restart_after_kill(&self) {
+        *self.admin_client.lock().await = None;
+        self.server.start_process().await;
     }
 
-    async fn rotate(&self) -> bool {
+    async fn rotate_credentials(&self) -> bool {
         // The server trusts a different CA for clients from now on, but keeps its own certificate.
-        let other = Authority::new();
-        std::fs::write(self.server.path("tls").join("ca.crt"), &other.pem).unwrap();
-        other.issue(self.tls.path(), ROLE);
-        std::fs::write(self.tls.path().join("ca.crt"), &self.authority.pem).unwrap();
-        self.server.value("SELECT pg_reload_conf()").await;
+        let new_ca = TestCa::new();
+        std::fs::write(self.server.path("tls").join("ca.crt"), &new_ca.pem).unwrap();
+        new_ca.write_tls_secret(self.tls_dir.path(), WORKER_ROLE);
+        std::fs::write(self.tls_dir.path().join("ca.crt"), &self.ca.pem).unwrap();
+        self.server.query_value("SELECT pg_reload_conf()").await;
         let database = self.database(&[&self.server.address]);
-        until("the server trusts the new CA", async || {
-            let address = PgConnector::for_store(&database, ROLE, self.tls.path(), "world").unwrap();
-            address.connect_primary(LIMITS.connect).await.is_ok()
+        wait_until("the server trusts the new CA", async || {
+            let address = PgConnector::for_store(&database, WORKER_ROLE, self.tls_dir.path(), "world").unwrap();
+            address.connect_primary(TEST_LIMITS.connect).await.is_ok()
         })
         .await;
-        self.end_sessions().await;
+        self.terminate_worker_sessions().await;
         true
     }
 
-    async fn touch(&self, person: &Identifiers) -> bool {
-        let id = Quiet(person.values("customerId")[0].clone());
+    async fn modify_subject(&self, subject: &Identifiers) -> bool {
+        let id = RedactedParam(subject.values("customerId")[0].clone());
         let sql = "UPDATE shop.invoices SET address = 'elsewhere' WHERE customer_id::text = $1";
-        self.own().await.execute(sql, &[&id]).await.unwrap();
+        self.lock_admin_client().await.execute(sql, &[&id]).await.unwrap();
         let sql = "UPDATE shop.messages SET recipient = recipient WHERE customer_id::text = $1";
-        self.own().await.execute(sql, &[&id]).await.unwrap();
+        self.lock_admin_client().await.execute(sql, &[&id]).await.unwrap();
         true
     }
 }

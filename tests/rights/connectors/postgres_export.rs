@@ -9,24 +9,24 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::postgres::{Postgres, ROLE, rule, taken, world};
-use super::suite::{Piece, erased, export, exported, identifiers};
+use super::postgres::{PostgresFixture, WORKER_ROLE, rule, row_counts, postgres_with_schema};
+use super::suite::{ExportItem, erase_ok, export, export_ok, identifiers};
 
-fn id(value: &str) -> Identifiers {
+fn subject_with_id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
 }
 
-fn records(pieces: &[Piece]) -> Vec<(&str, &Value)> {
-    let records = pieces.iter().filter_map(|piece| match piece {
-        Piece::Record(collection, record) => Some((collection.as_str(), record)),
-        Piece::File(..) => None,
+fn records(items: &[ExportItem]) -> Vec<(&str, &Value)> {
+    let records = items.iter().filter_map(|item| match item {
+        ExportItem::Record(collection, record) => Some((collection.as_str(), record)),
+        ExportItem::File(..) => None,
     });
     records.collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_value_is_changed_silently() {
-    let w = world(
+async fn exports_values_without_loss() {
+    let fixture = postgres_with_schema(
         "CREATE TYPE mood AS ENUM ('fine'); CREATE DOMAIN picture AS bytea; \
          CREATE TABLE thing (customer text, t text, r text, \"o\"\"k\" int, price numeric(9,2), long numeric, no numeric, \
            big bigint, ratio float8, endless float8, photo bytea, own picture, doc json, docs jsonb, nil jsonb, missing text, \
@@ -41,9 +41,9 @@ async fn no_value_is_changed_silently() {
          ALTER DATABASE app SET DateStyle = 'German'; ALTER DATABASE app SET TimeZone = 'Asia/Tokyo'",
     )
     .await;
-    let c = w.by(vec![rule("thing", "customer", "id", &[])]);
-    let (evidence, pieces) = exported(&*c, &id("eva")).await;
-    assert_eq!(taken(&evidence), ["thing 1"]);
+    let connector = fixture.connector_for_rules(vec![rule("thing", "customer", "id", &[])]);
+    let (evidence, items) = export_ok(&*connector, &subject_with_id("eva")).await;
+    assert_eq!(row_counts(&evidence), ["thing 1"]);
     let expected = json!({
         "customer": "eva", "t": "text", "r": "\\\r\n\u{1}\"é😀", "o\"k": 1, "price": "19.90",
         "long": "12345678901234567890.123", "no": "NaN", "big": i64::MAX, "double_big": i64::MAX / 2,
@@ -53,8 +53,8 @@ async fn no_value_is_changed_silently() {
         "tags": ["a", null, "b,c"], "mood": "fine", "padded": "ab   ",
         "stay": "[2020-02-01,2020-03-01)",
     });
-    let [("thing", row)] = records(&pieces)[..] else {
-        panic!("{pieces:?}");
+    let [("thing", row)] = records(&items)[..] else {
+        panic!("{items:?}");
     };
     for (name, value) in expected.as_object().unwrap() {
         assert_eq!(row[name], *value, "{name}");
@@ -63,8 +63,8 @@ async fn no_value_is_changed_silently() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_values_are_files_of_their_own() {
-    let w = world(
+async fn exports_large_values_as_separate_files() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE photo (id int, customer text, image bytea, story text, doc jsonb); \
          INSERT INTO photo VALUES \
            (1, 'eva', decode(repeat('00ff10', 3000000), 'hex'), repeat('é😀a', 900000), '{}'), \
@@ -75,34 +75,34 @@ async fn long_values_are_files_of_their_own() {
            FROM generate_series(1, 40000) AS n",
     )
     .await;
-    let c = w.by(vec![rule("photo", "customer", "id", &[])]);
-    let (evidence, pieces) = exported(&*c, &id("eva")).await;
-    assert_eq!(taken(&evidence), ["photo 3"]);
-    let records = records(&pieces);
-    let file = |value: &Value| {
-        let wanted = value["file"].as_str().unwrap();
-        let mut files = pieces.iter().filter_map(|piece| match piece {
-            Piece::File(name, bytes) if name == wanted => Some(bytes),
+    let connector = fixture.connector_for_rules(vec![rule("photo", "customer", "id", &[])]);
+    let (evidence, items) = export_ok(&*connector, &subject_with_id("eva")).await;
+    assert_eq!(row_counts(&evidence), ["photo 3"]);
+    let records = records(&items);
+    let file_content = |value: &Value| {
+        let file_name = value["file"].as_str().unwrap();
+        let mut files = items.iter().filter_map(|item| match item {
+            ExportItem::File(name, bytes) if name == file_name => Some(bytes),
             _ => None,
         });
-        let found = files.next().unwrap();
-        assert!(files.next().is_none(), "{wanted} was exported twice");
-        found
+        let content = files.next().unwrap();
+        assert!(files.next().is_none(), "{file_name} was exported twice");
+        content
     };
     for (_, record) in &records {
         match record["id"].as_i64() {
             Some(1) => {
-                assert_eq!(*file(&record["image"]), [0, 0xff, 0x10].repeat(3_000_000));
-                assert_eq!(*file(&record["story"]), "é😀a".repeat(900_000).into_bytes());
+                assert_eq!(*file_content(&record["image"]), [0, 0xff, 0x10].repeat(3_000_000));
+                assert_eq!(*file_content(&record["story"]), "é😀a".repeat(900_000).into_bytes());
                 assert_eq!(record["doc"], json!({}));
             }
             Some(2) => {
                 assert_eq!(record["image"], json!({"base64": "AA=="}));
                 let text = format!("\"{}\"", "\\\"".repeat(3_000_000));
-                assert_eq!(*file(&record["doc"]), text.into_bytes());
+                assert_eq!(*file_content(&record["doc"]), text.into_bytes());
             }
             Some(4) => {
-                assert_eq!(file(&record["image"]).len(), 64 * 40_000);
+                assert_eq!(file_content(&record["image"]).len(), 64 * 40_000);
                 assert_eq!(record["story"], Value::Null);
             }
             other => panic!("{other:?}"),
@@ -111,18 +111,18 @@ async fn long_values_are_files_of_their_own() {
     assert_eq!(records.len(), 3);
 }
 
-fn follow(table: &str, column: &str, other: &str, clear: &[&str]) -> TableErasure {
+fn follow_rule(table: &str, column: &str, parent: &str, clear_columns: &[&str]) -> TableErasure {
     TableErasure {
         table: table.into(),
-        follow: [(column.to_owned(), other.to_owned())].into(),
-        clear_columns: clear.iter().map(|c| (*c).to_owned()).collect(),
+        follow: [(column.to_owned(), parent.to_owned())].into(),
+        clear_columns: clear_columns.iter().map(|name| (*name).to_owned()).collect(),
         ..TableErasure::default()
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_are_found_as_they_are_erased() {
-    let w = world(
+async fn export_selects_same_rows_as_erasure() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE person (id int PRIMARY KEY, mail text, name text); \
          CREATE TABLE booking (id int PRIMARY KEY, person int REFERENCES person, guest text, seller int REFERENCES person); \
          CREATE TABLE ticket (id int PRIMARY KEY, booking int REFERENCES booking); \
@@ -135,28 +135,28 @@ async fn rows_are_found_as_they_are_erased() {
          GRANT SELECT ON names TO \"rights-w-worker\"",
     )
     .await;
-    let mut person = rule("person", "mail", "mail", &[]);
-    person.compare =
+    let mut person_rule = rule("person", "mail", "mail", &[]);
+    person_rule.compare =
         serde_json::from_value(json!([{"column": "mail", "like": "AnyCase"}])).unwrap();
     let rules = vec![
-        person,
-        follow("booking", "person", "person", &[]),
+        person_rule,
+        follow_rule("booking", "person", "person", &[]),
         rule("booking", "guest", "mail", &[]),
-        follow("booking", "seller", "person", &["seller"]),
-        follow("ticket", "booking", "booking", &[]),
+        follow_rule("booking", "seller", "person", &["seller"]),
+        follow_rule("ticket", "booking", "booking", &[]),
         rule("invoice", "person", "id", &["name"]),
         rule("names", "id", "id", &[]),
     ];
     let eva = identifiers(&[("id", "1"), ("mail", " EVA@x.org")]);
-    let c = w.by(rules);
-    let (evidence, pieces) = exported(&*c, &eva).await;
-    let mut found: Vec<String> = records(&pieces)
+    let connector = fixture.connector_for_rules(rules);
+    let (evidence, items) = export_ok(&*connector, &eva).await;
+    let mut rows: Vec<String> = records(&items)
         .iter()
         .map(|(collection, record)| format!("{collection} {record}"))
         .collect();
-    found.sort_unstable();
+    rows.sort_unstable();
     assert_eq!(
-        found,
+        rows,
         [
             // For Bob's bookings, the export shows only that Eva was the seller.
             r#"booking {"guest":"eva@x.org","id":1,"person":1,"seller":2}"#,
@@ -172,24 +172,24 @@ async fn rows_are_found_as_they_are_erased() {
         ]
     );
     assert_eq!(
-        taken(&evidence),
+        row_counts(&evidence),
         ["booking 4", "invoice 2", "names 1", "person 1", "ticket 1"]
     );
 }
 
 /// An export writer that replaces all rows of the database when it receives the first record.
-struct Meddler<'w> {
-    world: &'w Postgres,
-    records: AtomicUsize,
+struct MutatingWriter<'w> {
+    fixture: &'w PostgresFixture,
+    record_count: AtomicUsize,
 }
 
-impl ExportWriter for Meddler<'_> {
+impl ExportWriter for MutatingWriter<'_> {
     fn write_record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
         async {
-            if self.records.fetch_add(1, Ordering::Relaxed) == 0 {
-                self.world
+            if self.record_count.fetch_add(1, Ordering::Relaxed) == 0 {
+                self.fixture
                     .server
-                    .sql("DELETE FROM a; DELETE FROM b; INSERT INTO b SELECT 'eva' FROM generate_series(1, 50)")
+                    .execute("DELETE FROM a; DELETE FROM b; INSERT INTO b SELECT 'eva' FROM generate_series(1, 50)")
                     .await;
             }
             Ok(())
@@ -207,43 +207,43 @@ impl ExportWriter for Meddler<'_> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_tables_are_read_as_they_were_at_one_moment() {
-    let w = world(
+async fn export_reads_all_tables_from_one_snapshot() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE a (customer text); CREATE TABLE b (customer text); \
          INSERT INTO a SELECT 'eva' FROM generate_series(1, 100); INSERT INTO b SELECT 'eva' FROM generate_series(1, 20)",
     )
     .await;
-    let c = w.by(vec![
+    let connector = fixture.connector_for_rules(vec![
         rule("a", "customer", "id", &[]),
         rule("b", "customer", "id", &[]),
     ]);
-    let mut meddler = Meddler {
-        world: &w,
-        records: AtomicUsize::new(0),
+    let mut writer = MutatingWriter {
+        fixture: &fixture,
+        record_count: AtomicUsize::new(0),
     };
-    let eva = id("eva");
+    let eva = subject_with_id("eva");
     let subject = Subject { identifiers: &eva };
-    let evidence = c.export(subject, &mut meddler).await.unwrap();
-    assert_eq!(taken(&evidence), ["a 100", "b 20"]);
-    assert_eq!(meddler.records.into_inner(), 120);
-    assert_eq!(taken(&erased(&*c, &[eva]).await[0]), ["b 50"]);
+    let evidence = connector.export(subject, &mut writer).await.unwrap();
+    assert_eq!(row_counts(&evidence), ["a 100", "b 20"]);
+    assert_eq!(writer.record_count.into_inner(), 120);
+    assert_eq!(row_counts(&erase_ok(&*connector, &[eva]).await[0]), ["b 50"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_column_that_may_not_be_read_isnt_left_out() {
-    let w = world("CREATE TABLE secret (customer text, note text)").await;
+async fn export_fails_on_unreadable_column() {
+    let fixture = postgres_with_schema("CREATE TABLE secret (customer text, note text)").await;
     let grants = format!(
-        "REVOKE SELECT ON secret FROM \"{ROLE}\"; GRANT SELECT (customer) ON secret TO \"{ROLE}\""
+        "REVOKE SELECT ON secret FROM \"{WORKER_ROLE}\"; GRANT SELECT (customer) ON secret TO \"{WORKER_ROLE}\""
     );
-    w.server.sql(&grants).await;
-    let c = w.by(vec![rule("secret", "customer", "id", &[])]);
-    erased(&*c, &[id("eva")]).await;
-    let (answer, _) = export(&*c, &id("eva"), usize::MAX).await;
-    let failure = answer.unwrap_err();
+    fixture.server.execute(&grants).await;
+    let connector = fixture.connector_for_rules(vec![rule("secret", "customer", "id", &[])]);
+    erase_ok(&*connector, &[subject_with_id("eva")]).await;
+    let (result, _) = export(&*connector, &subject_with_id("eva"), usize::MAX).await;
+    let failure = result.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("secret.note"), "{failure}");
     // The rule check reports the column before any request arrives.
-    let findings = c.check().await.unwrap();
-    let told = |f: &&Finding| f.severity == Severity::Advice && f.detail.contains("secret.note");
-    assert_eq!(findings.iter().filter(told).count(), 1, "{findings:?}");
+    let findings = connector.check().await.unwrap();
+    let mentions_column = |f: &&Finding| f.severity == Severity::Advice && f.detail.contains("secret.note");
+    assert_eq!(findings.iter().filter(mentions_column).count(), 1, "{findings:?}");
 }

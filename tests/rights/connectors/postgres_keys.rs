@@ -7,43 +7,43 @@ use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::{ConnectorLimits, Presence, FailureReason};
 use domicile::ledger::model::{Identifiers, Severity};
 
-use super::postgres::{Postgres, rule, taken, target, world};
-use super::suite::{LIMITS, World, erase, erased, identifiers, probe, proven};
-use crate::servers::until;
+use super::postgres::{PostgresFixture, rule, row_counts, target, postgres_with_schema};
+use super::suite::{TEST_LIMITS, TargetFixture, erase, erase_ok, identifiers, probe, assert_absent};
+use crate::servers::wait_until;
 
-fn id(value: &str) -> Identifiers {
+fn subject_with_id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
 }
 
 /// Builds a rule for the rows of `table` that refer to the subject's rows in `parent`.
-fn following(table: &str, column: &str, followed: &str) -> TableErasure {
+fn follow_rule(table: &str, column: &str, parent: &str) -> TableErasure {
     TableErasure {
         table: table.into(),
-        follow: [(column.to_owned(), followed.to_owned())].into(),
+        follow: [(column.to_owned(), parent.to_owned())].into(),
         ..TableErasure::default()
     }
 }
 
 /// Erases subject 1 and asserts that subject 2 remains. Each subject must have one row in the table
 /// of every rule.
-async fn one_of_two(w: &Postgres, rules: Vec<TableErasure>) {
-    let (tables, before) = (rules.len(), w.everything().await.len());
-    let c = w.by(rules);
-    let evidence = erased(&*c, &[id("1")]).await;
-    assert_eq!(taken(&evidence[0]).len(), tables, "{evidence:?}");
-    proven(&*c, &[id("1")], &evidence).await;
-    let left = w.everything().await;
-    assert_eq!(left.len(), before - tables, "{left:?}");
-    assert!(left.iter().all(|l| !l.contains("Eva")), "{left:?}");
-    let seen = probe(&*c, &[id("2")], &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
+async fn assert_erases_only_first_subject(fixture: &PostgresFixture, rules: Vec<TableErasure>) {
+    let (table_count, before) = (rules.len(), fixture.dump_contents().await.len());
+    let connector = fixture.connector_for_rules(rules);
+    let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
+    assert_eq!(row_counts(&evidence[0]).len(), table_count, "{evidence:?}");
+    assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
+    let remaining = fixture.dump_contents().await;
+    assert_eq!(remaining.len(), before - table_count, "{remaining:?}");
+    assert!(remaining.iter().all(|line| !line.contains("Eva")), "{remaining:?}");
+    let presences = probe(&*connector, &[subject_with_id("2")], &[]).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
 }
 
 /// Both rows of a foreign key cycle are deleted, for every `ON DELETE` action and either order of
 /// the rules.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_of_every_kind_in_circles() {
-    let w = world("").await;
+async fn erases_foreign_key_cycle_with_any_on_delete_action() {
+    let fixture = postgres_with_schema("").await;
     for action in [
         "NO ACTION",
         "RESTRICT",
@@ -52,8 +52,8 @@ async fn keys_of_every_kind_in_circles() {
         "SET DEFAULT",
         "NO ACTION DEFERRABLE INITIALLY DEFERRED",
     ] {
-        w.server
-            .sql(&format!(
+        fixture.server
+            .execute(&format!(
                 "DROP TABLE IF EXISTS buyer, purchase CASCADE; \
                  CREATE TABLE buyer (id int PRIMARY KEY, name text, main int); \
                  CREATE TABLE purchase (id int PRIMARY KEY, buyer int REFERENCES buyer ON DELETE {action}, name text); \
@@ -67,37 +67,37 @@ async fn keys_of_every_kind_in_circles() {
             rule("buyer", "id", "id", &[]),
             rule("purchase", "buyer", "id", &[]),
         ];
-        one_of_two(&w, rules.to_vec()).await;
-        w.server
-            .sql(
+        assert_erases_only_first_subject(&fixture, rules.to_vec()).await;
+        fixture.server
+            .execute(
                 "ALTER TABLE buyer DISABLE TRIGGER ALL; INSERT INTO buyer VALUES (1, 'Eva', 11); \
                  INSERT INTO purchase VALUES (11, 1, 'Eva'); ALTER TABLE buyer ENABLE TRIGGER ALL",
             )
             .await;
-        one_of_two(&w, rules.into_iter().rev().collect()).await;
+        assert_erases_only_first_subject(&fixture, rules.into_iter().rev().collect()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_of_somebody_else_that_refers_is_said() {
-    let w = world(
+async fn reports_blocking_reference_from_another_subject() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE self (id int PRIMARY KEY, boss int REFERENCES self); INSERT INTO self VALUES (1, 1), (2, 1)",
     )
     .await;
-    let c = w.by(vec![rule("self", "id", "id", &[])]);
-    let answers = erase(&*c, &[id("1"), id("3")]).await.unwrap();
-    let failure = answers[0].as_ref().unwrap_err();
+    let connector = fixture.connector_for_rules(vec![rule("self", "id", "id", &[])]);
+    let results = erase(&*connector, &[subject_with_id("1"), subject_with_id("3")]).await.unwrap();
+    let failure = results[0].as_ref().unwrap_err();
     assert!(
         failure.reason == FailureReason::Refused && failure.detail.contains("public.self"),
         "{failure}"
     );
     assert!(!failure.maybe_applied);
-    assert!(answers[1].is_ok());
-    let evidence = erased(&*c, &[id("1"), id("2")]).await;
-    assert_eq!(evidence.iter().map(Postgres::removed).sum::<u64>(), 2);
+    assert!(results[1].is_ok());
+    let evidence = erase_ok(&*connector, &[subject_with_id("1"), subject_with_id("2")]).await;
+    assert_eq!(evidence.iter().map(PostgresFixture::removed_count).sum::<u64>(), 2);
 }
 
-const JOURNEYS: &str = "CREATE TABLE client (id int PRIMARY KEY, name text); \
+const BOOKING_SCHEMA: &str = "CREATE TABLE client (id int PRIMARY KEY, name text); \
     CREATE TABLE booking (id int PRIMARY KEY, client int REFERENCES client, name text); \
     CREATE TABLE ticket (id int PRIMARY KEY, booking int REFERENCES booking ON DELETE SET NULL, name text); \
     CREATE TABLE seat (ticket int, name text); \
@@ -105,39 +105,39 @@ const JOURNEYS: &str = "CREATE TABLE client (id int PRIMARY KEY, name text); \
     INSERT INTO ticket VALUES (21, 11, 'Eva'), (22, 12, 'Bob'); INSERT INTO seat VALUES (21, 'Eva'), (22, 'Bob')";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_that_only_a_join_leads_to() {
-    let w = world(JOURNEYS).await;
+async fn erases_rows_reachable_only_by_join() {
+    let fixture = postgres_with_schema(BOOKING_SCHEMA).await;
     // `seat` has no foreign key, so its rule joins on the primary key of `ticket`.
     let rules = vec![
-        following("seat", "ticket", "ticket"),
+        follow_rule("seat", "ticket", "ticket"),
         rule("client", "id", "id", &[]),
         rule("booking", "client", "id", &[]),
-        following("ticket", "booking", "public.booking"),
+        follow_rule("ticket", "booking", "public.booking"),
     ];
-    one_of_two(&w, rules).await;
+    assert_erases_only_first_subject(&fixture, rules).await;
 }
 
 /// A kept row is still followed to its child rows, even if an earlier erasure already cleared it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_kept_still_leads_to_what_goes() {
-    let w = world(JOURNEYS).await;
+async fn follows_cleared_row_to_child_rows() {
+    let fixture = postgres_with_schema(BOOKING_SCHEMA).await;
     let booking = rule("booking", "client", "id", &["name"]);
-    let c = w.by(vec![booking, following("ticket", "booking", "booking")]);
-    let evidence = erased(&*c, &[id("1")]).await;
-    assert_eq!(taken(&evidence[0]), ["booking 1", "ticket 1"]);
-    proven(&*c, &[id("1")], &evidence).await;
-    w.server
-        .sql("INSERT INTO ticket VALUES (23, 11, 'Eva')")
+    let connector = fixture.connector_for_rules(vec![booking, follow_rule("ticket", "booking", "booking")]);
+    let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
+    assert_eq!(row_counts(&evidence[0]), ["booking 1", "ticket 1"]);
+    assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
+    fixture.server
+        .execute("INSERT INTO ticket VALUES (23, 11, 'Eva')")
         .await;
-    let seen = probe(&*c, &[id("1")], &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
-    let evidence = erased(&*c, &[id("1")]).await;
-    assert_eq!(taken(&evidence[0]), ["ticket 1"]);
+    let presences = probe(&*connector, &[subject_with_id("1")], &evidence).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
+    let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
+    assert_eq!(row_counts(&evidence[0]), ["ticket 1"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_of_two_columns_leads_to_nobody_else() {
-    let w = world(
+async fn follow_requires_all_columns_of_composite_key() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE sale (shop int, id int, client int, name text, PRIMARY KEY (shop, id)) PARTITION BY LIST (shop); \
          CREATE TABLE sale_1 PARTITION OF sale FOR VALUES IN (1); \
          CREATE TABLE sale_2 PARTITION OF sale FOR VALUES IN (2); \
@@ -146,46 +146,46 @@ async fn a_key_of_two_columns_leads_to_nobody_else() {
     )
     .await;
     let sale = rule("sale", "client", "id", &[]);
-    let c = w.by(vec![sale.clone(), following("line", "sale", "sale")]);
-    let failure = erase(&*c, &[id("1")]).await.unwrap_err();
+    let connector = fixture.connector_for_rules(vec![sale.clone(), follow_rule("line", "sale", "sale")]);
+    let failure = erase(&*connector, &[subject_with_id("1")]).await.unwrap_err();
     assert!(
         failure.detail.contains("key (shop, sale) in `follow`"),
         "{failure}"
     );
-    let mut both = following("line", "sale", "sale");
-    both.follow.insert("shop".into(), "sale".into());
-    one_of_two(&w, vec![sale, both]).await;
+    let mut composite_rule = follow_rule("line", "sale", "sale");
+    composite_rule.follow.insert("shop".into(), "sale".into());
+    assert_erases_only_first_subject(&fixture, vec![sale, composite_rule]).await;
 }
 
 /// Booking IDs overlap with the IDs of other clients, so a join to the wrong table would erase
 /// their rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_is_followed_to_where_it_leads() {
-    let w = world(JOURNEYS).await;
-    w.server
-        .sql("UPDATE booking SET client = 3 - client; INSERT INTO client VALUES (11, 'Cyd')")
+async fn rejects_follow_to_table_that_key_does_not_reference() {
+    let fixture = postgres_with_schema(BOOKING_SCHEMA).await;
+    fixture.server
+        .execute("UPDATE booking SET client = 3 - client; INSERT INTO client VALUES (11, 'Cyd')")
         .await;
-    let before = w.everything().await;
-    let c = w.by(vec![
+    let before = fixture.dump_contents().await;
+    let connector = fixture.connector_for_rules(vec![
         rule("client", "id", "id", &[]),
         rule("booking", "client", "id", &[]),
-        following("ticket", "booking", "client"),
+        follow_rule("ticket", "booking", "client"),
     ]);
-    let failure = erase(&*c, &[id("11")]).await.unwrap_err();
+    let failure = erase(&*connector, &[subject_with_id("11")]).await.unwrap_err();
     assert!(
         failure
             .detail
             .contains("ticket.booking refers to booking, not to client"),
         "{failure}"
     );
-    assert_eq!(w.everything().await, before);
+    assert_eq!(fixture.dump_contents().await, before);
 }
 
 /// The rules that the coverage scan suggests remove references to the subject from other subjects'
 /// rows, and keep those rows and their children.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_of_others_only_let_go() {
-    let w = world(
+async fn suggested_rules_only_clear_references_in_other_subjects_rows() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE buyer (id int PRIMARY KEY, name text); CREATE TABLE seller (id int PRIMARY KEY, name text); \
          CREATE TABLE purchase (id int PRIMARY KEY, buyer int REFERENCES buyer, seller int REFERENCES seller, \
            again int REFERENCES purchase ON DELETE RESTRICT); \
@@ -199,51 +199,51 @@ async fn rows_of_others_only_let_go() {
         rule("buyer", "id", "buyerId", &[]),
         rule("seller", "id", "sellerId", &[]),
         rule("purchase", "buyer", "buyerId", &[]),
-        following("line", "purchase", "purchase"),
+        follow_rule("line", "purchase", "purchase"),
     ];
-    let fails = async |rules: &[TableErasure]| -> Vec<String> {
-        let findings = w.by(rules.to_vec()).check().await.unwrap();
-        let fails = findings.into_iter().filter(|f| f.severity == Severity::Blocking);
-        fails.map(|f| f.detail).collect()
+    let errors = async |rules: &[TableErasure]| -> Vec<String> {
+        let findings = fixture.connector_for_rules(rules.to_vec()).check().await.unwrap();
+        let errors = findings.into_iter().filter(|f| f.severity == Severity::Blocking);
+        errors.map(|f| f.detail).collect()
     };
-    let person =
+    let subject_with_ids =
         |buyer: &str, seller: &str| identifiers(&[("buyerId", buyer), ("sellerId", seller)]);
-    let answers = erase(&*w.by(rules.clone()), &[person("0", "7")])
+    let results = erase(&*fixture.connector_for_rules(rules.clone()), &[subject_with_ids("0", "7")])
         .await
         .unwrap();
-    assert_eq!(answers[0].as_ref().unwrap_err().reason, FailureReason::Refused);
-    let told = fails(&rules).await;
-    assert_eq!(told.len(), 2, "{told:?}");
+    assert_eq!(results[0].as_ref().unwrap_err().reason, FailureReason::Refused);
+    let details = errors(&rules).await;
+    assert_eq!(details.len(), 2, "{details:?}");
     for (column, table) in [("again", "purchase"), ("seller", "seller")] {
         let advice = format!("follow: {{{column}: {table}}} and clearColumns: [{column}]");
         assert!(
-            told.iter().any(|t| t.contains(&advice)),
-            "{advice}: {told:?}"
+            details.iter().any(|detail| detail.contains(&advice)),
+            "{advice}: {details:?}"
         );
-        let mut others = following("purchase", column, table);
-        others.clear_columns = vec![column.to_owned()];
-        rules.push(others);
+        let mut clear_reference = follow_rule("purchase", column, table);
+        clear_reference.clear_columns = vec![column.to_owned()];
+        rules.push(clear_reference);
     }
-    assert_eq!(fails(&rules).await, [""; 0]);
-    let c = w.by(rules);
-    let left = "SELECT string_agg(concat_ws('-', p.id, p.seller, p.again, l.name), ' ' ORDER BY p.id) \
+    assert_eq!(errors(&rules).await, [""; 0]);
+    let connector = fixture.connector_for_rules(rules);
+    let remaining_sql = "SELECT string_agg(concat_ws('-', p.id, p.seller, p.again, l.name), ' ' ORDER BY p.id) \
                 FROM purchase AS p JOIN line AS l ON l.purchase = p.id";
-    for (one, expected) in [
-        (person("0", "7"), "11-Tea 12-11-Cup 13-8-12-Pot"),
-        (person("1", "0"), "12-Cup 13-8-12-Pot"),
+    for (subject, expected) in [
+        (subject_with_ids("0", "7"), "11-Tea 12-11-Cup 13-8-12-Pot"),
+        (subject_with_ids("1", "0"), "12-Cup 13-8-12-Pot"),
     ] {
-        let people = [one];
-        let evidence = erased(&*c, &people).await;
-        proven(&*c, &people, &evidence).await;
-        assert_eq!(w.server.value(left).await, expected);
+        let subjects = [subject];
+        let evidence = erase_ok(&*connector, &subjects).await;
+        assert_absent(&*connector, &subjects, &evidence).await;
+        assert_eq!(fixture.server.query_value(remaining_sql).await, expected);
     }
 }
 
 /// Purchases are kept with the buyer cleared. The erasure deletes deliveries of the subject's
 /// purchases, but not those of the subject's sales.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_seller_has_no_deliveries() {
-    let w = world(
+async fn keeps_deliveries_of_purchases_that_subject_only_sold() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE person (id int PRIMARY KEY, name text); \
          CREATE TABLE purchase (id int PRIMARY KEY, buyer int, seller int REFERENCES person); \
          CREATE TABLE delivery (purchase int REFERENCES purchase, name text); \
@@ -251,102 +251,102 @@ async fn a_seller_has_no_deliveries() {
          INSERT INTO delivery VALUES (11, 'Eva'), (12, 'Bob')",
     )
     .await;
-    let mut sold = following("purchase", "seller", "person");
-    sold.clear_columns = vec!["seller".to_owned()];
-    let c = w.by(vec![
+    let mut seller_rule = follow_rule("purchase", "seller", "person");
+    seller_rule.clear_columns = vec!["seller".to_owned()];
+    let connector = fixture.connector_for_rules(vec![
         rule("person", "id", "id", &[]),
         rule("purchase", "buyer", "id", &["buyer"]),
-        sold,
-        following("delivery", "purchase", "purchase"),
+        seller_rule,
+        follow_rule("delivery", "purchase", "purchase"),
     ]);
-    let evidence = erased(&*c, &[id("1")]).await;
-    proven(&*c, &[id("1")], &evidence).await;
-    let left = "SELECT string_agg(name, ' ') FROM delivery";
-    assert_eq!(w.server.value(left).await, "Bob");
+    let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
+    assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
+    let remaining_sql = "SELECT string_agg(name, ' ') FROM delivery";
+    assert_eq!(fixture.server.query_value(remaining_sql).await, "Bob");
 }
 
 /// If a trigger keeps a row while its parent is deleted, no later erasure or probe could find that
 /// row.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_that_nothing_would_lead_to_any_more_isnt_left_behind() {
-    let w = world(&format!(
-        "{JOURNEYS}; CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
+async fn rolls_back_if_trigger_would_orphan_followed_row() {
+    let fixture = postgres_with_schema(&format!(
+        "{BOOKING_SCHEMA}; CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'; \
          CREATE TRIGGER keep BEFORE DELETE ON ticket FOR EACH ROW WHEN (OLD.id = 21) EXECUTE FUNCTION keep()"
     ))
     .await;
     let mut rules = vec![
         rule("client", "id", "id", &[]),
         rule("booking", "client", "id", &[]),
-        following("ticket", "booking", "booking"),
+        follow_rule("ticket", "booking", "booking"),
     ];
     for _ in 0..2 {
-        let before = w.everything().await;
-        let c = w.by(rules.clone());
-        let answers = erase(&*c, &[id("1"), id("3")]).await.unwrap();
-        let failure = answers[0].as_ref().unwrap_err();
+        let before = fixture.dump_contents().await;
+        let connector = fixture.connector_for_rules(rules.clone());
+        let results = erase(&*connector, &[subject_with_id("1"), subject_with_id("3")]).await.unwrap();
+        let failure = results[0].as_ref().unwrap_err();
         assert_eq!(failure.reason, FailureReason::StillThere);
         assert!(
             failure.detail.contains("rows of ticket were not erased"),
             "{failure}"
         );
-        assert!(answers[1].is_ok(), "other subjects are unaffected");
-        assert_eq!(w.everything().await, before, "the erasure is atomic");
+        assert!(results[1].is_ok(), "other subjects are unaffected");
+        assert_eq!(fixture.dump_contents().await, before, "the erasure is atomic");
         // Repeat with two rules for the table.
         rules.push(rule("ticket", "name", "id", &[]));
     }
-    w.server.sql("DROP TRIGGER keep ON ticket").await;
-    let c = w.by(rules);
-    let evidence = erased(&*c, &[id("1")]).await;
-    assert_eq!(taken(&evidence[0]), ["booking 1", "client 1", "ticket 1"]);
-    proven(&*c, &[id("1")], &evidence).await;
+    fixture.server.execute("DROP TRIGGER keep ON ticket").await;
+    let connector = fixture.connector_for_rules(rules);
+    let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
+    assert_eq!(row_counts(&evidence[0]), ["booking 1", "client 1", "ticket 1"]);
+    assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
 }
 
 /// Another session updates a row while the erasure waits for its lock. The row still belongs to the
 /// subject, and skipping it would make it unreachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_followed_row_that_is_changed_meanwhile_goes_all_the_same() {
-    let w = world(JOURNEYS).await;
+async fn erases_followed_row_that_is_updated_concurrently() {
+    let fixture = postgres_with_schema(BOOKING_SCHEMA).await;
     let rules = vec![
         rule("booking", "client", "id", &[]),
-        following("ticket", "booking", "booking"),
+        follow_rule("ticket", "booking", "booking"),
         rule("ticket", "name", "id", &[]),
     ];
     let limits = ConnectorLimits {
         lock: Duration::from_secs(20),
         response: Duration::from_secs(30),
-        ..LIMITS
+        ..TEST_LIMITS
     };
-    let database = w.database(&[&w.server.address]);
-    let c = w.of(&target("app", Some(database), rules), limits);
-    let mut admin = w.server.admin().await;
-    let change = admin.transaction().await.unwrap();
-    let written = "UPDATE ticket SET name = 'Eve' WHERE id = 21";
-    change.batch_execute(written).await.unwrap();
-    let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-    let people = [id("1")];
-    let (evidence, ()) = tokio::join!(erased(&*c, &people), async {
-        until("the erasure waits for the lock", async || {
-            w.server.value(waits).await == "1"
+    let database = fixture.database(&[&fixture.server.address]);
+    let connector = fixture.connector_for_target(&target("app", Some(database), rules), limits);
+    let mut admin = fixture.server.connect_as_superuser().await;
+    let transaction = admin.transaction().await.unwrap();
+    let update_sql = "UPDATE ticket SET name = 'Eve' WHERE id = 21";
+    transaction.batch_execute(update_sql).await.unwrap();
+    let lock_waiters_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+    let subjects = [subject_with_id("1")];
+    let (evidence, ()) = tokio::join!(erase_ok(&*connector, &subjects), async {
+        wait_until("the erasure waits for the lock", async || {
+            fixture.server.query_value(lock_waiters_sql).await == "1"
         })
         .await;
-        change.commit().await.unwrap();
+        transaction.commit().await.unwrap();
     });
-    assert_eq!(taken(&evidence[0]), ["booking 1", "ticket 1"]);
-    proven(&*c, &people, &evidence).await;
-    let tickets = "SELECT string_agg(id::text, ' ') FROM ticket";
-    assert_eq!(w.server.value(tickets).await, "22");
+    assert_eq!(row_counts(&evidence[0]), ["booking 1", "ticket 1"]);
+    assert_absent(&*connector, &subjects, &evidence).await;
+    let tickets_sql = "SELECT string_agg(id::text, ' ') FROM ticket";
+    assert_eq!(fixture.server.query_value(tickets_sql).await, "22");
 }
 
 /// A `BEFORE DELETE` trigger decrements a counter in the parent row, or deletes the child rows.
 /// Either conflicts with a statement that deletes both rows, if the trigger reaches the other row
 /// first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn triggers_that_change_what_goes_as_well() {
-    let tables = "DROP TABLE IF EXISTS parent, child; CREATE TABLE parent (id int PRIMARY KEY, name text, children int); \
+async fn handles_triggers_that_modify_rows_being_erased() {
+    let schema = "DROP TABLE IF EXISTS parent, child; CREATE TABLE parent (id int PRIMARY KEY, name text, children int); \
          CREATE TABLE child (id int, parent int REFERENCES parent, name text); \
          INSERT INTO parent VALUES (1, 'Eva', 1), (2, 'Bob', 1); INSERT INTO child VALUES (11, 1, 'Eva'), (12, 2, 'Bob'); \
          GRANT SELECT, UPDATE, DELETE ON parent, child TO \"rights-w-worker\"";
-    let w = world(
+    let fixture = postgres_with_schema(
         "CREATE FUNCTION count_down() RETURNS trigger LANGUAGE plpgsql AS \
            'BEGIN UPDATE parent SET children = children - 1 WHERE id = OLD.parent; RETURN OLD; END'; \
          CREATE FUNCTION cascade() RETURNS trigger LANGUAGE plpgsql AS \
@@ -357,40 +357,40 @@ async fn triggers_that_change_what_goes_as_well() {
         rule("parent", "id", "id", &[]),
         rule("child", "parent", "id", &[]),
     ];
-    let counting =
+    let counter_trigger =
         "CREATE TRIGGER c BEFORE DELETE ON child FOR EACH ROW EXECUTE FUNCTION count_down()";
-    let cascading =
+    let cascade_trigger =
         "CREATE TRIGGER c BEFORE DELETE ON parent FOR EACH ROW EXECUTE FUNCTION cascade()";
-    for order in [rules.to_vec(), rules.iter().rev().cloned().collect()] {
-        w.server.sql(&format!("{tables}; {counting}")).await;
-        one_of_two(&w, order.clone()).await;
-        w.server.sql(&format!("{tables}; {cascading}")).await;
-        let c = w.by(order);
-        let evidence = erased(&*c, &[id("1")]).await;
+    for ordered_rules in [rules.to_vec(), rules.iter().rev().cloned().collect()] {
+        fixture.server.execute(&format!("{schema}; {counter_trigger}")).await;
+        assert_erases_only_first_subject(&fixture, ordered_rules.clone()).await;
+        fixture.server.execute(&format!("{schema}; {cascade_trigger}")).await;
+        let connector = fixture.connector_for_rules(ordered_rules);
+        let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
         assert_eq!(evidence[0].found(), Some(true));
-        proven(&*c, &[id("1")], &evidence).await;
-        assert_eq!(w.everything().await.len(), 2);
+        assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
+        assert_eq!(fixture.dump_contents().await.len(), 2);
     }
-    w.server
-        .sql(&format!("{tables}; {counting}; {cascading}"))
+    fixture.server
+        .execute(&format!("{schema}; {counter_trigger}; {cascade_trigger}"))
         .await;
-    let answers = erase(&*w.by(rules.to_vec()), &[id("1")]).await.unwrap();
-    let failure = answers[0].as_ref().unwrap_err();
+    let results = erase(&*fixture.connector_for_rules(rules.to_vec()), &[subject_with_id("1")]).await.unwrap();
+    let failure = results[0].as_ref().unwrap_err();
     assert!(failure.detail.contains("AFTER trigger"), "{failure}");
-    assert_eq!(w.everything().await.len(), 4, "the erasure is atomic");
+    assert_eq!(fixture.dump_contents().await.len(), 4, "the erasure is atomic");
 }
 
 /// A letter belongs to both its sender and its recipient, including when they are the same subject
 /// or are erased in the same batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_that_several_rules_find() {
-    let w = world(
+async fn applies_every_rule_that_matches_a_row() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE letter (id int, sender text, sender_name text, recipient text, recipient_name text, draft text); \
          INSERT INTO letter VALUES (1, 'eva', 'Eva', 'eva', 'Eva', NULL), (2, 'eva', 'Eva', 'bob', 'Bob', NULL), \
            (3, 'bob', 'Bob', 'cyd', 'Cyd', NULL), (4, 'cyd', 'Cyd', 'cyd', 'Cyd', NULL), (5, 'cyd', 'Cyd', 'bob', 'Bob', 'eva')",
     )
     .await;
-    let c = w.by(vec![
+    let connector = fixture.connector_for_rules(vec![
         rule("letter", "sender", "id", &["sender_name", "sender"]),
         rule(
             "letter",
@@ -400,24 +400,24 @@ async fn a_row_that_several_rules_find() {
         ),
         rule("letter", "draft", "id", &[]),
     ]);
-    let people = [id("eva"), id("bob")];
-    let evidence = erased(&*c, &people).await;
+    let subjects = [subject_with_id("eva"), subject_with_id("bob")];
+    let evidence = erase_ok(&*connector, &subjects).await;
     // Letter 5 is deleted as Eva's draft, although Bob was its recipient.
-    assert_eq!(taken(&evidence[0]), ["letter 4"]);
-    assert_eq!(taken(&evidence[1]), ["letter 3"]);
-    proven(&*c, &people, &evidence).await;
-    let left = "SELECT string_agg(id || ':' || coalesce(sender_name, '') || '>' || coalesce(recipient_name, ''), ' ' ORDER BY id) \
+    assert_eq!(row_counts(&evidence[0]), ["letter 4"]);
+    assert_eq!(row_counts(&evidence[1]), ["letter 3"]);
+    assert_absent(&*connector, &subjects, &evidence).await;
+    let remaining_sql = "SELECT string_agg(id || ':' || coalesce(sender_name, '') || '>' || coalesce(recipient_name, ''), ' ' ORDER BY id) \
                 FROM letter";
-    assert_eq!(w.server.value(left).await, "1:> 2:> 3:>Cyd 4:Cyd>Cyd");
-    let again = erased(&*c, &people).await;
-    assert!(again.iter().all(|e| e.found() == Some(false)), "{again:?}");
+    assert_eq!(fixture.server.query_value(remaining_sql).await, "1:> 2:> 3:>Cyd 4:Cyd>Cyd");
+    let repeated = erase_ok(&*connector, &subjects).await;
+    assert!(repeated.iter().all(|e| e.found() == Some(false)), "{repeated:?}");
 }
 
 /// Another session assigns a row to a different owner while the erasure waits for its lock. The row
 /// no longer belongs to the subject.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_row_that_becomes_somebody_elses_meanwhile_stays() {
-    let w = world(
+async fn keeps_row_that_is_reassigned_concurrently() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE note (id int, owner text, name text); INSERT INTO note VALUES (1, 'eva', 'Eva'), (2, 'eva', 'Eva'); \
          CREATE TABLE letter (id int, owner text, sender text, name text); \
          INSERT INTO letter VALUES (1, 'eva', 'bob', 'Eva'), (2, 'bob', 'eva', 'Eva'), (3, 'eva', 'eva', 'Eva')",
@@ -426,46 +426,46 @@ async fn a_row_that_becomes_somebody_elses_meanwhile_stays() {
     let limits = ConnectorLimits {
         lock: Duration::from_secs(20),
         response: Duration::from_secs(30),
-        ..LIMITS
+        ..TEST_LIMITS
     };
     // Test a single rule, and two rules of which one keeps its rows.
-    let alone = vec![rule("note", "owner", "id", &[])];
-    let together = vec![
+    let single_rule = vec![rule("note", "owner", "id", &[])];
+    let two_rules = vec![
         rule("letter", "owner", "id", &[]),
         rule("letter", "sender", "id", &["name"]),
     ];
-    for (rules, given_away, left) in [
+    for (rules, reassign_sql, remaining_sql) in [
         (
-            alone,
+            single_rule,
             "UPDATE note SET owner = 'bob' WHERE id = 1",
             "SELECT string_agg(id || name, ' ' ORDER BY id) FROM note",
         ),
         (
-            together,
+            two_rules,
             "UPDATE letter SET owner = 'bob' WHERE id = 1; UPDATE letter SET sender = 'bob' WHERE id = 2",
             "SELECT string_agg(id || name, ' ' ORDER BY id) FROM letter",
         ),
     ] {
-        let database = w.database(&[&w.server.address]);
-        let c = w.of(&target("app", Some(database), rules), limits);
-        let mut admin = w.server.admin().await;
-        let change = admin.transaction().await.unwrap();
-        change.batch_execute(given_away).await.unwrap();
-        let waits = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
-        let people = [id("eva")];
-        let (evidence, ()) = tokio::join!(erased(&*c, &people), async {
-            until("the erasure waits for the lock", async || {
-                w.server.value(waits).await == "1"
+        let database = fixture.database(&[&fixture.server.address]);
+        let connector = fixture.connector_for_target(&target("app", Some(database), rules), limits);
+        let mut admin = fixture.server.connect_as_superuser().await;
+        let transaction = admin.transaction().await.unwrap();
+        transaction.batch_execute(reassign_sql).await.unwrap();
+        let lock_waiters_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+        let subjects = [subject_with_id("eva")];
+        let (evidence, ()) = tokio::join!(erase_ok(&*connector, &subjects), async {
+            wait_until("the erasure waits for the lock", async || {
+                fixture.server.query_value(lock_waiters_sql).await == "1"
             })
             .await;
-            change.commit().await.unwrap();
+            transaction.commit().await.unwrap();
         });
-        proven(&*c, &people, &evidence).await;
-        let expected = if left.ends_with("note") {
+        assert_absent(&*connector, &subjects, &evidence).await;
+        let expected = if remaining_sql.ends_with("note") {
             "1Eva"
         } else {
             "1Eva 2Eva"
         };
-        assert_eq!(w.server.value(left).await, expected);
+        assert_eq!(fixture.server.query_value(remaining_sql).await, expected);
     }
 }

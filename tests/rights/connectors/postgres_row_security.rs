@@ -4,12 +4,12 @@
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Presence;
 
-use super::postgres::{ROLE, rule, taken, world};
-use super::suite::{erase, erased, export, exported, identifiers, probe, proven};
+use super::postgres::{WORKER_ROLE, rule, row_counts, postgres_with_schema};
+use super::suite::{erase, erase_ok, export, export_ok, identifiers, probe, assert_absent};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hidden_rows_are_reached_or_the_table_is_refused() {
-    let w = world(
+async fn row_level_security_requires_bypassrls() {
+    let fixture = postgres_with_schema(
         "CREATE ROLE app; CREATE TABLE doc (id int PRIMARY KEY, tenant int, email text); \
          CREATE TABLE note (doc int REFERENCES doc); CREATE TABLE tag (doc int REFERENCES doc ON DELETE CASCADE); \
          INSERT INTO doc VALUES (1, 1, 'eva'), (2, 2, 'eva'), (3, 2, 'bob'); \
@@ -25,34 +25,34 @@ async fn hidden_rows_are_reached_or_the_table_is_refused() {
         follow: [("doc".to_owned(), "doc".to_owned())].into(),
         ..TableErasure::default()
     };
-    let c = w.by(vec![rule("doc", "email", "email", &[]), notes]);
+    let connector = fixture.connector_for_rules(vec![rule("doc", "email", "email", &[]), notes]);
     let eva = [identifiers(&[("email", "eva")])];
-    let set = async |attribute: &str| {
-        let change = format!("ALTER ROLE \"{ROLE}\" {attribute}");
-        w.server.sql(&change).await;
+    let alter_role = async |attribute: &str| {
+        let sql = format!("ALTER ROLE \"{WORKER_ROLE}\" {attribute}");
+        fixture.server.execute(&sql).await;
     };
 
-    set("BYPASSRLS").await;
-    let seen = probe(&*c, &eva, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
-    let (evidence, _) = exported(&*c, &eva[0]).await;
+    alter_role("BYPASSRLS").await;
+    let presences = probe(&*connector, &eva, &[]).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
+    let (evidence, _) = export_ok(&*connector, &eva[0]).await;
     let rows = &evidence.0["rows"];
     assert_eq!((&rows["doc"], &rows["note"]), (&2.into(), &1.into()));
 
     // The change also applies to the connector's open sessions.
-    set("NOBYPASSRLS").await;
+    alter_role("NOBYPASSRLS").await;
     for failure in [
-        erase(&*c, &eva).await.unwrap_err(),
-        probe(&*c, &eva, &[]).await.unwrap_err(),
-        export(&*c, &eva[0], usize::MAX).await.0.unwrap_err(),
+        erase(&*connector, &eva).await.unwrap_err(),
+        probe(&*connector, &eva, &[]).await.unwrap_err(),
+        export(&*connector, &eva[0], usize::MAX).await.0.unwrap_err(),
     ] {
         assert!(failure.detail.contains("needs BYPASSRLS"), "{failure}");
     }
 
-    set("BYPASSRLS").await;
-    let evidence = erased(&*c, &eva).await;
-    assert_eq!(taken(&evidence[0]), ["doc 2", "note 1"]);
-    proven(&*c, &eva, &evidence).await;
-    let left = "SELECT concat_ws(' ', (SELECT id FROM doc), (SELECT doc FROM note), (SELECT doc FROM tag))";
-    assert_eq!(w.server.value(left).await, "3 3 3");
+    alter_role("BYPASSRLS").await;
+    let evidence = erase_ok(&*connector, &eva).await;
+    assert_eq!(row_counts(&evidence[0]), ["doc 2", "note 1"]);
+    assert_absent(&*connector, &eva, &evidence).await;
+    let remaining_sql = "SELECT concat_ws(' ', (SELECT id FROM doc), (SELECT doc FROM note), (SELECT doc FROM tag))";
+    assert_eq!(fixture.server.query_value(remaining_sql).await, "3 3 3");
 }

@@ -9,39 +9,39 @@ use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
 use domicile::ledger::model::{Evidence, Identifiers};
 
-use super::postgres::{Postgres, rule, taken, world};
-use super::suite::{World, erase, erased, identifiers, proven};
-use crate::servers::until;
+use super::postgres::{PostgresFixture, rule, row_counts, postgres_with_schema};
+use super::suite::{TargetFixture, erase, erase_ok, identifiers, assert_absent};
+use crate::servers::wait_until;
 
-fn id(value: &str) -> Identifiers {
+fn subject_with_id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
 }
 
 /// Builds a rule for the column `id` with the given comparison mode.
-fn alike(table: &str, like: ComparisonMode, country: Option<&str>) -> TableErasure {
+fn comparison_rule(table: &str, mode: ComparisonMode, country_code: Option<&str>) -> TableErasure {
     TableErasure {
         compare: vec![Comparison {
             column: "id".into(),
-            like,
-            country_code: country.map(str::to_owned),
+            like: mode,
+            country_code: country_code.map(str::to_owned),
         }],
         ..rule(table, "id", "id", &[])
     }
 }
 
 /// Erases `identifier` and returns the names in the deleted rows. Restores the table afterwards.
-async fn finds(w: &Postgres, c: &dyn Connector, identifier: &str) -> Vec<String> {
-    let before = w.everything().await;
-    let people = [id(identifier)];
-    let evidence = erased(c, &people).await;
-    proven(c, &people, &evidence).await;
-    let after = w.everything().await;
-    let gone: Vec<String> = before.difference(&after).cloned().collect();
-    assert_eq!(evidence[0].found(), Some(!gone.is_empty()), "{identifier}");
-    w.server
-        .sql("DELETE FROM people; INSERT INTO people SELECT * FROM everybody")
+async fn erased_names(fixture: &PostgresFixture, connector: &dyn Connector, identifier: &str) -> Vec<String> {
+    let before = fixture.dump_contents().await;
+    let subjects = [subject_with_id(identifier)];
+    let evidence = erase_ok(connector, &subjects).await;
+    assert_absent(connector, &subjects, &evidence).await;
+    let after = fixture.dump_contents().await;
+    let deleted: Vec<String> = before.difference(&after).cloned().collect();
+    assert_eq!(evidence[0].found(), Some(!deleted.is_empty()), "{identifier}");
+    fixture.server
+        .execute("DELETE FROM people; INSERT INTO people SELECT * FROM everybody")
         .await;
-    gone.iter()
+    deleted.iter()
         .map(|line| line.split("\"name\":\"").nth(1).unwrap())
         .map(|rest| rest.split('"').next().unwrap().to_owned())
         .collect()
@@ -49,13 +49,13 @@ async fn finds(w: &Postgres, c: &dyn Connector, identifier: &str) -> Vec<String>
 
 /// Starts a fixture whose table `people` has the given `(id, name)` entries, plus a copy from which
 /// to restore the table.
-async fn people(ty: &str, everybody: &[(&str, &str)]) -> Postgres {
-    let rows: Vec<String> = everybody
+async fn people_fixture(id_type: &str, entries: &[(&str, &str)]) -> PostgresFixture {
+    let rows: Vec<String> = entries
         .iter()
         .map(|(id, name)| format!("('{id}', '{name}')"))
         .collect();
-    world(&format!(
-        "CREATE TABLE people (id {ty}, name text); INSERT INTO people VALUES {}; \
+    postgres_with_schema(&format!(
+        "CREATE TABLE people (id {id_type}, name text); INSERT INTO people VALUES {}; \
          CREATE MATERIALIZED VIEW everybody AS SELECT * FROM people",
         rows.join(", ")
     ))
@@ -63,8 +63,8 @@ async fn people(ty: &str, everybody: &[(&str, &str)]) -> Postgres {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_text_is_found_in_every_form() {
-    let w = people(
+async fn text_matches_across_whitespace_and_unicode_normalization() {
+    let fixture = people_fixture(
         "text",
         &[
             ("a@x.y", "Ada"),
@@ -75,8 +75,8 @@ async fn a_text_is_found_in_every_form() {
         ],
     )
     .await;
-    let c = w.by(vec![rule("people", "id", "id", &[])]);
-    for (identifier, who) in [
+    let connector = fixture.connector_for_rules(vec![rule("people", "id", "id", &[])]);
+    for (identifier, expected) in [
         ("a@x.y", vec!["Ada"]),
         (" a@x.y\u{a0}", vec!["Ada"]),
         ("zoe\u{308}@x.y", vec!["Zoe"]),
@@ -86,17 +86,17 @@ async fn a_text_is_found_in_every_form() {
         ("012", vec!["Twelve"]),
         ("12", vec!["Dozen"]),
     ] {
-        assert_eq!(finds(&w, &*c, identifier).await, who, "{identifier:?}");
+        assert_eq!(erased_names(&fixture, &*connector, identifier).await, expected, "{identifier:?}");
     }
-    let exact = w.by(vec![alike("people", ComparisonMode::Exact, None)]);
-    assert_eq!(finds(&w, &*exact, "12 ").await, [""; 0]);
-    assert_eq!(finds(&w, &*exact, "12").await, ["Dozen"]);
+    let exact = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Exact, None)]);
+    assert_eq!(erased_names(&fixture, &*exact, "12 ").await, [""; 0]);
+    assert_eq!(erased_names(&fixture, &*exact, "12").await, ["Dozen"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn letters_are_the_same_in_either_case() {
+async fn any_case_comparison_ignores_case() {
     // Case folding follows the column's collation, not the database's.
-    let w = people(
+    let fixture = people_fixture(
         "varchar(60) COLLATE \"und-x-icu\"",
         &[
             ("Ada@Example.com", "Ada"),
@@ -105,20 +105,20 @@ async fn letters_are_the_same_in_either_case() {
         ],
     )
     .await;
-    let c = w.by(vec![alike("people", ComparisonMode::AnyCase, None)]);
-    for (identifier, who) in [
+    let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::AnyCase, None)]);
+    for (identifier, expected) in [
         ("ada@example.com", vec!["Ada"]),
         (" ADA@EXAMPLE.ORG ", vec!["Other Ada"]),
         ("zoe\u{308}@example.com", vec!["Zoe"]),
         ("da@ex", vec![]),
     ] {
-        assert_eq!(finds(&w, &*c, identifier).await, who, "{identifier:?}");
+        assert_eq!(erased_names(&fixture, &*connector, identifier).await, expected, "{identifier:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn codes_and_telephone_numbers_are_read_without_ornaments() {
-    let w = people(
+async fn code_and_telephone_comparisons_ignore_formatting() {
+    let fixture = people_fixture(
         "text",
         &[
             ("ab-123 45", "Contract"),
@@ -132,16 +132,16 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
         ],
     )
     .await;
-    let code = w.by(vec![alike("people", ComparisonMode::Code, None)]);
-    for (identifier, who) in [
+    let code = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Code, None)]);
+    for (identifier, expected) in [
         ("AB12345", vec!["Contract"]),
         ("ab 12-345", vec!["Contract"]),
         ("- -", vec![]),
     ] {
-        assert_eq!(finds(&w, &*code, identifier).await, who, "{identifier:?}");
+        assert_eq!(erased_names(&fixture, &*code, identifier).await, expected, "{identifier:?}");
     }
-    let german = w.by(vec![alike("people", ComparisonMode::Telephone, Some("49"))]);
-    for (identifier, who) in [
+    let german = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, Some("49"))]);
+    for (identifier, expected) in [
         ("0151 2345678", vec!["Ann"]),
         ("+491512345678", vec!["Ann"]),
         ("+49 151 2345679", vec!["Bob"]),
@@ -149,18 +149,18 @@ async fn codes_and_telephone_numbers_are_read_without_ornaments() {
         ("+43-151-2345678", vec!["Austrian"]),
         ("no number", vec![]),
     ] {
-        assert_eq!(finds(&w, &*german, identifier).await, who, "{identifier:?}");
+        assert_eq!(erased_names(&fixture, &*german, identifier).await, expected, "{identifier:?}");
     }
     // Without a country code, the national prefix 0151 is ambiguous.
-    let anywhere = w.by(vec![alike("people", ComparisonMode::Telephone, None)]);
-    assert_eq!(finds(&w, &*anywhere, "0151 2345678").await, [""; 0]);
-    assert_eq!(finds(&w, &*anywhere, "0049 151 2345678").await, ["Ann"]);
+    let no_country = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, None)]);
+    assert_eq!(erased_names(&fixture, &*no_country, "0151 2345678").await, [""; 0]);
+    assert_eq!(erased_names(&fixture, &*no_country, "0049 151 2345678").await, ["Ann"]);
 }
 
 /// A stored value always matches the identical text, in every comparison mode.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_text_is_always_itself() {
-    for (like, texts) in [
+async fn identical_text_matches_in_every_comparison_mode() {
+    for (mode, texts) in [
         (
             ComparisonMode::AnyCase,
             ["a@x.y\u{a0}", "\u{feff}b@x.y", " c@x.y"],
@@ -172,56 +172,56 @@ async fn a_text_is_always_itself() {
         ),
     ] {
         // Insert the values reversed, because the driver logs this statement.
-        let backwards = texts.map(|text| text.chars().rev().collect::<String>());
+        let reversed = texts.map(|text| text.chars().rev().collect::<String>());
         let names = ["Ada", "Bob", "Cyd"];
-        let rows = backwards.iter().map(String::as_str).zip(names);
-        let w = people("text", &rows.collect::<Vec<_>>()).await;
-        w.server
-            .sql("UPDATE people SET id = reverse(id); REFRESH MATERIALIZED VIEW everybody")
+        let rows = reversed.iter().map(String::as_str).zip(names);
+        let fixture = people_fixture("text", &rows.collect::<Vec<_>>()).await;
+        fixture.server
+            .execute("UPDATE people SET id = reverse(id); REFRESH MATERIALIZED VIEW everybody")
             .await;
-        let c = w.by(vec![alike("people", like, Some("49"))]);
+        let connector = fixture.connector_for_rules(vec![comparison_rule("people", mode, Some("49"))]);
         for (text, name) in texts.into_iter().zip(names) {
-            assert_eq!(finds(&w, &*c, text).await, [name], "{text:?}");
+            assert_eq!(erased_names(&fixture, &*connector, text).await, [name], "{text:?}");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_telephone_number_without_its_zero_is_somebody_elses() {
-    let w = people(
+async fn telephone_number_without_trunk_prefix_does_not_match() {
+    let fixture = people_fixture(
         "text",
         &[("41912345678", "Swiss"), ("5541912345678", "Ana")],
     )
     .await;
-    let brazil = w.by(vec![alike("people", ComparisonMode::Telephone, Some("55"))]);
-    assert_eq!(finds(&w, &*brazil, "+55 41 91234-5678").await, ["Ana"]);
+    let brazil = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, Some("55"))]);
+    assert_eq!(erased_names(&fixture, &*brazil, "+55 41 91234-5678").await, ["Ana"]);
     for ty in ["bigint", "numeric"] {
-        let w = people(ty, &[("491512345678", "Ann"), ("1512345679", "Bob")]).await;
-        let c = w.by(vec![alike("people", ComparisonMode::Telephone, Some("49"))]);
-        assert_eq!(finds(&w, &*c, "0151 2345678").await, ["Ann"]);
-        assert_eq!(finds(&w, &*c, "+49 (0)151 2345679").await, [""; 0]);
-        assert_eq!(finds(&w, &*c, "0151 2345670").await, [""; 0]);
-        let c = w.by(vec![alike("people", ComparisonMode::Code, None)]);
-        assert_eq!(finds(&w, &*c, "1512-345 679").await, ["Bob"]);
+        let fixture = people_fixture(ty, &[("491512345678", "Ann"), ("1512345679", "Bob")]).await;
+        let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, Some("49"))]);
+        assert_eq!(erased_names(&fixture, &*connector, "0151 2345678").await, ["Ann"]);
+        assert_eq!(erased_names(&fixture, &*connector, "+49 (0)151 2345679").await, [""; 0]);
+        assert_eq!(erased_names(&fixture, &*connector, "0151 2345670").await, [""; 0]);
+        let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Code, None)]);
+        assert_eq!(erased_names(&fixture, &*connector, "1512-345 679").await, ["Bob"]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn spaces_in_a_citext_column_dont_count_in_any_case() {
-    let w = world(
+async fn any_case_comparison_trims_citext_column() {
+    let fixture = postgres_with_schema(
         "CREATE EXTENSION IF NOT EXISTS citext; CREATE TABLE people (id citext, name text); \
          INSERT INTO people VALUES (' Ada@X.y ', 'Ada'), ('bob@x.y', 'Bob')",
     )
     .await;
-    let c = w.by(vec![alike("people", ComparisonMode::AnyCase, None)]);
-    let evidence = erased(&*c, &[id("ada@x.Y")]).await;
-    assert_eq!(taken(&evidence[0]), ["people 1"]);
-    assert_eq!(w.server.value("SELECT name FROM people").await, "Bob");
+    let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::AnyCase, None)]);
+    let evidence = erase_ok(&*connector, &[subject_with_id("ada@x.Y")]).await;
+    assert_eq!(row_counts(&evidence[0]), ["people 1"]);
+    assert_eq!(fixture.server.query_value("SELECT name FROM people").await, "Bob");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_value_is_of_the_columns_type_or_matches_nothing() {
-    let w = world(
+async fn value_invalid_for_column_type_matches_nothing() {
+    let fixture = postgres_with_schema(
         "CREATE EXTENSION IF NOT EXISTS citext; CREATE DOMAIN number AS integer; \
          CREATE TABLE ints (id int); INSERT INTO ints VALUES (12), (0); \
          CREATE TABLE smalls (id smallint); INSERT INTO smalls VALUES (12), (0); \
@@ -237,10 +237,10 @@ async fn a_value_is_of_the_columns_type_or_matches_nothing() {
     let tables = [
         "ints", "smalls", "numbers", "domains", "uuids", "texts", "shorts", "padded", "cases",
     ];
-    let c = w.by(tables.iter().map(|t| rule(t, "id", "id", &[])).collect());
-    let before = w.everything().await;
+    let c = fixture.connector_for_rules(tables.iter().map(|t| rule(t, "id", "id", &[])).collect());
+    let before = fixture.dump_contents().await;
     // None of these values matches a row.
-    for nobody in [
+    for identifier in [
         "120",
         "99999999999999999999999999",
         "1\x002",
@@ -251,86 +251,86 @@ async fn a_value_is_of_the_columns_type_or_matches_nothing() {
         "'12'",
         "550E8400-E29B-41D4-A716-44665544000",
     ] {
-        let evidence = erased(&*c, &[id(nobody)]).await;
-        assert_eq!(taken(&evidence[0]), [""; 0], "{nobody:?}");
+        let evidence = erase_ok(&*c, &[subject_with_id(identifier)]).await;
+        assert_eq!(row_counts(&evidence[0]), [""; 0], "{identifier:?}");
         assert_eq!(evidence[0].found(), Some(false));
-        assert_eq!(w.everything().await, before, "{nobody:?}");
-        let cant = evidence[0].0.get("cannotHold").and_then(|c| c.as_array());
-        let says = cant.is_some_and(|c| c.iter().any(|t| t == "ints"));
-        assert_eq!(says, nobody != "120", "{nobody:?}");
-        proven(&*c, &[id(nobody)], &evidence).await;
+        assert_eq!(fixture.dump_contents().await, before, "{identifier:?}");
+        let cannot_hold = evidence[0].0.get("cannotHold").and_then(|c| c.as_array());
+        let reports_ints = cannot_hold.is_some_and(|c| c.iter().any(|t| t == "ints"));
+        assert_eq!(reports_ints, identifier != "120", "{identifier:?}");
+        assert_absent(&*c, &[subject_with_id(identifier)], &evidence).await;
     }
     // In one batch, each subject is credited with its own rows.
-    let people = [
-        id("{550E8400E29B41D4A716446655440000}"),
-        id(" aB "),
-        id("+012"),
-        id("012"),
-        id("00"),
+    let subjects = [
+        subject_with_id("{550E8400E29B41D4A716446655440000}"),
+        subject_with_id(" aB "),
+        subject_with_id("+012"),
+        subject_with_id("012"),
+        subject_with_id("00"),
     ];
-    let evidence = erased(&*c, &people).await;
-    assert_eq!(taken(&evidence[0]), ["uuids 1"]);
-    assert_eq!(taken(&evidence[1]), ["cases 1"]);
+    let evidence = erase_ok(&*c, &subjects).await;
+    assert_eq!(row_counts(&evidence[0]), ["uuids 1"]);
+    assert_eq!(row_counts(&evidence[1]), ["cases 1"]);
     let numbers = ["domains 1", "ints 1", "numbers 1", "smalls 1"];
-    let both: Vec<_> = [taken(&evidence[2]), taken(&evidence[3])].concat();
-    let mut both: Vec<&str> = both.iter().map(String::as_str).collect();
-    both.sort_unstable();
+    let combined: Vec<_> = [row_counts(&evidence[2]), row_counts(&evidence[3])].concat();
+    let mut combined: Vec<&str> = combined.iter().map(String::as_str).collect();
+    combined.sort_unstable();
     // Two spellings of the same number: one of the subjects is credited with the numeric rows, and
     // only the second matches the text row.
-    assert_eq!(both, [&numbers[..], &["texts 1"]].concat());
-    assert_eq!(taken(&evidence[4]), numbers);
-    let twelve = erased(&*c, &[id("12")]).await;
+    assert_eq!(combined, [&numbers[..], &["texts 1"]].concat());
+    assert_eq!(row_counts(&evidence[4]), numbers);
+    let twelve = erase_ok(&*c, &[subject_with_id("12")]).await;
     assert_eq!(
-        taken(&twelve[0]),
+        row_counts(&twelve[0]),
         ["cases 1", "padded 1", "shorts 1", "texts 1"]
     );
-    proven(&*c, &people, &evidence).await;
-    assert_eq!(w.everything().await.len(), 1, "{:?}", w.everything().await);
+    assert_absent(&*c, &subjects, &evidence).await;
+    assert_eq!(fixture.dump_contents().await.len(), 1, "{:?}", fixture.dump_contents().await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_person_may_have_several_addresses() {
-    let w = world(
+async fn matches_multiple_values_per_identifier() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE mail (tenant int, id text); \
          INSERT INTO mail VALUES (1, 'a@hom'), (1, 'a@wrk'), (2, 'a@wrk'), (3, 'a@hom'), (1, 'bob')",
     )
     .await;
-    let mut both = rule("mail", "id", "id", &[]);
-    both.columns.insert("tenant".into(), "tenant".into());
-    let c = w.by(vec![both]);
+    let mut composite_rule = rule("mail", "id", "id", &[]);
+    composite_rule.columns.insert("tenant".into(), "tenant".into());
+    let connector = fixture.connector_for_rules(vec![composite_rule]);
     let ada = identifiers(&[
         ("id", "a@hom"),
         ("id", " a@wrk"),
         ("tenant", "1"),
         ("tenant", "2"),
     ]);
-    let people = [ada];
-    let evidence = erased(&*c, &people).await;
-    assert_eq!(taken(&evidence[0]), ["mail 3"]);
-    proven(&*c, &people, &evidence).await;
-    assert_eq!(w.server.value("SELECT count(*) FROM mail").await, "2");
+    let subjects = [ada];
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_eq!(row_counts(&evidence[0]), ["mail 3"]);
+    assert_absent(&*connector, &subjects, &evidence).await;
+    assert_eq!(fixture.server.query_value("SELECT count(*) FROM mail").await, "2");
     // Exceed the limit on combinations of values.
-    let many = (0..11).flat_map(|n| [("id", n.to_string()), ("tenant", n.to_string())]);
-    let answers = erase(&*c, &[many.collect(), id("x")]).await.unwrap();
-    let failure = answers[0].as_ref().unwrap_err();
+    let too_many = (0..11).flat_map(|n| [("id", n.to_string()), ("tenant", n.to_string())]);
+    let results = erase(&*connector, &[too_many.collect(), subject_with_id("x")]).await.unwrap();
+    let failure = results[0].as_ref().unwrap_err();
     assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(failure.detail.contains("121 combinations"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_twice_is_found_twice() {
-    let w = world("CREATE TABLE mail (id text); INSERT INTO mail VALUES ('ada')").await;
-    let c = w.by(vec![rule("mail", "id", "id", &[])]);
-    let found = |all: &[Evidence]| all.iter().map(Evidence::found).collect::<Vec<_>>();
-    let evidence = erased(&*c, &[id("ada"), id("ada"), id("bob")]).await;
-    assert_eq!(found(&evidence), [Some(true), Some(true), Some(false)]);
-    let evidence = erased(&*c, &[id("ada")]).await;
-    assert_eq!(found(&evidence), [Some(false)]);
+async fn duplicate_subject_in_batch_is_reported_found_twice() {
+    let fixture = postgres_with_schema("CREATE TABLE mail (id text); INSERT INTO mail VALUES ('ada')").await;
+    let connector = fixture.connector_for_rules(vec![rule("mail", "id", "id", &[])]);
+    let found_flags = |batch_evidence: &[Evidence]| batch_evidence.iter().map(Evidence::found).collect::<Vec<_>>();
+    let evidence = erase_ok(&*connector, &[subject_with_id("ada"), subject_with_id("ada"), subject_with_id("bob")]).await;
+    assert_eq!(found_flags(&evidence), [Some(true), Some(true), Some(false)]);
+    let evidence = erase_ok(&*connector, &[subject_with_id("ada")]).await;
+    assert_eq!(found_flags(&evidence), [Some(false)]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_index_on_what_is_compared_is_used() {
-    let w = world(
+async fn uses_expression_index_for_comparison() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE people (id text, phone text); \
          INSERT INTO people SELECT 'Person' || n || '@Example.com', '0151 ' || 1000000 + n FROM generate_series(1, 100000) AS n; \
          CREATE INDEX ON people (lower(btrim(\"id\"))); \
@@ -347,8 +347,8 @@ async fn an_index_on_what_is_compared_is_used() {
         }],
         ..TableErasure::default()
     };
-    let c = w.by(vec![alike("people", ComparisonMode::AnyCase, None), phone]);
-    let people: Vec<_> = (1..=8)
+    let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::AnyCase, None), phone]);
+    let subjects: Vec<_> = (1..=8)
         .map(|n| {
             identifiers(&[
                 ("id", &format!("person{n}@example.com")),
@@ -356,23 +356,23 @@ async fn an_index_on_what_is_compared_is_used() {
             ])
         })
         .collect();
-    let alone = async || {
-        let others = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
-        until("no other session is connected", async || {
-            w.server.value(others).await == "1"
+    let wait_for_other_sessions_to_exit = async || {
+        let session_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
+        wait_until("no other session is connected", async || {
+            fixture.server.query_value(session_count_sql).await == "1"
         })
         .await;
     };
-    let scans = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'people'";
-    alone().await;
-    let before = w.server.value(scans).await;
-    let evidence = erased(&*c, &people).await;
-    assert!(evidence.iter().all(|e| taken(e) == ["people 2"]));
-    proven(&*c, &people, &evidence).await;
-    drop(c);
-    alone().await;
+    let seq_scans_sql = "SELECT seq_scan FROM pg_stat_user_tables WHERE relname = 'people'";
+    wait_for_other_sessions_to_exit().await;
+    let before = fixture.server.query_value(seq_scans_sql).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert!(evidence.iter().all(|e| row_counts(e) == ["people 2"]));
+    assert_absent(&*connector, &subjects, &evidence).await;
+    drop(connector);
+    wait_for_other_sessions_to_exit().await;
     assert_eq!(
-        w.server.value(scans).await,
+        fixture.server.query_value(seq_scans_sql).await,
         before,
         "the table was scanned sequentially"
     );
@@ -380,8 +380,8 @@ async fn an_index_on_what_is_compared_is_used() {
 
 /// Running the suggested `CREATE INDEX` statements resolves the findings.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_index_is_said_as_it_is_to_be_made() {
-    let w = world(
+async fn suggests_create_index_statement_for_missing_index() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE people (id varchar(40), code text, \"No\" int); \
          CREATE TABLE visit (person int, at date) PARTITION BY RANGE (at); \
          CREATE TABLE visit_1 PARTITION OF visit FOR VALUES FROM ('2000-01-01') TO ('2050-01-01'); \
@@ -406,19 +406,19 @@ async fn a_missing_index_is_said_as_it_is_to_be_made() {
         }],
         ..TableErasure::default()
     };
-    let c = w.by(vec![
-        alike("people", ComparisonMode::AnyCase, None),
+    let connector = fixture.connector_for_rules(vec![
+        comparison_rule("people", ComparisonMode::AnyCase, None),
         code,
         visit,
         rule("few", "id", "id", &[]),
     ]);
-    let statements = async || -> Vec<String> {
-        let findings = c.check().await.unwrap();
-        let words = findings.iter().map(|f| f.detail.as_str());
-        let words = words.filter_map(|words| words.split_once("CREATE INDEX"));
-        words.map(|(_, on)| format!("CREATE INDEX{on}")).collect()
+    let suggested_statements = async || -> Vec<String> {
+        let findings = connector.check().await.unwrap();
+        let details = findings.iter().map(|f| f.detail.as_str());
+        let details = details.filter_map(|details| details.split_once("CREATE INDEX"));
+        details.map(|(_, rest)| format!("CREATE INDEX{rest}")).collect()
     };
-    let missing = statements().await;
+    let missing = suggested_statements().await;
     assert_eq!(
         missing,
         [
@@ -428,31 +428,31 @@ async fn a_missing_index_is_said_as_it_is_to_be_made() {
         ]
     );
     for statement in missing {
-        w.server.sql(&statement).await;
+        fixture.server.execute(&statement).await;
     }
-    assert_eq!(statements().await, [""; 0]);
+    assert_eq!(suggested_statements().await, [""; 0]);
 }
 
 /// After an upgrade of the collation library, an index scan may miss existing rows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_index_that_may_miss_somebody_is_no_proof() {
-    let w = world(
+async fn rejects_index_with_outdated_collation_version() {
+    let fixture = postgres_with_schema(
         "CREATE TABLE people (id text COLLATE \"und-x-icu\" PRIMARY KEY); INSERT INTO people VALUES ('eva'); \
          CREATE TABLE visits (id int, person text COLLATE \"C\"); \
          UPDATE pg_collation SET collversion = 'older' WHERE collname = 'und-x-icu'",
     )
     .await;
-    let c = w.by(vec![rule("people", "id", "id", &[])]);
-    let failure = erase(&*c, &[id("eva")]).await.unwrap_err();
+    let connector = fixture.connector_for_rules(vec![rule("people", "id", "id", &[])]);
+    let failure = erase(&*connector, &[subject_with_id("eva")]).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
-    let cure = "ALTER COLLATION pg_catalog.\"und-x-icu\" REFRESH VERSION";
-    assert!(failure.detail.ends_with(cure), "{failure}");
-    erased(
-        &*w.by(vec![rule("visits", "person", "id", &[])]),
-        &[id("eva")],
+    let remedy = "ALTER COLLATION pg_catalog.\"und-x-icu\" REFRESH VERSION";
+    assert!(failure.detail.ends_with(remedy), "{failure}");
+    erase_ok(
+        &*fixture.connector_for_rules(vec![rule("visits", "person", "id", &[])]),
+        &[subject_with_id("eva")],
     )
     .await;
-    w.server.sql(&format!("REINDEX TABLE people; {cure}")).await;
-    let evidence = erased(&*c, &[id("eva")]).await;
-    assert_eq!(taken(&evidence[0]), ["people 1"]);
+    fixture.server.execute(&format!("REINDEX TABLE people; {remedy}")).await;
+    let evidence = erase_ok(&*connector, &[subject_with_id("eva")]).await;
+    assert_eq!(row_counts(&evidence[0]), ["people 1"]);
 }

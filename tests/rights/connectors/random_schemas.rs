@@ -10,13 +10,13 @@ use domicile::ledger::model::{Evidence, Finding, Severity};
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
-use self::model::{Meaning, Model, PERSON, Row};
-use super::postgres::{Postgres, ROLE};
-use super::suite::{Piece, erase, exported, identifiers};
+use self::model::{Relationship, SchemaModel, SUBJECT_TABLE, RowId};
+use super::postgres::{PostgresFixture, WORKER_ROLE};
+use super::suite::{ExportItem, erase, export_ok, identifiers};
 
 const DEFAULT_SEEDS: u64 = 100;
-const SUBJECT: Row = Row {
-    table: PERSON,
+const SUBJECT: RowId = RowId {
+    table: SUBJECT_TABLE,
     tenant: 1,
     key: 1,
 };
@@ -24,7 +24,7 @@ const SUBJECT: Row = Row {
 /// All rows, by their `uid`.
 type Snapshot = BTreeMap<String, Value>;
 
-async fn snapshot(admin: &Client, model: &Model) -> Snapshot {
+async fn snapshot(admin: &Client, model: &SchemaModel) -> Snapshot {
     let tables = model
         .tables
         .iter()
@@ -38,40 +38,40 @@ async fn snapshot(admin: &Client, model: &Model) -> Snapshot {
 
 /// The outcome of one seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Verdict {
+enum SeedOutcome {
     Refused,
     Incomplete,
     Complete,
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_accepted_rule_set_erases_or_exports_another_data_subjects_rows() {
-    let setting = |name, default| std::env::var(name).map_or(default, |n| n.parse().unwrap());
+async fn accepted_rules_erase_and_export_only_the_subjects_rows() {
+    let env_or = |name, default| std::env::var(name).map_or(default, |n| n.parse().unwrap());
     let (first, seeds) = (
-        setting("DOMICILE_FIRST_SEED", 0),
-        setting("DOMICILE_SCHEMAS", DEFAULT_SEEDS),
+        env_or("DOMICILE_FIRST_SEED", 0),
+        env_or("DOMICILE_SCHEMAS", DEFAULT_SEEDS),
     );
     check_seeds(first, seeds).await;
 }
 
 #[ignore = "make soak: 2,000 more schemas, about a quarter of an hour"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rare_schemas_erase_and_export_only_the_data_subjects_rows() {
+async fn accepted_rules_are_safe_on_2000_more_schemas() {
     check_seeds(DEFAULT_SEEDS, 2_000).await;
 }
 
 async fn check_seeds(first: u64, seeds: u64) {
-    let world = Postgres::bare().await;
-    let admin = world.server.admin().await;
-    let mut verdicts: BTreeMap<Verdict, u64> = BTreeMap::new();
+    let postgres = PostgresFixture::empty().await;
+    let admin = postgres.server.connect_as_superuser().await;
+    let mut outcomes: BTreeMap<SeedOutcome, u64> = BTreeMap::new();
     let mut violations = Vec::new();
     for seed in first..first + seeds {
-        let model = Model::generate(seed);
+        let model = SchemaModel::generate(seed);
         let grant =
-            format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{ROLE}\"");
+            format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{WORKER_ROLE}\"");
         admin.batch_execute(&(model.sql() + &grant)).await.unwrap();
-        match Box::pin(check(&world, &admin, &model)).await {
-            Ok(verdict) => *verdicts.entry(verdict).or_default() += 1,
+        match Box::pin(check_model(&postgres, &admin, &model)).await {
+            Ok(outcome) => *outcomes.entry(outcome).or_default() += 1,
             Err(violation) => violations.push(format!(
                 "seed {seed}: {violation}\n{}\n{}",
                 json!(model.rules),
@@ -86,32 +86,32 @@ async fn check_seeds(first: u64, seeds: u64) {
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     // Refusing every rule set, or reporting an omission for each, would satisfy the properties too.
-    println!("{verdicts:?}");
-    for verdict in [Verdict::Refused, Verdict::Incomplete, Verdict::Complete] {
+    println!("{outcomes:?}");
+    for outcome in [SeedOutcome::Refused, SeedOutcome::Incomplete, SeedOutcome::Complete] {
         assert!(
-            verdicts.get(&verdict).copied().unwrap_or(0) >= seeds / 8,
-            "{verdicts:?}"
+            outcomes.get(&outcome).copied().unwrap_or(0) >= seeds / 8,
+            "{outcomes:?}"
         );
     }
 }
 
-async fn check(world: &Postgres, admin: &Client, model: &Model) -> Result<Verdict, String> {
-    let connector = world.by(serde_json::from_value(json!(model.rules)).unwrap());
+async fn check_model(postgres: &PostgresFixture, admin: &Client, model: &SchemaModel) -> Result<SeedOutcome, String> {
+    let connector = postgres.connector_for_rules(serde_json::from_value(json!(model.rules)).unwrap());
     let subject = [identifiers(&[("personId", "1"), ("code", "1")])];
     let findings = connector.check().await.unwrap();
     let is_complete = findings
         .iter()
         .all(|finding| finding.severity == Severity::Advice);
     if is_complete {
-        let (evidence, pieces) = exported(&*connector, &subject[0]).await;
-        check_export(model, &evidence, &pieces)?;
+        let (evidence, items) = export_ok(&*connector, &subject[0]).await;
+        check_export(model, &evidence, &items)?;
     }
     let before = snapshot(admin, model).await;
     let result = erase(&*connector, &subject).await;
     let after = snapshot(admin, model).await;
-    if !result.is_ok_and(|answers| answers[0].is_ok()) {
+    if !result.is_ok_and(|results| results[0].is_ok()) {
         return if before == after {
-            Ok(Verdict::Refused)
+            Ok(SeedOutcome::Refused)
         } else {
             Err("a failed erasure changed rows".into())
         };
@@ -125,22 +125,22 @@ async fn check(world: &Postgres, admin: &Client, model: &Model) -> Result<Verdic
         }
     }
     Ok(if is_complete {
-        Verdict::Complete
+        SeedOutcome::Complete
     } else {
-        Verdict::Incomplete
+        SeedOutcome::Incomplete
     })
 }
 
 /// Another subject's row changes only by losing a reference to an erased row, or by a reported cascade.
 fn check_other_subjects_row(
-    model: &Model,
-    row: Row,
+    model: &SchemaModel,
+    row: RowId,
     findings: &[Finding],
     before: &Snapshot,
     after: &Snapshot,
 ) -> Result<(), String> {
-    let is_deleted = |row: Row| !after.contains_key(&row.uid());
-    let Some(now) = after.get(&row.uid()) else {
+    let is_deleted = |row: RowId| !after.contains_key(&row.uid());
+    let Some(current) = after.get(&row.uid()) else {
         let name = &model.tables[row.table].name;
         let reports = [
             format!("also deletes the rows of {name} that refer to it"),
@@ -162,36 +162,36 @@ fn check_other_subjects_row(
     let mut expected = before[&row.uid()].clone();
     for (key, to) in model.references(row) {
         if (model.owners(to) == BTreeSet::from([SUBJECT]) || is_deleted(to))
-            && now[&key.column].is_null()
+            && current[&key.column].is_null()
         {
             expected[&key.column] = Value::Null;
         }
     }
-    (*now == expected)
+    (*current == expected)
         .then_some(())
-        .ok_or_else(|| format!("{row:?} of another subject became {now}"))
+        .ok_or_else(|| format!("{row:?} of another subject became {current}"))
 }
 
-fn check_nothing_is_left(model: &Model, row: Row, after: &Snapshot) -> Result<(), String> {
-    let Some(now) = after.get(&row.uid()) else {
+fn check_nothing_is_left(model: &SchemaModel, row: RowId, after: &Snapshot) -> Result<(), String> {
+    let Some(current) = after.get(&row.uid()) else {
         return Ok(());
     };
     let is_own = model.owners(row) == BTreeSet::from([SUBJECT]);
     let mut mentions = model
         .references(row)
-        .filter(|(key, to)| key.meaning == Meaning::Mention && *to == SUBJECT);
-    if (is_own && !now[&model.tables[row.table].data].is_null())
-        || mentions.any(|(key, _)| !now[&key.column].is_null())
+        .filter(|(key, to)| key.relationship == Relationship::Mention && *to == SUBJECT);
+    if (is_own && !current[&model.tables[row.table].data_column].is_null())
+        || mentions.any(|(key, _)| !current[&key.column].is_null())
     {
-        return Err(format!("{row:?} is left without a finding: {now}"));
+        return Err(format!("{row:?} is left without a finding: {current}"));
     }
     Ok(())
 }
 
-fn check_export(model: &Model, evidence: &Evidence, pieces: &[Piece]) -> Result<(), String> {
-    let uids = pieces.iter().filter_map(|piece| match piece {
-        Piece::Record(_, record) => record.get("uid")?.as_str(),
-        Piece::File(..) => None,
+fn check_export(model: &SchemaModel, evidence: &Evidence, items: &[ExportItem]) -> Result<(), String> {
+    let uids = items.iter().filter_map(|item| match item {
+        ExportItem::Record(_, record) => record.get("uid")?.as_str(),
+        ExportItem::File(..) => None,
     });
     let uids: Vec<&str> = uids.collect();
     for (row, _) in &model.rows {
@@ -200,9 +200,9 @@ fn check_export(model: &Model, evidence: &Evidence, pieces: &[Piece]) -> Result<
         let mentions = || {
             ancestry
                 .iter()
-                .filter(|r| r.table != PERSON)
+                .filter(|r| r.table != SUBJECT_TABLE)
                 .flat_map(|r| model.references(*r))
-                .filter(|(key, _)| key.meaning == Meaning::Mention)
+                .filter(|(key, _)| key.relationship == Relationship::Mention)
         };
         let allowed = if model.owners(*row).contains(&SUBJECT) {
             // A cascading row that names another subject too may be omitted, if the export reports that.

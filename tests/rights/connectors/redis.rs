@@ -16,29 +16,29 @@ use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 
 use super::suite::{
-    CANARY, LIMITS, Piece, SECRET, Trouble, World, identifiers, person, secret_document,
+    CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, test_subject, secret_document,
     with_withhold,
 };
-use crate::servers::{PATIENCE, folder, until};
+use crate::servers::{WAIT_TIMEOUT, temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 const PORT: u16 = 16379;
 const PASSWORD: &str = "worker-pass-word";
-pub const KEYS: [&str; 3] = [
+pub const KEY_TEMPLATES: [&str; 3] = [
     "profile:{customerId}",
     "session:{customerId}:*",
     "mail:{email}",
 ];
 
 /// A `redis-server` process, which is killed on drop.
-pub struct Server {
+pub struct RedisServer {
     pub address: String,
     dir: TempDir,
-    more: Vec<String>,
+    extra_args: Vec<String>,
     process: Mutex<Option<Child>>,
 }
 
-impl Drop for Server {
+impl Drop for RedisServer {
     fn drop(&mut self) {
         if let Some(mut child) = self.process.lock().unwrap().take() {
             let _ = child.kill();
@@ -47,19 +47,19 @@ impl Drop for Server {
     }
 }
 
-impl Server {
-    pub async fn start(more: &[&str]) -> Self {
+impl RedisServer {
+    pub async fn start(extra_args: &[&str]) -> Self {
         let server = Self {
-            address: Subnet::new().at(1).to_string(),
-            dir: folder(),
-            more: more.iter().map(|m| (*m).to_owned()).collect(),
+            address: Subnet::new().address(1).to_string(),
+            dir: temp_dir(),
+            extra_args: extra_args.iter().map(|arg| (*arg).to_owned()).collect(),
             process: Mutex::new(None),
         };
-        server.run().await;
+        server.spawn().await;
         server
     }
 
-    pub async fn run(&self) {
+    pub async fn spawn(&self) {
         let child = Command::new("redis-server")
             .args(["--port", &PORT.to_string(), "--bind", &self.address])
             .args([
@@ -72,24 +72,24 @@ impl Server {
                 "--dir",
             ])
             .arg(self.dir.path())
-            .args(&self.more)
+            .args(&self.extra_args)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .spawn()
             .expect("redis-server: install the package redis-server");
         *self.process.lock().unwrap() = Some(child);
-        until("Redis responds", async || self.ready().await).await;
+        wait_until("Redis responds", async || self.is_ready().await).await;
     }
 
-    async fn ready(&self) -> bool {
+    async fn is_ready(&self) -> bool {
         let Ok(client) = redis::Client::open(self.url()) else {
             return false;
         };
-        let Ok(mut c) = client.get_multiplexed_async_connection().await else {
+        let Ok(mut connection) = client.get_multiplexed_async_connection().await else {
             return false;
         };
         redis::cmd("PING")
-            .query_async::<String>(&mut c)
+            .query_async::<String>(&mut connection)
             .await
             .is_ok()
     }
@@ -114,23 +114,23 @@ impl Server {
     pub async fn admin(&self) -> MultiplexedConnection {
         let client = redis::Client::open(self.url()).unwrap();
         // Tests fill large keyspaces over this connection, so it needs long timeouts.
-        let patient = redis::AsyncConnectionConfig::new()
-            .set_connection_timeout(Some(PATIENCE))
-            .set_response_timeout(Some(PATIENCE));
-        let connecting = client.get_multiplexed_async_connection_with_config(&patient);
+        let config = redis::AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(WAIT_TIMEOUT))
+            .set_response_timeout(Some(WAIT_TIMEOUT));
+        let connecting = client.get_multiplexed_async_connection_with_config(&config);
         connecting.await.unwrap()
     }
 
-    pub async fn run_command(&self, words: &[&str]) {
-        let mut command = redis::cmd(words[0]);
-        for word in &words[1..] {
-            command.arg(*word);
+    pub async fn run_command(&self, args: &[&str]) {
+        let mut command = redis::cmd(args[0]);
+        for arg in &args[1..] {
+            command.arg(*arg);
         }
         let _: redis::Value = command.query_async(&mut self.admin().await).await.unwrap();
     }
 
     /// Returns a field of the `INFO` output, or an empty string if the field is missing.
-    pub async fn says(&self, name: &str) -> String {
+    pub async fn info_field(&self, name: &str) -> String {
         let info = redis::cmd("INFO");
         let info: String = info.query_async(&mut self.admin().await).await.unwrap();
         let mut lines = info.lines().filter_map(|line| line.split_once(':'));
@@ -139,36 +139,36 @@ impl Server {
     }
 
     /// Allows or forbids writes to the server's data directory.
-    pub fn writable(&self, may: bool) {
-        let mode = std::fs::Permissions::from_mode(if may { 0o755 } else { 0o555 });
+    pub fn set_writable(&self, writable: bool) {
+        let mode = std::fs::Permissions::from_mode(if writable { 0o755 } else { 0o555 });
         std::fs::set_permissions(self.dir.path(), mode).unwrap();
     }
 
     /// Writes an RDB snapshot and waits until it is complete.
     pub async fn save(&self) {
         self.run_command(&["BGSAVE"]).await;
-        self.await_save().await;
+        self.wait_for_save().await;
     }
 
-    pub async fn await_save(&self) {
-        until("the snapshot is done", async || {
-            self.says("rdb_bgsave_in_progress").await == "0"
+    pub async fn wait_for_save(&self) {
+        wait_until("the snapshot is done", async || {
+            self.info_field("rdb_bgsave_in_progress").await == "0"
         })
         .await;
     }
 
     /// Creates the worker's ACL user with the permissions that docs/targets/redis.md requires.
-    pub async fn user(&self, keys: &str) {
-        let rights = "+info +scan +unlink +exists +wait +type +getrange +hscan +lrange +sscan +zscan +xrange";
-        let rights: Vec<&str> = rights.split(' ').collect();
-        self.user_with(keys, &rights).await;
+    pub async fn create_worker_user(&self, keys: &str) {
+        let permissions = "+info +scan +unlink +exists +wait +type +getrange +hscan +lrange +sscan +zscan +xrange";
+        let permissions: Vec<&str> = permissions.split(' ').collect();
+        self.set_worker_acl(keys, &permissions).await;
     }
 
     /// Creates or resets the worker's ACL user with the given permissions.
-    pub async fn user_with(&self, keys: &str, rights: &[&str]) {
+    pub async fn set_worker_acl(&self, keys: &str, permissions: &[&str]) {
         let password = format!(">{PASSWORD}");
-        let user = ["ACL", "SETUSER", "worker", "reset", "on", &password, keys];
-        self.run_command(&[&user, rights].concat()).await;
+        let command = ["ACL", "SETUSER", "worker", "reset", "on", &password, keys];
+        self.run_command(&[&command, permissions].concat()).await;
     }
 }
 
@@ -191,13 +191,13 @@ pub fn target(name: &str, keys: &[&str]) -> Target {
     }
 }
 
-pub struct Redis {
-    pub server: Server,
-    replica: Mutex<Option<Server>>,
+pub struct RedisFixture {
+    pub server: RedisServer,
+    replica: Mutex<Option<RedisServer>>,
     pub credentials: TempDir,
 }
 
-impl Redis {
+impl RedisFixture {
     pub fn stop_replica(&self) {
         self.replica.lock().unwrap().as_ref().unwrap().stop();
     }
@@ -221,48 +221,48 @@ impl Redis {
     }
 }
 
-fn is_of(key: &[u8], person: &Identifiers) -> bool {
-    let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
-    let id = of("customerId");
+fn belongs_to(key: &[u8], subject: &Identifiers) -> bool {
+    let first_value = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
+    let id = first_value("customerId");
     key == format!("profile:{id}").as_bytes()
-        || key == format!("mail:{}", of("email")).as_bytes()
+        || key == format!("mail:{}", first_value("email")).as_bytes()
         || key.starts_with(format!("session:{id}:").as_bytes())
 }
 
-pub async fn all_keys(c: &mut MultiplexedConnection) -> Vec<Vec<u8>> {
+pub async fn all_keys(connection: &mut MultiplexedConnection) -> Vec<Vec<u8>> {
     // Uses KEYS so that the check is independent of the connector, which uses SCAN.
-    redis::cmd("KEYS").arg("*").query_async(c).await.unwrap()
+    redis::cmd("KEYS").arg("*").query_async(connection).await.unwrap()
 }
 
-impl Redis {
+impl RedisFixture {
     /// Starts the fixture with additional `redis-server` arguments.
-    pub async fn with(settings: &[&str]) -> Self {
-        let server = Server::start(settings).await;
-        server.user("~*").await;
-        let world = Self {
+    pub async fn with_args(args: &[&str]) -> Self {
+        let server = RedisServer::start(args).await;
+        server.create_worker_user("~*").await;
+        let fixture = Self {
             server,
             replica: Mutex::new(None),
-            credentials: folder(),
+            credentials: temp_dir(),
         };
-        world.mend();
-        world
+        fixture.restore_credentials();
+        fixture
     }
 }
 
-impl World for Redis {
-    const EXPORTS: bool = true;
+impl TargetFixture for RedisFixture {
+    const SUPPORTS_EXPORT: bool = true;
 
     async fn new() -> Self {
-        Self::with(&[]).await
+        Self::with_args(&[]).await
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
-        let target = with_withhold(target("cache", &KEYS), entries);
-        let none = Path::new("/nonexistent");
-        build_connector(&target, none, self.credentials.path(), "x", limits).unwrap()
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+        let target = with_withhold(target("cache", &KEY_TEMPLATES), entries);
+        let missing_dir = Path::new("/nonexistent");
+        build_connector(&target, missing_dir, self.credentials.path(), "x", limits).unwrap()
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
         let (mut admin, id) = (self.server.admin().await, &subject.values("customerId")[0]);
         let _: () = admin
             .set(format!("profile:{id}"), secret_document(repeats))
@@ -275,37 +275,37 @@ impl World for Redis {
         &["keys.value.pin"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let mut c = self.server.admin().await;
-        let of = |name: &str| person.values(name).first().cloned().unwrap_or_default();
-        let id = of("customerId");
-        let _: () = c.set(format!("profile:{id}"), "x").await.unwrap();
-        let _: () = c.set(format!("mail:{}", of("email")), "x").await.unwrap();
+    async fn seed(&self, subject: &Identifiers) {
+        let mut connection = self.server.admin().await;
+        let first_value = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
+        let id = first_value("customerId");
+        let _: () = connection.set(format!("profile:{id}"), "x").await.unwrap();
+        let _: () = connection.set(format!("mail:{}", first_value("email")), "x").await.unwrap();
         for session in ["", "1", "*", "a:b", "[x]\r\n\0"] {
             let key = format!("session:{id}:{session}");
-            let _: () = c.hset(key, "field", "x").await.unwrap();
+            let _: () = connection.hset(key, "field", "x").await.unwrap();
         }
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
         let keys = all_keys(&mut self.server.admin().await).await;
-        keys.iter().filter(|k| is_of(k, person)).count()
+        keys.iter().filter(|k| belongs_to(k, subject)).count()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
+    async fn dump_contents(&self) -> BTreeSet<String> {
         let keys = all_keys(&mut self.server.admin().await).await;
         keys.iter()
             .map(|k| format!("{:?}", String::from_utf8_lossy(k)))
             .collect()
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let keys = evidence.0["keys"].as_object().unwrap();
-        assert_eq!(keys.len(), KEYS.len());
+        assert_eq!(keys.len(), KEY_TEMPLATES.len());
         keys.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "*",
             "**",
@@ -341,153 +341,153 @@ impl World for Redis {
         self.server.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         self.server.stop();
     }
 
-    async fn up(&mut self) {
-        self.server.run().await;
-        self.server.user("~*").await;
+    async fn start_server(&mut self) {
+        self.server.spawn().await;
+        self.server.create_worker_user("~*").await;
     }
 
-    fn forge(&self) {
+    fn break_credentials(&self) {
         write_url(self.credentials.path(), "cache", &self.url("wrong"));
     }
 
-    fn mend(&self) {
+    fn restore_credentials(&self) {
         write_url(self.credentials.path(), "cache", &self.url(PASSWORD));
     }
 
-    async fn poison(&self, poisoned: &Identifiers) {
+    async fn block_erasure(&self, blocked: &Identifiers) {
         // An ACL cannot exclude keys, so list the keys of every other subject.
-        assert_eq!(poisoned, &person(17));
-        let mut c = self.server.admin().await;
+        assert_eq!(blocked, &test_subject(17));
+        let mut connection = self.server.admin().await;
         let mut acl = redis::cmd("ACL");
         acl.arg("SETUSER").arg("worker").arg("resetkeys");
-        for n in (0..30).filter(|n| *n != 17).map(person) {
+        for n in (0..30).filter(|n| *n != 17).map(test_subject) {
             let id = &n.values("customerId")[0];
             acl.arg(format!("~profile:{id}"))
                 .arg(format!("~session:{id}:*"));
             acl.arg(format!("~mail:{}", n.values("email")[0]));
         }
-        let _: redis::Value = acl.query_async(&mut c).await.unwrap();
+        let _: redis::Value = acl.query_async(&mut connection).await.unwrap();
     }
 
-    async fn cure(&self, _: &Identifiers) {
-        self.server.user("~*").await;
+    async fn unblock_erasure(&self, _: &Identifiers) {
+        self.server.create_worker_user("~*").await;
     }
 
-    async fn lose(&self) -> Option<String> {
+    async fn drop_referenced_object(&self) -> Option<String> {
         // Redis has no tables that could be missing.
         None
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         let port = PORT.to_string();
-        let replica = Server::start(&["--replicaof", &self.server.address, &port]).await;
-        replica.user("~*").await;
+        let replica = RedisServer::start(&["--replicaof", &self.server.address, &port]).await;
+        replica.create_worker_user("~*").await;
         let url = format!("redis://worker:{PASSWORD}@{}:{PORT}", replica.address);
         write_url(self.credentials.path(), "stale", &url);
         *self.replica.lock().unwrap() = Some(replica);
-        let none = Path::new("/nonexistent");
+        let missing_dir = Path::new("/nonexistent");
         build_connector(
-            &target("stale", &KEYS),
-            none,
+            &target("stale", &KEY_TEMPLATES),
+            missing_dir,
             self.credentials.path(),
             "x",
-            LIMITS,
+            TEST_LIMITS,
         )
         .unwrap()
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
-        matches!(piece, Piece::Record(_, record) if format!("{:?}", record["key"].as_str().unwrap()) == line)
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        matches!(item, ExportItem::Record(_, record) if format!("{:?}", record["key"].as_str().unwrap()) == line)
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
         let server = &self.server;
-        match trouble {
-            Trouble::ReadOnly => {
-                let without = ["CONFIG", "SET", "min-replicas-to-write", "1"];
-                server.run_command(&without).await;
+        match fault {
+            InjectedFault::ReadOnly => {
+                let command = ["CONFIG", "SET", "min-replicas-to-write", "1"];
+                server.run_command(&command).await;
             }
-            Trouble::DiskFull => {
+            InjectedFault::DiskFull => {
                 // With a save point configured, Redis rejects writes after a failed snapshot.
-                let saves = ["CONFIG", "SET", "save", "3600 1"];
-                server.run_command(&saves).await;
-                server.writable(false);
+                let enable_snapshots = ["CONFIG", "SET", "save", "3600 1"];
+                server.run_command(&enable_snapshots).await;
+                server.set_writable(false);
                 server.run_command(&["BGSAVE"]).await;
-                until("the snapshot fails", async || {
-                    server.says("rdb_last_bgsave_status").await == "err"
+                wait_until("the snapshot fails", async || {
+                    server.info_field("rdb_last_bgsave_status").await == "err"
                 })
                 .await;
             }
-            Trouble::LimitReached => {
-                let full = ["CONFIG", "SET", "maxmemory", "1"];
-                server.run_command(&full).await;
+            InjectedFault::LimitReached => {
+                let limit_memory = ["CONFIG", "SET", "maxmemory", "1"];
+                server.run_command(&limit_memory).await;
             }
-            Trouble::Busy => {
-                let soon = ["CONFIG", "SET", "lua-time-limit", "10"];
-                server.run_command(&soon).await;
+            InjectedFault::Busy => {
+                let lower_time_limit = ["CONFIG", "SET", "lua-time-limit", "10"];
+                server.run_command(&lower_time_limit).await;
                 let mut admin = server.admin().await;
                 tokio::spawn(async move {
-                    let mut endless = redis::cmd("EVAL");
-                    endless.arg("while true do end").arg(0);
-                    let _: redis::RedisResult<()> = endless.query_async(&mut admin).await;
+                    let mut endless_script = redis::cmd("EVAL");
+                    endless_script.arg("while true do end").arg(0);
+                    let _: redis::RedisResult<()> = endless_script.query_async(&mut admin).await;
                 });
-                until("Redis is busy", async || !server.ready().await).await;
+                wait_until("Redis is busy", async || !server.is_ready().await).await;
             }
         }
         true
     }
 
-    async fn relieve(&self, trouble: Trouble) {
+    async fn clear_fault(&self, fault: InjectedFault) {
         let server = &self.server;
-        match trouble {
-            Trouble::ReadOnly => {
-                let without = ["CONFIG", "SET", "min-replicas-to-write", "0"];
-                server.run_command(&without).await;
+        match fault {
+            InjectedFault::ReadOnly => {
+                let command = ["CONFIG", "SET", "min-replicas-to-write", "0"];
+                server.run_command(&command).await;
             }
-            Trouble::DiskFull => {
-                server.writable(true);
+            InjectedFault::DiskFull => {
+                server.set_writable(true);
                 server.save().await;
             }
-            Trouble::LimitReached => {
-                let free = ["CONFIG", "SET", "maxmemory", "0"];
-                server.run_command(&free).await;
+            InjectedFault::LimitReached => {
+                let unlimit_memory = ["CONFIG", "SET", "maxmemory", "0"];
+                server.run_command(&unlimit_memory).await;
             }
-            Trouble::Busy => server.run_command(&["SCRIPT", "KILL"]).await,
+            InjectedFault::Busy => server.run_command(&["SCRIPT", "KILL"]).await,
         }
     }
 
-    async fn lasting() -> Option<Self> {
-        Some(Self::with(&["--appendonly", "yes", "--appendfsync", "always"]).await)
+    async fn new_durable() -> Option<Self> {
+        Some(Self::with_args(&["--appendonly", "yes", "--appendfsync", "always"]).await)
     }
 
     fn kill(&self) {
         self.server.stop();
     }
 
-    async fn revive(&self) {
-        self.server.run().await;
-        self.server.user("~*").await;
+    async fn restart_after_kill(&self) {
+        self.server.spawn().await;
+        self.server.create_worker_user("~*").await;
     }
 
-    async fn rotate(&self) -> bool {
-        let new = "another-pass-word";
-        let password = format!(">{new}");
-        let change = ["ACL", "SETUSER", "worker", "resetpass", &password];
-        self.server.run_command(&change).await;
-        write_url(self.credentials.path(), "cache", &self.url(new));
-        let end = ["CLIENT", "KILL", "USER", "worker"];
-        self.server.run_command(&end).await;
+    async fn rotate_credentials(&self) -> bool {
+        let new_password = "another-pass-word";
+        let password = format!(">{new_password}");
+        let set_password = ["ACL", "SETUSER", "worker", "resetpass", &password];
+        self.server.run_command(&set_password).await;
+        write_url(self.credentials.path(), "cache", &self.url(new_password));
+        let kill_clients = ["CLIENT", "KILL", "USER", "worker"];
+        self.server.run_command(&kill_clients).await;
         true
     }
 
-    async fn touch(&self, person: &Identifiers) -> bool {
-        let key = format!("profile:{}", person.values("customerId")[0]);
-        let change = ["SET", &key, "changed", "XX"];
-        self.server.run_command(&change).await;
+    async fn modify_subject(&self, subject: &Identifiers) -> bool {
+        let key = format!("profile:{}", subject.values("customerId")[0]);
+        let overwrite = ["SET", &key, "changed", "XX"];
+        self.server.run_command(&overwrite).await;
         true
     }
 }

@@ -8,172 +8,172 @@ use domicile::ledger::model::{Evidence, Identifiers};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
-use super::redis::Redis;
-use super::suite::{World, erased, person, probe};
-use crate::servers::until;
+use super::redis::RedisFixture;
+use super::suite::{TargetFixture, erase_ok, test_subject, probe};
+use crate::servers::wait_until;
 
 /// Probes a single subject.
-async fn look(c: &dyn Connector, people: &[Identifiers; 1], evidence: &[Evidence]) -> Presence {
-    let mut seen = probe(c, people, evidence).await.unwrap();
-    seen.remove(0).unwrap()
+async fn probe_one(connector: &dyn Connector, subjects: &[Identifiers; 1], evidence: &[Evidence]) -> Presence {
+    let mut presences = probe(connector, subjects, evidence).await.unwrap();
+    presences.remove(0).unwrap()
 }
 
 /// Asserts that the subject is absent. Returns the evidence and the time until which files may
 /// still hold the data.
-async fn gone(
-    c: &dyn Connector,
-    people: &[Identifiers; 1],
+async fn expect_absent(
+    connector: &dyn Connector,
+    subjects: &[Identifiers; 1],
     evidence: &[Evidence],
 ) -> (Evidence, Option<Timestamp>) {
-    match look(c, people, evidence).await {
-        Presence::Absent { evidence, residue_until: bounded } => (evidence, bounded),
+    match probe_one(connector, subjects, evidence).await {
+        Presence::Absent { evidence, residue_until } => (evidence, residue_until),
         other => panic!("{other:?}"),
     }
 }
 
 /// Asserts that the erasure is not durable yet. Returns the evidence and the delay until the next
 /// probe.
-async fn returning(
-    c: &dyn Connector,
-    people: &[Identifiers; 1],
+async fn expect_not_durable(
+    connector: &dyn Connector,
+    subjects: &[Identifiers; 1],
     evidence: &[Evidence],
 ) -> (Evidence, Duration) {
-    match look(c, people, evidence).await {
-        Presence::NotDurable { evidence, retry_after: again } => (evidence, again),
+    match probe_one(connector, subjects, evidence).await {
+        Presence::NotDurable { evidence, retry_after } => (evidence, retry_after),
         other => panic!("{other:?}"),
     }
 }
 
 /// Returns the evidence with its erasure time moved `hours` into the past.
-fn earlier(evidence: &[Evidence], hours: i64) -> [Evidence; 1] {
+fn backdate(evidence: &[Evidence], hours: i64) -> [Evidence; 1] {
     let mut evidence = evidence[0].clone();
-    let at: Timestamp = serde_json::from_value(evidence.0["erasedAt"].clone()).unwrap();
-    let before = at - SignedDuration::from_hours(hours);
-    evidence.0.insert("erasedAt".into(), json!(before));
+    let erased_at: Timestamp = serde_json::from_value(evidence.0["erasedAt"].clone()).unwrap();
+    let backdated = erased_at - SignedDuration::from_hours(hours);
+    evidence.0.insert("erasedAt".into(), json!(backdated));
     [evidence]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_back_after_a_crash_was_never_said_to_be_gone() {
+async fn erasure_is_not_durable_until_next_snapshot() {
     // Redis has this save point by default.
-    let mut world = Redis::with(&["--save", "3600 1"]).await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    world.server.save().await;
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
-    assert_eq!(world.left(&people[0]).await, 0);
-    let (seen, again) = returning(&*c, &people, &evidence).await;
-    assert_eq!(seen.0["disk"], "persistence files may predate the erasure");
-    assert!(again <= Duration::from_secs(60));
+    let mut fixture = RedisFixture::with_args(&["--save", "3600 1"]).await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.server.save().await;
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
+    let (probe_evidence, retry) = expect_not_durable(&*connector, &subjects, &evidence).await;
+    assert_eq!(probe_evidence.0["disk"], "persistence files may predate the erasure");
+    assert!(retry <= Duration::from_secs(60));
 
-    world.down().await;
-    world.up().await;
-    assert!(world.left(&people[0]).await > 0, "the snapshot was read");
-    assert_eq!(look(&*c, &people, &evidence).await, Presence::Present);
-    let evidence = erased(&*c, &people).await;
+    fixture.stop_server().await;
+    fixture.start_server().await;
+    assert!(fixture.count_remaining(&subjects[0]).await > 0, "the snapshot was read");
+    assert_eq!(probe_one(&*connector, &subjects, &evidence).await, Presence::Present);
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(true));
-    returning(&*c, &people, &evidence).await;
+    expect_not_durable(&*connector, &subjects, &evidence).await;
 
     // A retry finds nothing, which does not make the erasure durable either.
-    let again = erased(&*world.connector(), &people).await;
-    assert_eq!(again[0].found(), Some(false));
-    returning(&*c, &people, &again).await;
+    let retry = erase_ok(&*fixture.connector(), &subjects).await;
+    assert_eq!(retry[0].found(), Some(false));
+    expect_not_durable(&*connector, &subjects, &retry).await;
 
-    world.server.save().await;
-    let (seen, bounded) = gone(&*c, &people, &again).await;
+    fixture.server.save().await;
+    let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &retry).await;
     assert_eq!(
-        seen.0["disk"],
+        probe_evidence.0["disk"],
         "persistence files hold only data that is still in memory"
     );
-    assert_eq!(bounded, None);
+    assert_eq!(residue_until, None);
     // A subject that never existed needs no new snapshot. Redis would not write one without a
     // change.
-    let strangers = [person(2)];
-    let nothing = erased(&*c, &strangers).await;
-    assert_eq!(gone(&*c, &strangers, &nothing).await.1, None);
-    world.down().await;
-    world.up().await;
-    assert_eq!(world.left(&people[0]).await, 0);
+    let unknown_subjects = [test_subject(2)];
+    let no_match = erase_ok(&*connector, &unknown_subjects).await;
+    assert_eq!(expect_absent(&*connector, &unknown_subjects, &no_match).await.1, None);
+    fixture.stop_server().await;
+    fixture.start_server().await;
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_that_was_begun_before_the_erasure_still_has_them() {
-    let mut world = Redis::new().await;
-    let people = [person(1)];
-    for one in (1..40).map(person) {
-        world.plant(&one).await;
+async fn snapshot_started_before_erasure_still_holds_subject() {
+    let mut fixture = RedisFixture::new().await;
+    let subjects = [test_subject(1)];
+    for subject in (1..40).map(test_subject) {
+        fixture.seed(&subject).await;
     }
     // The delay is in microseconds per key. It makes the snapshot outlast the erasure.
-    let slow = ["CONFIG", "SET", "rdb-key-save-delay", "10000"];
-    world.server.run_command(&slow).await;
-    world.server.run_command(&["BGSAVE"]).await;
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
-    assert_eq!(world.server.says("rdb_bgsave_in_progress").await, "1");
-    returning(&*c, &people, &evidence).await;
-    world.server.await_save().await;
-    returning(&*c, &people, &evidence).await;
-    world.down().await;
-    world.up().await;
-    assert!(world.left(&people[0]).await > 0);
+    let slow_down_snapshots = ["CONFIG", "SET", "rdb-key-save-delay", "10000"];
+    fixture.server.run_command(&slow_down_snapshots).await;
+    fixture.server.run_command(&["BGSAVE"]).await;
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_eq!(fixture.server.info_field("rdb_bgsave_in_progress").await, "1");
+    expect_not_durable(&*connector, &subjects, &evidence).await;
+    fixture.server.wait_for_save().await;
+    expect_not_durable(&*connector, &subjects, &evidence).await;
+    fixture.stop_server().await;
+    fixture.start_server().await;
+    assert!(fixture.count_remaining(&subjects[0]).await > 0);
 
-    let evidence = erased(&*c, &people).await;
-    world.server.save().await;
-    assert_eq!(gone(&*c, &people, &evidence).await.1, None);
+    let evidence = erase_ok(&*connector, &subjects).await;
+    fixture.server.save().await;
+    assert_eq!(expect_absent(&*connector, &subjects, &evidence).await.1, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_never_saves_is_asked_to_if_its_user_may() {
-    let world = Redis::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    world.server.save().await;
-    let evidence = erased(&*world.connector(), &people).await;
-    let long_ago = earlier(&evidence, 2);
+async fn requests_overdue_snapshot_if_acl_allows_bgsave() {
+    let fixture = RedisFixture::new().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.server.save().await;
+    let evidence = erase_ok(&*fixture.connector(), &subjects).await;
+    let old_evidence = backdate(&evidence, 2);
     // The ACL of earlier releases lacks BGSAVE: the erasure stays pending and no snapshot is
     // written.
-    let (_, again) = returning(&*world.connector(), &people, &long_ago).await;
-    assert_eq!(again, Duration::from_secs(3600));
-    assert_eq!(world.server.says("rdb_saves").await, "1");
+    let (_, retry_after) = expect_not_durable(&*fixture.connector(), &subjects, &old_evidence).await;
+    assert_eq!(retry_after, Duration::from_secs(3600));
+    assert_eq!(fixture.server.info_field("rdb_saves").await, "1");
 
-    let rights = ["+info", "+scan", "+unlink", "+exists", "+wait", "+bgsave"];
-    world.server.user_with("~*", &rights).await;
-    let c = world.connector();
+    let permissions = ["+info", "+scan", "+unlink", "+exists", "+wait", "+bgsave"];
+    fixture.server.set_worker_acl("~*", &permissions).await;
+    let connector = fixture.connector();
     // The connector requests no snapshot while the server may still write one on its own schedule.
-    returning(&*c, &people, &evidence).await;
-    assert_eq!(world.server.says("rdb_saves").await, "1");
-    returning(&*c, &people, &long_ago).await;
-    until("the snapshot is written", async || {
+    expect_not_durable(&*connector, &subjects, &evidence).await;
+    assert_eq!(fixture.server.info_field("rdb_saves").await, "1");
+    expect_not_durable(&*connector, &subjects, &old_evidence).await;
+    wait_until("the snapshot is written", async || {
         matches!(
-            look(&*c, &people, &long_ago).await,
+            probe_one(&*connector, &subjects, &old_evidence).await,
             Presence::Absent { residue_until: None, .. }
         )
     })
     .await;
-    assert_eq!(world.server.says("rdb_saves").await, "2");
+    assert_eq!(fixture.server.info_field("rdb_saves").await, "2");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_append_only_file_has_them_until_it_is_written_anew() {
-    let mut world = Redis::with(&["--appendonly", "yes"]).await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
+async fn append_only_file_holds_subject_until_rewritten() {
+    let mut fixture = RedisFixture::with_args(&["--appendonly", "yes"]).await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
     // The erasure reaches the disk within a minute.
-    let (_, again) = returning(&*c, &people, &evidence).await;
-    assert!(again <= Duration::from_secs(60));
-    let month = |until: Option<Timestamp>| {
-        let left = until.unwrap().duration_since(Timestamp::now());
-        (29 * 24..=30 * 24).contains(&left.as_hours())
+    let (_, retry_after) = expect_not_durable(&*connector, &subjects, &evidence).await;
+    assert!(retry_after <= Duration::from_secs(60));
+    let is_in_30_days = |deadline: Option<Timestamp>| {
+        let remaining = deadline.unwrap().duration_since(Timestamp::now());
+        (29 * 24..=30 * 24).contains(&remaining.as_hours())
     };
-    let (seen, bounded) = gone(&*c, &people, &earlier(&evidence, 1)).await;
-    assert!(month(bounded), "{bounded:?}");
-    assert_eq!(seen.0["disk"], "persistence files may predate the erasure");
-    assert!(seen.0["residue"].as_str().unwrap().contains("assumed"));
+    let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
+    assert!(is_in_30_days(residue_until), "{residue_until:?}");
+    assert_eq!(probe_evidence.0["disk"], "persistence files may predate the erasure");
+    assert!(probe_evidence.0["residue"].as_str().unwrap().contains("assumed"));
     // The erasure is durable at once if the worker may read that `appendfsync` is `always`.
-    let rights = [
+    let permissions = [
         "+info",
         "+scan",
         "+unlink",
@@ -181,85 +181,85 @@ async fn an_append_only_file_has_them_until_it_is_written_anew() {
         "+wait",
         "+config|get",
     ];
-    world.server.user_with("~*", &rights).await;
-    let always = ["CONFIG", "SET", "appendfsync", "always"];
-    world.server.run_command(&always).await;
-    assert!(month(gone(&*world.connector(), &people, &evidence).await.1));
+    fixture.server.set_worker_acl("~*", &permissions).await;
+    let fsync_always = ["CONFIG", "SET", "appendfsync", "always"];
+    fixture.server.run_command(&fsync_always).await;
+    assert!(is_in_30_days(expect_absent(&*fixture.connector(), &subjects, &evidence).await.1));
 
-    world.server.run_command(&["BGREWRITEAOF"]).await;
-    until("the append-only file is rewritten", async || {
-        world.server.says("aof_rewrites").await == "1"
-            && world.server.says("aof_rewrite_in_progress").await == "0"
+    fixture.server.run_command(&["BGREWRITEAOF"]).await;
+    wait_until("the append-only file is rewritten", async || {
+        fixture.server.info_field("aof_rewrites").await == "1"
+            && fixture.server.info_field("aof_rewrite_in_progress").await == "0"
     })
     .await;
     // An older snapshot may exist that the server does not report.
-    assert!(month(gone(&*c, &people, &earlier(&evidence, 1)).await.1));
-    world.server.save().await;
-    assert_eq!(gone(&*c, &people, &evidence).await.1, None);
-    world.down().await;
-    world.up().await;
-    assert_eq!(world.left(&people[0]).await, 0);
+    assert!(is_in_30_days(expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await.1));
+    fixture.server.save().await;
+    assert_eq!(expect_absent(&*connector, &subjects, &evidence).await.1, None);
+    fixture.stop_server().await;
+    fixture.start_server().await;
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 }
 
 /// Reproduces a server on which `appendonly` was enabled later: the old snapshot is still on disk,
 /// but `INFO` does not report it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_beside_an_append_only_file_may_have_them() {
-    let mut world = Redis::with(&["--appendonly", "yes"]).await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    world.server.save().await;
-    world.down().await;
-    world.up().await;
-    assert_eq!(world.server.says("rdb_saves").await, "0");
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
-    world.server.run_command(&["BGREWRITEAOF"]).await;
-    until("the append-only file is rewritten", async || {
-        world.server.says("aof_rewrites").await == "1"
-            && world.server.says("aof_rewrite_in_progress").await == "0"
+async fn snapshot_beside_append_only_file_may_hold_subject() {
+    let mut fixture = RedisFixture::with_args(&["--appendonly", "yes"]).await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.server.save().await;
+    fixture.stop_server().await;
+    fixture.start_server().await;
+    assert_eq!(fixture.server.info_field("rdb_saves").await, "0");
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
+    fixture.server.run_command(&["BGREWRITEAOF"]).await;
+    wait_until("the append-only file is rewritten", async || {
+        fixture.server.info_field("aof_rewrites").await == "1"
+            && fixture.server.info_field("aof_rewrite_in_progress").await == "0"
     })
     .await;
-    let (seen, bounded) = gone(&*c, &people, &earlier(&evidence, 1)).await;
-    assert!(bounded.is_some());
-    assert_eq!(seen.0["disk"], "persistence files may predate the erasure");
+    let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
+    assert!(residue_until.is_some());
+    assert_eq!(probe_evidence.0["disk"], "persistence files may predate the erasure");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
-    let world = Redis::new().await;
-    let connector = world.connector();
-    let _replica = world.stale().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    until("the replica is online", async || {
-        world.server.says("slave0").await.contains("state=online")
+async fn erasure_is_not_durable_until_replicas_have_it() {
+    let fixture = RedisFixture::new().await;
+    let connector = fixture.connector();
+    let _replica = fixture.stale_replica_connector().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    wait_until("the replica is online", async || {
+        fixture.server.info_field("slave0").await.contains("state=online")
     })
     .await;
-    let evidence = erased(&*connector, &people).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["replicas"], 1);
     assert_eq!(evidence[0].0["replicasAcknowledged"], 1);
     // The connector cannot see the replica's own files.
-    let (seen, bounded) = gone(&*connector, &people, &evidence).await;
-    assert_eq!(seen.0["replicas"], json!({"haveIt": 1, "awayOrBehind": 0}));
-    assert!(bounded.is_some());
+    let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &evidence).await;
+    assert_eq!(probe_evidence.0["replicas"], json!({"haveIt": 1, "awayOrBehind": 0}));
+    assert!(residue_until.is_some());
 
-    world.freeze_replica();
-    world.plant(&people[0]).await;
-    let evidence = erased(&*connector, &people).await;
+    fixture.freeze_replica();
+    fixture.seed(&subjects[0]).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["replicasAcknowledged"], 0);
-    let (seen, _) = returning(&*connector, &people, &evidence).await;
-    assert_eq!(seen.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
+    let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
+    assert_eq!(probe_evidence.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
     // A retry on another connection removes nothing, but the replica still lacks the erasure.
-    let again = erased(&*world.connector(), &people).await;
-    assert_eq!(again[0].found(), Some(false));
-    assert_eq!(again[0].0["replicasAcknowledged"], 0);
-    returning(&*connector, &people, &again).await;
+    let retry = erase_ok(&*fixture.connector(), &subjects).await;
+    assert_eq!(retry[0].found(), Some(false));
+    assert_eq!(retry[0].0["replicasAcknowledged"], 0);
+    expect_not_durable(&*connector, &subjects, &retry).await;
 
-    world.thaw_replica();
-    until("the replica has the erasure", async || {
+    fixture.thaw_replica();
+    wait_until("the replica has the erasure", async || {
         matches!(
-            look(&*connector, &people, &again).await,
+            probe_one(&*connector, &subjects, &retry).await,
             Presence::Absent { .. }
         )
     })
@@ -267,19 +267,19 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
 
     // A replica that is disconnected during the erasure cannot acknowledge it, and may return as
     // the primary.
-    world.stop_replica();
-    until("the replica is disconnected", async || {
-        world.server.says("connected_slaves").await == "0"
+    fixture.stop_replica();
+    wait_until("the replica is disconnected", async || {
+        fixture.server.info_field("connected_slaves").await == "0"
     })
     .await;
-    world.plant(&people[0]).await;
-    let evidence = erased(&*connector, &people).await;
+    fixture.seed(&subjects[0]).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["replicas"], 0);
-    let (seen, _) = returning(&*connector, &people, &evidence).await;
-    assert_eq!(seen.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
+    let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
+    assert_eq!(probe_evidence.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
     // After an hour the replica is assumed to be shut down. Its files may still hold the data.
     assert!(
-        gone(&*connector, &people, &earlier(&evidence, 2))
+        expect_absent(&*connector, &subjects, &backdate(&evidence, 2))
             .await
             .1
             .is_some()
@@ -289,24 +289,24 @@ async fn a_replica_that_lacks_the_erasure_may_be_promoted() {
 /// Redis does not count an eviction as a change, so an erasure finds no match while the snapshot
 /// still holds the subject.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_was_evicted_is_in_the_snapshot() {
-    let mut world = Redis::with(&["--maxmemory-policy", "allkeys-lru"]).await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    world.server.save().await;
-    for most in ["1", "0"] {
-        let room = ["CONFIG", "SET", "maxmemory", most];
-        world.server.run_command(&room).await;
-        until("the keys are evicted", async || {
-            world.left(&people[0]).await == 0
+async fn evicted_subject_remains_in_snapshot() {
+    let mut fixture = RedisFixture::with_args(&["--maxmemory-policy", "allkeys-lru"]).await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.server.save().await;
+    for max_memory in ["1", "0"] {
+        let command = ["CONFIG", "SET", "maxmemory", max_memory];
+        fixture.server.run_command(&command).await;
+        wait_until("the keys are evicted", async || {
+            fixture.count_remaining(&subjects[0]).await == 0
         })
         .await;
     }
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(false));
-    returning(&*c, &people, &evidence).await;
-    world.down().await;
-    world.up().await;
-    assert!(world.left(&people[0]).await > 0, "the snapshot was read");
+    expect_not_durable(&*connector, &subjects, &evidence).await;
+    fixture.stop_server().await;
+    fixture.start_server().await;
+    assert!(fixture.count_remaining(&subjects[0]).await > 0, "the snapshot was read");
 }

@@ -6,85 +6,85 @@ use domicile::connectors::build_connector;
 use redis::AsyncCommands as _;
 use serde_json::{Value, json};
 
-use super::redis::{Redis, target};
-use super::suite::{LIMITS, Piece, World, exported, identifiers};
+use super::redis::{RedisFixture, target};
+use super::suite::{TEST_LIMITS, ExportItem, TargetFixture, export_ok, identifiers};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_of_every_type_are_handed_on() {
-    let world = Redis::new().await;
-    let mut c = world.server.admin().await;
-    let _: () = c.set("p:1:text", "007").await.unwrap();
-    let _: () = c.set("p:1:empty", "").await.unwrap();
-    let _: () = c.set("p:1:bytes", &[0xff_u8, 0]).await.unwrap();
-    let _: () = c.set(b"p:1:\xff".as_slice(), "x").await.unwrap();
+async fn exports_values_of_every_type() {
+    let fixture = RedisFixture::new().await;
+    let mut admin = fixture.server.admin().await;
+    let _: () = admin.set("p:1:text", "007").await.unwrap();
+    let _: () = admin.set("p:1:empty", "").await.unwrap();
+    let _: () = admin.set("p:1:bytes", &[0xff_u8, 0]).await.unwrap();
+    let _: () = admin.set(b"p:1:\xff".as_slice(), "x").await.unwrap();
     let long: Vec<u8> = (0..700_001_u32).flat_map(u32::to_le_bytes).collect();
-    let _: () = c.set("p:1:long", &long).await.unwrap();
-    let _: () = c
+    let _: () = admin.set("p:1:long", &long).await.unwrap();
+    let _: () = admin
         .hset_multiple("p:1:hash", &[("a", "1"), ("b", "é")])
         .await
         .unwrap();
-    let _: () = c.rpush("p:1:list", &["b", "a", "b"]).await.unwrap();
-    let _: () = c.sadd("p:1:set", "member").await.unwrap();
-    let _: () = c.zadd("p:1:zset", "member", 1.5).await.unwrap();
-    for (id, value) in [("1-1", "first"), ("1-2", "second")] {
-        world
+    let _: () = admin.rpush("p:1:list", &["b", "a", "b"]).await.unwrap();
+    let _: () = admin.sadd("p:1:set", "member").await.unwrap();
+    let _: () = admin.zadd("p:1:zset", "member", 1.5).await.unwrap();
+    for (id, value_of) in [("1-1", "first"), ("1-2", "second")] {
+        fixture
             .server
-            .run_command(&["XADD", "p:1:stream", id, "what", value])
+            .run_command(&["XADD", "p:1:stream", id, "what", value_of])
             .await;
     }
     // Another subject's key.
-    let _: () = c.set("p:2:text", "x").await.unwrap();
-    let none = Path::new("/nonexistent");
-    let dir = world.credentials.path();
+    let _: () = admin.set("p:2:text", "x").await.unwrap();
+    let missing_dir = Path::new("/nonexistent");
+    let dir = fixture.credentials.path();
     // Both templates match the same keys.
     let target = target("cache", &["p:{id}:*", "p:{other}:*"]);
-    let connector = build_connector(&target, none, dir, "x", LIMITS).unwrap();
-    let one = identifiers(&[("id", "1"), ("other", " 1")]);
-    let (evidence, pieces) = exported(&*connector, &one).await;
+    let connector = build_connector(&target, missing_dir, dir, "x", TEST_LIMITS).unwrap();
+    let subject = identifiers(&[("id", "1"), ("other", " 1")]);
+    let (evidence, items) = export_ok(&*connector, &subject).await;
     assert_eq!(
         evidence.0["keys"],
         json!({"p:{id}:*": 10, "p:{other}:*": 0})
     );
-    let value = |key: Value| {
-        let mut all = pieces.iter().filter_map(|piece| match piece {
-            Piece::Record(of, record) if of == "keys" && record["key"] == key => Some(record),
+    let value_of = |key: Value| {
+        let mut records = items.iter().filter_map(|item| match item {
+            ExportItem::Record(collection, record) if collection == "keys" && record["key"] == key => Some(record),
             _ => None,
         });
-        let record = all.next().unwrap_or_else(|| panic!("{key} is missing"));
-        assert!(all.next().is_none(), "{key} is exported twice");
+        let record = records.next().unwrap_or_else(|| panic!("{key} is missing"));
+        assert!(records.next().is_none(), "{key} is exported twice");
         record["value"].clone()
     };
-    assert_eq!(value(json!("p:1:text")), "007");
-    assert_eq!(value(json!("p:1:empty")), "");
-    assert_eq!(value(json!("p:1:bytes")), json!({"base64": "/wA="}));
-    assert_eq!(value(json!({"base64": "cDoxOv8="})), "x");
-    assert_eq!(value(json!("p:1:hash")), json!({"a": "1", "b": "é"}));
-    assert_eq!(value(json!("p:1:list")), json!(["b", "a", "b"]));
-    assert_eq!(value(json!("p:1:set")), json!(["member"]));
+    assert_eq!(value_of(json!("p:1:text")), "007");
+    assert_eq!(value_of(json!("p:1:empty")), "");
+    assert_eq!(value_of(json!("p:1:bytes")), json!({"base64": "/wA="}));
+    assert_eq!(value_of(json!({"base64": "cDoxOv8="})), "x");
+    assert_eq!(value_of(json!("p:1:hash")), json!({"a": "1", "b": "é"}));
+    assert_eq!(value_of(json!("p:1:list")), json!(["b", "a", "b"]));
+    assert_eq!(value_of(json!("p:1:set")), json!(["member"]));
     assert_eq!(
-        value(json!("p:1:zset")),
+        value_of(json!("p:1:zset")),
         json!([{"member": "member", "score": 1.5}])
     );
     assert_eq!(
-        value(json!("p:1:stream")),
+        value_of(json!("p:1:stream")),
         json!([{"id": "1-1", "fields": {"what": "first"}}, {"id": "1-2", "fields": {"what": "second"}}])
     );
-    let name = value(json!("p:1:long"))["file"]
+    let name = value_of(json!("p:1:long"))["file"]
         .as_str()
         .unwrap()
         .to_owned();
-    assert!(pieces.contains(&Piece::File(name, long)));
-    assert_eq!(pieces.len(), 11);
+    assert!(items.contains(&ExportItem::File(name, long)));
+    assert_eq!(items.len(), 11);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_collections_come_in_parts() {
-    let world = Redis::new().await;
-    let mut c = world.server.admin().await;
+async fn splits_large_collections_into_several_records() {
+    let fixture = RedisFixture::new().await;
+    let mut admin = fixture.server.admin().await;
     let value = "v".repeat(1000);
-    for from in (0..3000).step_by(1000) {
+    for start in (0..3000).step_by(1000) {
         let mut pipeline = redis::pipe();
-        for n in from..from + 1000 {
+        for n in start..start + 1000 {
             pipeline.hset("profile:1", n, &value).ignore();
             pipeline.rpush("session:1:list", n).ignore();
             pipeline.zadd("session:1:zset", n, n).ignore();
@@ -96,19 +96,19 @@ async fn large_collections_come_in_parts() {
                 .arg(n)
                 .ignore();
         }
-        let _: () = pipeline.query_async(&mut c).await.unwrap();
+        let _: () = pipeline.query_async(&mut admin).await.unwrap();
     }
-    let one = identifiers(&[("customerId", "1"), ("email", "x")]);
-    let (evidence, pieces) = exported(&*world.connector(), &one).await;
+    let subject = identifiers(&[("customerId", "1"), ("email", "x")]);
+    let (evidence, items) = export_ok(&*fixture.connector(), &subject).await;
     assert_eq!(evidence.0["keys"]["session:{customerId}:*"], 3);
-    let all = |key: &str| {
-        let records = pieces.iter().filter_map(|piece| match piece {
-            Piece::Record(_, record) if record["key"] == key => Some(record["value"].clone()),
+    let values_of = |key: &str| {
+        let records = items.iter().filter_map(|item| match item {
+            ExportItem::Record(_, record) if record["key"] == key => Some(record["value"].clone()),
             _ => None,
         });
         records.collect::<Vec<_>>()
     };
-    let hash = all("profile:1");
+    let hash = values_of("profile:1");
     assert!(hash.len() > 5, "3 MB in {} records", hash.len());
     let mut fields: Vec<&String> = hash
         .iter()
@@ -118,8 +118,8 @@ async fn large_collections_come_in_parts() {
     fields.dedup();
     assert_eq!(fields.len(), 3000);
     let numbers: Vec<String> = (0..3000).map(|n| n.to_string()).collect();
-    assert_eq!(all("session:1:list"), [json!(numbers)]);
+    assert_eq!(values_of("session:1:list"), [json!(numbers)]);
     for key in ["session:1:zset", "session:1:stream"] {
-        assert_eq!(all(key)[0].as_array().unwrap().len(), 3000, "{key}");
+        assert_eq!(values_of(key)[0].as_array().unwrap().len(), 3000, "{key}");
     }
 }

@@ -25,22 +25,22 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::suite::{
-    CANARY, LIMITS, Piece, Trouble, World, identifiers, secret_document, with_withhold,
+    CANARY, TEST_LIMITS, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
 };
 use crate::clusters;
-use crate::servers::{folder, until};
+use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
-use crate::volume::Volume;
+use crate::volume::TmpfsVolume;
 
 const PORT: u16 = 19000;
-const KEY: &str = "worker-key";
-const SECRET: &str = "worker-secret";
+const ACCESS_KEY_ID: &str = "worker-key";
+const SECRET_ACCESS_KEY: &str = "worker-secret";
 pub const BUCKET: &str = "people";
 pub const PREFIXES: [&str; 1] = ["uploads/{customerId}/"];
 pub const OBJECTS: [&str; 2] = ["avatars/{customerId}.png", "mail/{email}"];
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct S3Response {
     pub status: u16,
     pub body: String,
 }
@@ -48,27 +48,27 @@ pub struct Answer {
 /// An object version, delete marker or incomplete upload, as listed by the fixture's own client.
 /// The `Debug` output is parsed by `item_matches_line` and `has_no_content`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Listed {
+pub struct ListedVersion {
     pub object: String,
     pub id: String,
     pub marker: bool,
 }
 
 /// A MinIO server with one bucket.
-pub struct Bucket {
+pub struct S3Fixture {
     pub address: String,
     /// The small volume for the disk-full fault, once mounted. Declared before `dir`, which
     /// contains it, so that it is dropped first.
-    volume: Mutex<Option<Volume>>,
+    volume: Mutex<Option<TmpfsVolume>>,
     dir: TempDir,
     /// The server's current data directory, inside `dir`.
-    data: Mutex<PathBuf>,
+    data_dir: Mutex<PathBuf>,
     secret: Mutex<String>,
     process: Mutex<Option<Child>>,
     pub credentials: TempDir,
 }
 
-impl Drop for Bucket {
+impl Drop for S3Fixture {
     fn drop(&mut self) {
         if let Some(mut child) = self.process.lock().unwrap().take() {
             let _ = child.kill();
@@ -78,15 +78,15 @@ impl Drop for Bucket {
 }
 
 /// Writes a target's access key to the worker's credentials directory.
-pub fn write_key(dir: &Path, target: &str, secret: &str) {
+pub fn write_access_key(dir: &Path, target: &str, secret: &str) {
     std::fs::create_dir_all(dir.join(target)).unwrap();
     // With a trailing newline, as an editor would save it.
-    std::fs::write(dir.join(target).join("access-key-id"), format!("{KEY}\n")).unwrap();
+    std::fs::write(dir.join(target).join("access-key-id"), format!("{ACCESS_KEY_ID}\n")).unwrap();
     std::fs::write(dir.join(target).join("secret-access-key"), secret).unwrap();
 }
 
 pub fn target(endpoint: &str) -> Target {
-    let all = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
+    let to_strings = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect();
     Target {
         name: "photos".into(),
         regions: vec!["here".into()],
@@ -97,44 +97,44 @@ pub fn target(endpoint: &str) -> Target {
             bucket: BUCKET.into(),
             endpoint: Some(endpoint.into()),
             signing_region: "us-east-1".into(),
-            prefixes: all(&PREFIXES),
-            objects: all(&OBJECTS),
+            prefixes: to_strings(&PREFIXES),
+            objects: to_strings(&OBJECTS),
             listed: vec![BUCKET.into()],
         }),
     }
 }
 
-pub fn of(person: &Identifiers, name: &str) -> String {
-    person.values(name).first().cloned().unwrap_or_default()
+pub fn first_value(subject: &Identifiers, name: &str) -> String {
+    subject.values(name).first().cloned().unwrap_or_default()
 }
 
-fn is_of(object: &str, person: &Identifiers) -> bool {
-    let id = of(person, "customerId");
+fn belongs_to(object: &str, subject: &Identifiers) -> bool {
+    let id = first_value(subject, "customerId");
     object.starts_with(&format!("uploads/{id}/"))
         || object == format!("avatars/{id}.png")
-        || object == format!("mail/{}", of(person, "email"))
+        || object == format!("mail/{}", first_value(subject, "email"))
 }
 
-impl Bucket {
+impl S3Fixture {
     /// Starts a server and creates the bucket with the given request headers.
-    pub async fn with(header: &[(&str, &str)]) -> Self {
-        let dir = folder();
-        let bucket = Self {
-            address: Subnet::new().at(1).to_string(),
+    pub async fn with_bucket_headers(headers: &[(&str, &str)]) -> Self {
+        let dir = temp_dir();
+        let fixture = Self {
+            address: Subnet::new().address(1).to_string(),
             volume: Mutex::new(None),
-            data: Mutex::new(dir.path().join("data")),
+            data_dir: Mutex::new(dir.path().join("data")),
             dir,
-            secret: Mutex::new(SECRET.into()),
+            secret: Mutex::new(SECRET_ACCESS_KEY.into()),
             process: Mutex::new(None),
-            credentials: folder(),
+            credentials: temp_dir(),
         };
-        bucket.run().await;
-        bucket.done(Method::Put, "", &[], header, "").await;
-        write_key(bucket.credentials.path(), "photos", SECRET);
-        bucket
+        fixture.spawn().await;
+        fixture.request_ok(Method::Put, "", &[], headers, "").await;
+        write_access_key(fixture.credentials.path(), "photos", SECRET_ACCESS_KEY);
+        fixture
     }
 
-    async fn run(&self) {
+    async fn spawn(&self) {
         let child = Command::new("minio")
             .args([
                 "server",
@@ -142,9 +142,9 @@ impl Bucket {
                 "--address",
                 &format!("{}:{PORT}", self.address),
             ])
-            .arg(&*self.data.lock().unwrap())
+            .arg(&*self.data_dir.lock().unwrap())
             .env("HOME", self.dir.path())
-            .env("MINIO_ROOT_USER", KEY)
+            .env("MINIO_ROOT_USER", ACCESS_KEY_ID)
             .env("MINIO_ROOT_PASSWORD", &*self.secret.lock().unwrap())
             .env("MINIO_BROWSER", "off")
             .env("MINIO_UPDATE", "off")
@@ -154,11 +154,11 @@ impl Bucket {
             .spawn()
             .expect("minio: run scripts/setup");
         *self.process.lock().unwrap() = Some(child);
-        until("MinIO responds", async || {
-            let asked = self
-                .ask(Method::Get, "", &[("location", "")], &[], "")
+        wait_until("MinIO responds", async || {
+            let result = self
+                .try_request(Method::Get, "", &[("location", "")], &[], "")
                 .await;
-            asked.is_some_and(|answer| answer.status < 500)
+            result.is_some_and(|response| response.status < 500)
         })
         .await;
     }
@@ -175,14 +175,14 @@ impl Bucket {
 
     /// Sends a signed request directly, without the connector. An empty `object` addresses the
     /// bucket. Returns `None` if there is no response.
-    pub async fn ask(
+    pub async fn try_request(
         &self,
         method: Method,
         object: &str,
         query: &[(&str, &str)],
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Option<Answer> {
+    ) -> Option<S3Response> {
         let endpoint = self.endpoint().parse().unwrap();
         let bucket = rusty_s3::Bucket::new(endpoint, UrlStyle::Path, BUCKET, "us-east-1").unwrap();
         let now = jiff::Timestamp::now().to_string().parse().unwrap();
@@ -194,7 +194,7 @@ impl Bucket {
             &now,
             method,
             bucket.object_url(object),
-            KEY,
+            ACCESS_KEY_ID,
             &secret,
             None,
             "us-east-1",
@@ -219,39 +219,39 @@ impl Bucket {
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.ok()?.to_bytes();
         let body = String::from_utf8_lossy(&body).into_owned();
-        Some(Answer { status, body })
+        Some(S3Response { status, body })
     }
 
     /// Sends a request like `try_request`, retries on status 503, and panics unless it succeeds.
-    pub async fn done(
+    pub async fn request_ok(
         &self,
         method: Method,
         object: &str,
         query: &[(&str, &str)],
         headers: &[(&str, &str)],
         body: &str,
-    ) -> Answer {
-        let mut answer = None;
+    ) -> S3Response {
+        let mut response = None;
         // MinIO responds with 503 while it is starting or overloaded.
-        until("the object store isn't busy", async || {
-            let given = self.ask(method, object, query, headers, body);
-            let given = answer.insert(given.await.unwrap());
-            given.status != 503
+        wait_until("the object store isn't busy", async || {
+            let attempt = self.try_request(method, object, query, headers, body);
+            let attempt = response.insert(attempt.await.unwrap());
+            attempt.status != 503
         })
         .await;
-        let answer = answer.unwrap();
-        assert!(answer.status < 300, "{method} {query:?}: {answer:?}");
-        answer
+        let response = response.unwrap();
+        assert!(response.status < 300, "{method} {query:?}: {response:?}");
+        response
     }
 
     pub async fn put(&self, object: &str) {
-        self.done(Method::Put, object, &[], &[], "x").await;
+        self.request_ok(Method::Put, object, &[], &[], "x").await;
     }
 
     /// Sets a subresource of an object or of the bucket, such as `retention` or `versioning`.
-    pub async fn set(&self, object: &str, query: &[(&str, &str)], body: &str) {
+    pub async fn put_subresource(&self, object: &str, query: &[(&str, &str)], body: &str) {
         let digest = STANDARD.encode(Md5::digest(body));
-        self.done(
+        self.request_ok(
             Method::Put,
             object,
             query,
@@ -262,18 +262,18 @@ impl Bucket {
     }
 
     /// Starts a multipart upload and leaves it incomplete.
-    pub async fn begin_upload(&self, object: &str) {
-        let begun = self
-            .done(Method::Post, object, &[("uploads", "")], &[], "")
+    pub async fn start_multipart_upload(&self, object: &str) {
+        let response = self
+            .request_ok(Method::Post, object, &[("uploads", "")], &[], "")
             .await;
         let id = Regex::new("<UploadId>(.*)</UploadId>").unwrap();
-        let id = id.captures(&begun.body).unwrap()[1].to_owned();
+        let id = id.captures(&response.body).unwrap()[1].to_owned();
         let part = [("partNumber", "1"), ("uploadId", id.as_str())];
-        self.done(Method::Put, object, &part, &[], "part").await;
+        self.request_ok(Method::Put, object, &part, &[], "part").await;
     }
 
     /// Lists all versions, delete markers and incomplete uploads in the bucket.
-    pub async fn list(&self) -> Vec<Listed> {
+    pub async fn list_all(&self) -> Vec<ListedVersion> {
         static ENTRY: LazyLock<Regex> = LazyLock::new(|| {
             Regex::new("(?s)<(Version|DeleteMarker|Upload)>.*?<Key>(.*?)</Key>.*?</(?:Version|DeleteMarker|Upload)>").unwrap()
         });
@@ -283,86 +283,86 @@ impl Bucket {
             Regex::new("(?s)<NextKeyMarker>(.*?)</NextKeyMarker>.*<NextVersionIdMarker>(.*?)</")
                 .unwrap()
         });
-        let mut all = Vec::new();
-        let mut from = (String::new(), String::new());
-        for what in ["versions", "uploads"] {
+        let mut entries = Vec::new();
+        let mut markers = (String::new(), String::new());
+        for subresource in ["versions", "uploads"] {
             loop {
-                let mut query = vec![(what, ""), ("encoding-type", "url")];
-                if !from.0.is_empty() {
+                let mut query = vec![(subresource, ""), ("encoding-type", "url")];
+                if !markers.0.is_empty() {
                     query.extend([
-                        ("key-marker", from.0.as_str()),
-                        ("version-id-marker", &from.1),
+                        ("key-marker", markers.0.as_str()),
+                        ("version-id-marker", &markers.1),
                     ]);
                 }
-                let Answer { status, body } =
-                    self.ask(Method::Get, "", &query, &[], "").await.unwrap();
+                let S3Response { status, body } =
+                    self.try_request(Method::Get, "", &query, &[], "").await.unwrap();
                 if status == 404 {
                     return Vec::new();
                 }
                 assert_eq!(status, 200, "{body}");
-                all.extend(ENTRY.captures_iter(&body).map(|entry| Listed {
-                    object: decoded(&entry[2]),
+                entries.extend(ENTRY.captures_iter(&body).map(|entry| ListedVersion {
+                    object: url_decode(&entry[2]),
                     id: ID.captures(&entry[0]).unwrap()[1].to_owned(),
                     marker: &entry[1] == "DeleteMarker",
                 }));
                 let next = NEXT
                     .captures(&body)
                     .filter(|_| body.contains("<IsTruncated>true"));
-                from = next.map_or_else(Default::default, |n| (decoded(&n[1]), n[2].to_owned()));
-                if from.0.is_empty() {
+                markers = next.map_or_else(Default::default, |n| (url_decode(&n[1]), n[2].to_owned()));
+                if markers.0.is_empty() {
                     break;
                 }
             }
         }
-        all
+        entries
     }
 
-    pub async fn ids(&self, object: &str) -> Vec<String> {
-        let all = self.list().await.into_iter();
-        all.filter(|l| l.object == object).map(|l| l.id).collect()
+    pub async fn version_ids(&self, object: &str) -> Vec<String> {
+        let entries = self.list_all().await.into_iter();
+        entries.filter(|entry| entry.object == object).map(|entry| entry.id).collect()
     }
 
     pub fn connector_to(&self, target: &Target) -> Box<dyn Connector> {
-        self.connector_within(target, LIMITS)
+        self.connector_within(target, TEST_LIMITS)
     }
 
     pub fn connector_within(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
-        let none = Path::new("/nonexistent");
-        build_connector(target, none, self.credentials.path(), "x", limits).unwrap()
+        let missing_dir = Path::new("/nonexistent");
+        build_connector(target, missing_dir, self.credentials.path(), "x", limits).unwrap()
     }
 
     /// Returns the directory that holds the bucket's objects.
-    fn files(&self) -> PathBuf {
-        self.data.lock().unwrap().join(BUCKET)
+    fn bucket_dir(&self) -> PathBuf {
+        self.data_dir.lock().unwrap().join(BUCKET)
     }
 
     /// Moves the server's data to a small volume and fills that volume. Returns false if the test
     /// process may not mount one.
-    async fn fill(&self) -> bool {
-        let small = self.dir.path().join("small");
-        let Some(volume) = Volume::over(&small, 16) else {
+    async fn fill_disk(&self) -> bool {
+        let mount_point = self.dir.path().join("small");
+        let Some(volume) = TmpfsVolume::mount(&mount_point, 16) else {
             return false;
         };
         self.kill();
-        let all = self.data.lock().unwrap().join(".");
-        clusters::run(Command::new("cp").arg("-r").args([&all, &small]));
-        *self.data.lock().unwrap() = small;
-        self.run().await;
+        let source = self.data_dir.lock().unwrap().join(".");
+        clusters::run_checked(Command::new("cp").arg("-r").args([&source, &mount_point]));
+        *self.data_dir.lock().unwrap() = mount_point;
+        self.spawn().await;
         volume.fill();
         *self.volume.lock().unwrap() = Some(volume);
         true
     }
 
-    async fn hold(&self, person: &Identifiers, status: &str) {
-        let object = format!("avatars/{}.png", of(person, "customerId"));
-        let id = self.ids(&object).await.remove(0);
+    async fn set_legal_hold(&self, subject: &Identifiers, status: &str) {
+        let object = format!("avatars/{}.png", first_value(subject, "customerId"));
+        let id = self.version_ids(&object).await.remove(0);
         let query = [("legal-hold", ""), ("versionId", id.as_str())];
         let body = format!("<LegalHold><Status>{status}</Status></LegalHold>");
-        self.set(&object, &query, &body).await;
+        self.put_subresource(&object, &query, &body).await;
     }
 }
 
-fn decoded(text: &str) -> String {
+fn url_decode(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -376,56 +376,56 @@ fn decoded(text: &str) -> String {
     String::from_utf8(bytes).unwrap()
 }
 
-impl World for Bucket {
+impl TargetFixture for S3Fixture {
     // A replica of a bucket is a separate bucket with its own name.
-    const HAS_COPIES: bool = false;
-    const EXPORTS: bool = true;
+    const HAS_REPLICAS: bool = false;
+    const SUPPORTS_EXPORT: bool = true;
 
     async fn new() -> Self {
-        Self::with(&[("x-amz-bucket-object-lock-enabled", "true")]).await
+        Self::with_bucket_headers(&[("x-amz-bucket-object-lock-enabled", "true")]).await
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         self.connector_within(&with_withhold(target(&self.endpoint()), entries), limits)
     }
 
-    async fn plant_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
-        let object = format!("uploads/{}/login.json", of(subject, "customerId"));
-        self.done(Method::Put, &object, &[], &[], &secret_document(repeats))
+    async fn seed_secret(&self, subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+        let object = format!("uploads/{}/login.json", first_value(subject, "customerId"));
+        self.request_ok(Method::Put, &object, &[], &[], &secret_document(repeats))
             .await;
         &["*"]
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let id = of(person, "customerId");
+    async fn seed(&self, subject: &Identifiers) {
+        let id = first_value(subject, "customerId");
         self.put(&format!("avatars/{id}.png")).await;
-        self.put(&format!("mail/{}", of(person, "email"))).await;
+        self.put(&format!("mail/{}", first_value(subject, "email"))).await;
         for name in ["a", "a", "b c+%2F&<é", "d/e"] {
             self.put(&format!("uploads/{id}/{name}")).await;
         }
         // The delete marker hides the object from readers, but its versions remain.
         let deleted = format!("uploads/{id}/a");
-        self.done(Method::Delete, &deleted, &[], &[], "").await;
-        self.begin_upload(&format!("uploads/{id}/film")).await;
+        self.request_ok(Method::Delete, &deleted, &[], &[], "").await;
+        self.start_multipart_upload(&format!("uploads/{id}/film")).await;
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let all = self.list().await;
-        all.iter().filter(|l| is_of(&l.object, person)).count()
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let entries = self.list_all().await;
+        entries.iter().filter(|entry| belongs_to(&entry.object, subject)).count()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
-        let all = self.list().await.into_iter();
-        all.map(|l| format!("{l:?}")).collect()
+    async fn dump_contents(&self) -> BTreeSet<String> {
+        let entries = self.list_all().await.into_iter();
+        entries.map(|entry| format!("{entry:?}")).collect()
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         let versions = evidence.0["versions"].as_object().unwrap();
         assert_eq!(versions.len(), PREFIXES.len() + OBJECTS.len());
         versions.values().map(|n| n.as_u64().unwrap()).sum()
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "*",
             "?",
@@ -460,42 +460,42 @@ impl World for Bucket {
         self.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         let mut child = self.process.lock().unwrap().take().unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    async fn up(&mut self) {
-        self.run().await;
+    async fn start_server(&mut self) {
+        self.spawn().await;
     }
 
-    fn forge(&self) {
-        write_key(self.credentials.path(), "photos", "wrong-secret");
+    fn break_credentials(&self) {
+        write_access_key(self.credentials.path(), "photos", "wrong-secret");
     }
 
-    fn mend(&self) {
-        write_key(self.credentials.path(), "photos", SECRET);
+    fn restore_credentials(&self) {
+        write_access_key(self.credentials.path(), "photos", SECRET_ACCESS_KEY);
     }
 
-    async fn poison(&self, person: &Identifiers) {
-        self.hold(person, "ON").await;
+    async fn block_erasure(&self, subject: &Identifiers) {
+        self.set_legal_hold(subject, "ON").await;
     }
 
-    async fn cure(&self, person: &Identifiers) {
-        self.hold(person, "OFF").await;
+    async fn unblock_erasure(&self, subject: &Identifiers) {
+        self.set_legal_hold(subject, "OFF").await;
     }
 
-    async fn lose(&self) -> Option<String> {
-        std::fs::remove_dir_all(self.files()).unwrap();
+    async fn drop_referenced_object(&self) -> Option<String> {
+        std::fs::remove_dir_all(self.bucket_dir()).unwrap();
         Some(BUCKET.into())
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         unreachable!("the target has no replicas")
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
@@ -505,65 +505,65 @@ impl World for Bucket {
         killed.unwrap().wait().unwrap();
     }
 
-    async fn revive(&self) {
-        self.run().await;
+    async fn restart_after_kill(&self) {
+        self.spawn().await;
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        match trouble {
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        match fault {
             // Simulates a file system that was remounted read-only after an error.
-            Trouble::ReadOnly => {
-                clusters::run(Command::new("chmod").args(["-R", "a-w"]).arg(self.files()));
+            InjectedFault::ReadOnly => {
+                clusters::run_checked(Command::new("chmod").args(["-R", "a-w"]).arg(self.bucket_dir()));
                 true
             }
-            Trouble::DiskFull => self.fill().await,
-            Trouble::LimitReached | Trouble::Busy => false,
+            InjectedFault::DiskFull => self.fill_disk().await,
+            InjectedFault::LimitReached | InjectedFault::Busy => false,
         }
     }
 
-    async fn relieve(&self, trouble: Trouble) {
-        match trouble {
-            Trouble::ReadOnly => {
-                clusters::run(Command::new("chmod").args(["-R", "u+w"]).arg(self.files()));
+    async fn clear_fault(&self, fault: InjectedFault) {
+        match fault {
+            InjectedFault::ReadOnly => {
+                clusters::run_checked(Command::new("chmod").args(["-R", "u+w"]).arg(self.bucket_dir()));
             }
-            Trouble::DiskFull => self.volume.lock().unwrap().as_ref().unwrap().empty(),
-            Trouble::LimitReached | Trouble::Busy => {}
+            InjectedFault::DiskFull => self.volume.lock().unwrap().as_ref().unwrap().free_space(),
+            InjectedFault::LimitReached | InjectedFault::Busy => {}
         }
     }
 
-    async fn rotate(&self) -> bool {
-        let other = "another-secret";
+    async fn rotate_credentials(&self) -> bool {
+        let new_secret = "another-secret";
         self.kill();
-        other.clone_into(&mut self.secret.lock().unwrap());
-        self.run().await;
-        write_key(self.credentials.path(), "photos", other);
+        new_secret.clone_into(&mut self.secret.lock().unwrap());
+        self.spawn().await;
+        write_access_key(self.credentials.path(), "photos", new_secret);
         true
     }
 
-    async fn touch(&self, person: &Identifiers) -> bool {
+    async fn modify_subject(&self, subject: &Identifiers) -> bool {
         // Tagging has no effect on a missing object, whereas an upload would recreate it.
-        let avatar = format!("avatars/{}.png", of(person, "customerId"));
+        let avatar = format!("avatars/{}.png", first_value(subject, "customerId"));
         let tags =
             "<Tagging><TagSet><Tag><Key>seen</Key><Value>yes</Value></Tag></TagSet></Tagging>";
         let digest = STANDARD.encode(Md5::digest(tags));
         let header = [("content-md5", digest.as_str())];
-        self.ask(Method::Put, &avatar, &[("tagging", "")], &header, tags)
+        self.try_request(Method::Put, &avatar, &[("tagging", "")], &header, tags)
             .await;
         true
     }
 
-    fn shows(piece: &Piece, line: &str) -> bool {
-        static OLDER: LazyLock<Regex> =
+    fn item_matches_line(item: &ExportItem, line: &str) -> bool {
+        static OLDER_VERSION_SUFFIX: LazyLock<Regex> =
             LazyLock::new(|| Regex::new(r" \(older version [0-9]+\)").unwrap());
-        let Piece::File(name, _) = piece else {
+        let ExportItem::File(name, _) = item else {
             return false;
         };
-        let object = format!("object: {:?},", OLDER.replace(name, ""));
-        line.contains(&object) && !Self::is_hollow(line)
+        let object = format!("object: {:?},", OLDER_VERSION_SUFFIX.replace(name, ""));
+        line.contains(&object) && !Self::has_no_content(line)
     }
 
     /// Matches delete markers and the incomplete upload.
-    fn is_hollow(line: &str) -> bool {
+    fn has_no_content(line: &str) -> bool {
         line.contains("marker: true") || line.contains("/film\"")
     }
 }

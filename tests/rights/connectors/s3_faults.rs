@@ -12,32 +12,32 @@ use domicile::ledger::model::Severity;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use super::s3::{target, write_key};
-use super::suite::{LIMITS, erase, person, probe};
-use crate::servers::folder;
+use super::s3::{target, write_access_key};
+use super::suite::{TEST_LIMITS, erase, test_subject, probe};
+use crate::servers::temp_dir;
 use crate::subnet::Subnet;
 
-type Asked = HashMap<String, String>;
+type QueryParams = HashMap<String, String>;
 /// Maps a request's query parameters and body to a status and a response body. `None` selects the
 /// response of an empty bucket.
-type Says = Arc<dyn Fn(&Asked, &str) -> Option<(u16, String)> + Send + Sync>;
+type Handler = Arc<dyn Fn(&QueryParams, &str) -> Option<(u16, String)> + Send + Sync>;
 
-struct Store {
+struct FakeS3 {
     credentials: TempDir,
     endpoint: String,
 }
 
-impl Store {
+impl FakeS3 {
     async fn new(
-        says: impl Fn(&Asked, &str) -> Option<(u16, String)> + Send + Sync + 'static,
+        handler: impl Fn(&QueryParams, &str) -> Option<(u16, String)> + Send + Sync + 'static,
     ) -> Self {
-        let listener = TcpListener::bind((Subnet::new().at(1), 0)).await.unwrap();
+        let listener = TcpListener::bind((Subnet::new().address(1), 0)).await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
-        let says: Says = Arc::new(says);
-        let app = Router::new().fallback(answer).with_state(says);
+        let handler: Handler = Arc::new(handler);
+        let app = Router::new().fallback(handle_request).with_state(handler);
         tokio::spawn(async { axum::serve(listener, app).await });
-        let credentials = folder();
-        write_key(credentials.path(), "photos", "secret");
+        let credentials = temp_dir();
+        write_access_key(credentials.path(), "photos", "secret");
         Self {
             credentials,
             endpoint,
@@ -45,24 +45,24 @@ impl Store {
     }
 
     fn connector(&self) -> Box<dyn Connector> {
-        let none = std::path::Path::new("/nonexistent");
+        let missing_dir = std::path::Path::new("/nonexistent");
         let target = target(&self.endpoint);
-        build_connector(&target, none, self.credentials.path(), "x", LIMITS).unwrap()
+        build_connector(&target, missing_dir, self.credentials.path(), "x", TEST_LIMITS).unwrap()
     }
 }
 
-async fn answer(
-    State(says): State<Says>,
-    Query(asked): Query<Asked>,
+async fn handle_request(
+    State(handler): State<Handler>,
+    Query(query): Query<QueryParams>,
     body: String,
 ) -> (StatusCode, String) {
-    let (status, body) = says(&asked, &body).unwrap_or_else(|| nothing(&asked));
+    let (status, body) = handler(&query, &body).unwrap_or_else(|| empty_bucket_response(&query));
     (StatusCode::from_u16(status).unwrap(), body)
 }
 
 /// Returns the response of an empty bucket.
-fn nothing(asked: &Asked) -> (u16, String) {
-    let all = [
+fn empty_bucket_response(query: &QueryParams) -> (u16, String) {
+    let root_elements = [
         ("versions", "ListVersionsResult"),
         ("list-type", "ListBucketResult"),
         ("uploads", "ListMultipartUploadsResult"),
@@ -72,22 +72,22 @@ fn nothing(asked: &Asked) -> (u16, String) {
         ("lifecycle", "LifecycleConfiguration"),
         ("object-lock", "ObjectLockConfiguration"),
     ];
-    let name = all.iter().find(|(what, _)| asked.contains_key(*what));
-    if asked.keys().all(|what| what.starts_with("X-Amz-")) {
+    let name = root_elements.iter().find(|(param, _)| query.contains_key(*param));
+    if query.keys().all(|param| param.starts_with("X-Amz-")) {
         return (404, "<Error><Code>NoSuchKey</Code></Error>".into());
     }
     let name = name.map_or("Result", |(_, name)| name);
     (200, format!("<{name}></{name}>"))
 }
 
-fn error(status: u16, code: &str, more: &str) -> Option<(u16, String)> {
-    Some((status, format!("<Error><Code>{code}</Code>{more}</Error>")))
+fn error_response(status: u16, code: &str, extra_xml: &str) -> Option<(u16, String)> {
+    Some((status, format!("<Error><Code>{code}</Code>{extra_xml}</Error>")))
 }
 
 /// Returns a listing with one version under the requested prefix, if that prefix is under
 /// `uploads/`.
-fn version(asked: &Asked) -> Option<(u16, String)> {
-    let prefix = asked.get("prefix").filter(|p| p.starts_with("uploads/"))?;
+fn single_version_listing(query: &QueryParams) -> Option<(u16, String)> {
+    let prefix = query.get("prefix").filter(|p| p.starts_with("uploads/"))?;
     Some((
         200,
         format!(
@@ -97,66 +97,66 @@ fn version(asked: &Asked) -> Option<(u16, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_busy_store_is_asked_again() {
-    let times: Mutex<HashMap<String, u32>> = Mutex::default();
-    let store = Store::new(move |asked, _| {
-        let mut question: Vec<_> = asked
+async fn retries_throttled_requests() {
+    let attempts: Mutex<HashMap<String, u32>> = Mutex::default();
+    let store = FakeS3::new(move |query, _| {
+        let mut request_key: Vec<_> = query
             .iter()
             .filter(|(name, _)| !name.starts_with("X-"))
             .collect();
-        question.sort();
-        let mut times = times.lock().unwrap();
-        let times = times.entry(format!("{question:?}")).or_default();
-        *times += 1;
-        if *times < 3 {
-            error(503, "SlowDown", "")
+        request_key.sort();
+        let mut attempts = attempts.lock().unwrap();
+        let attempts = attempts.entry(format!("{request_key:?}")).or_default();
+        *attempts += 1;
+        if *attempts < 3 {
+            error_response(503, "SlowDown", "")
         } else {
             None
         }
     })
     .await;
-    let people = [person(1)];
-    assert!(erase(&*store.connector(), &people).await.unwrap()[0].is_ok());
-    let never = Store::new(|_, _| error(503, "SlowDown", "")).await;
-    let failure = erase(&*never.connector(), &people).await.unwrap_err();
+    let subjects = [test_subject(1)];
+    assert!(erase(&*store.connector(), &subjects).await.unwrap()[0].is_ok());
+    let always_throttled = FakeS3::new(|_, _| error_response(503, "SlowDown", "")).await;
+    let failure = erase(&*always_throttled.connector(), &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Unreachable);
     assert!(failure.detail.contains("busy"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_bulk_answer_leaves_out_is_a_failure() {
-    let people = [person(1), person(2)];
-    let id = |n: usize| people[n].values("customerId")[0].clone();
+async fn reports_per_object_errors_of_bulk_delete() {
+    let subjects = [test_subject(1), test_subject(2)];
+    let id = |n: usize| subjects[n].values("customerId")[0].clone();
     // The first subject's version is not deleted, although the response has status 200.
     for (code, reason) in [
         ("AccessDenied", FailureReason::Refused),
         ("InternalError", FailureReason::Unreachable),
     ] {
-        let refused = format!("uploads/{}/a", id(0));
-        let store = Store::new(move |asked, _| {
-            if asked.contains_key("delete") {
+        let failing_key = format!("uploads/{}/a", id(0));
+        let store = FakeS3::new(move |query, _| {
+            if query.contains_key("delete") {
                 let error = format!(
-                    "<Error><Key>{refused}</Key><VersionId>1</VersionId><Code>{code}</Code></Error>"
+                    "<Error><Key>{failing_key}</Key><VersionId>1</VersionId><Code>{code}</Code></Error>"
                 );
                 return Some((200, format!("<DeleteResult>{error}</DeleteResult>")));
             }
-            version(asked)
+            single_version_listing(query)
         })
         .await;
-        let done = erase(&*store.connector(), &people).await.unwrap();
-        assert_eq!(done[0].as_ref().unwrap_err().reason, reason);
-        assert!(done[1].is_ok());
+        let results = erase(&*store.connector(), &subjects).await.unwrap();
+        assert_eq!(results[0].as_ref().unwrap_err().reason, reason);
+        assert!(results[1].is_ok());
     }
     // The response reports an error without naming the object.
-    let vague = Store::new(|asked, _| {
-        let vague = "<DeleteResult><Error><Code>InternalError</Code></Error></DeleteResult>";
-        asked
+    let unattributed = FakeS3::new(|query, _| {
+        let unattributed = "<DeleteResult><Error><Code>InternalError</Code></Error></DeleteResult>";
+        query
             .get("delete")
-            .map(|_| (200, vague.to_owned()))
-            .or_else(|| version(asked))
+            .map(|_| (200, unattributed.to_owned()))
+            .or_else(|| single_version_listing(query))
     })
     .await;
-    let failure = erase(&*vague.connector(), &people).await.unwrap_err();
+    let failure = erase(&*unattributed.connector(), &subjects).await.unwrap_err();
     assert!(
         failure.maybe_applied && failure.reason == FailureReason::Protocol,
         "{failure}"
@@ -164,10 +164,10 @@ async fn what_a_bulk_answer_leaves_out_is_a_failure() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stores_that_cant_be_used_say_why() {
-    let people = [person(1)];
-    let late = "<Message>Request has expired</Message>";
-    for (status, code, more, reason, words) in [
+async fn explains_why_bucket_is_unusable() {
+    let subjects = [test_subject(1)];
+    let expired = "<Message>Request has expired</Message>";
+    for (status, code, extra_xml, reason, expected_detail) in [
         (
             301,
             "PermanentRedirect",
@@ -182,7 +182,7 @@ async fn stores_that_cant_be_used_say_why() {
             FailureReason::Missing,
             "eu-west-1",
         ),
-        (403, "AccessDenied", late, FailureReason::Credentials, "clock"),
+        (403, "AccessDenied", expired, FailureReason::Credentials, "clock"),
         (
             403,
             "InvalidAccessKeyId",
@@ -192,24 +192,24 @@ async fn stores_that_cant_be_used_say_why() {
         ),
         (404, "NoSuchBucket", "", FailureReason::Missing, "people"),
     ] {
-        let store = Store::new(move |_, _| error(status, code, more)).await;
-        let c = store.connector();
+        let store = FakeS3::new(move |_, _| error_response(status, code, extra_xml)).await;
+        let connector = store.connector();
         for failure in [
-            erase(&*c, &people).await.unwrap_err(),
-            probe(&*c, &people, &[]).await.unwrap_err(),
+            erase(&*connector, &subjects).await.unwrap_err(),
+            probe(&*connector, &subjects, &[]).await.unwrap_err(),
         ] {
             assert_eq!(failure.reason, reason, "{failure}");
-            assert!(failure.detail.contains(words), "{failure}");
+            assert!(failure.detail.contains(expected_detail), "{failure}");
         }
     }
     // A web server that returns the same page for every path.
-    let page = Store::new(|_, _| Some((200, "Welcome!".into()))).await;
-    let failure = probe(&*page.connector(), &people, &[]).await.unwrap_err();
+    let web_server = FakeS3::new(|_, _| Some((200, "Welcome!".into()))).await;
+    let failure = probe(&*web_server.connector(), &subjects, &[]).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Protocol);
     // The access key is valid but lacks permissions.
-    let denied = Store::new(|_, _| error(403, "AccessDenied", "")).await;
-    let c = denied.connector();
-    let failure = probe(&*c, &people, &[])
+    let denied = FakeS3::new(|_, _| error_response(403, "AccessDenied", "")).await;
+    let connector = denied.connector();
+    let failure = probe(&*connector, &subjects, &[])
         .await
         .unwrap()
         .remove(0)
@@ -219,95 +219,95 @@ async fn stores_that_cant_be_used_say_why() {
         failure.detail.contains("s3:ListBucketVersions"),
         "{failure}"
     );
-    let found = c.check().await.unwrap();
-    assert!(found.iter().all(|f| f.severity == Severity::Blocking), "{found:?}");
+    let findings = connector.check().await.unwrap();
+    assert!(findings.iter().all(|f| f.severity == Severity::Blocking), "{findings:?}");
     for permission in [
         "s3:ListBucketVersions",
         "s3:DeleteObjectVersion",
         "s3:ListBucketMultipartUploads",
     ] {
         assert!(
-            found.iter().any(|f| f.detail.contains(permission)),
-            "{permission}: {found:?}"
+            findings.iter().any(|f| f.detail.contains(permission)),
+            "{permission}: {findings:?}"
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_in_other_buckets_are_said() {
-    let store = Store::new(|asked, _| {
-        asked.contains_key("replication").then(|| {
+async fn reports_replication_to_other_buckets() {
+    let store = FakeS3::new(|query, _| {
+        query.contains_key("replication").then(|| {
             let rule = "<Rule><Status>Enabled</Status><Destination><Bucket>arn:aws:s3:::mirror</Bucket></Destination></Rule>";
             (200, format!("<ReplicationConfiguration>{rule}</ReplicationConfiguration>"))
         })
     })
     .await;
-    let c = store.connector();
-    let seen = probe(&*c, &[person(1)], &[]).await.unwrap().remove(0);
-    match seen.unwrap() {
-        Presence::Absent { residue_until: bounded, evidence } => {
-            assert!(bounded.is_some());
+    let connector = store.connector();
+    let presence = probe(&*connector, &[test_subject(1)], &[]).await.unwrap().remove(0);
+    match presence.unwrap() {
+        Presence::Absent { residue_until, evidence } => {
+            assert!(residue_until.is_some());
             assert_eq!(evidence.0["copiedTo"][0], "mirror");
         }
         other => panic!("{other:?}"),
     }
-    let found = c.check().await.unwrap();
-    let copied = found
+    let findings = connector.check().await.unwrap();
+    let replication_finding = findings
         .iter()
         .find(|f| f.severity == Severity::Omission)
         .unwrap();
-    assert!(copied.detail.contains("mirror"), "{copied:?}");
+    assert!(replication_finding.detail.contains("mirror"), "{replication_finding:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_without_versions_is_asked_for_objects() {
-    let people = [person(1)];
-    let there = Arc::new(Mutex::new(true));
-    let object = format!("uploads/{}/a", people[0].values("customerId")[0]);
-    let (here, of) = (Arc::clone(&there), object.clone());
-    let says = move |asked: &Asked, body: &str| {
-        let mut there = here.lock().unwrap();
-        if asked.contains_key("delete") {
-            assert!(body.contains(&of) && !body.contains("VersionId"));
-            *there = false;
+async fn lists_objects_if_versioning_is_not_implemented() {
+    let subjects = [test_subject(1)];
+    let exists = Arc::new(Mutex::new(true));
+    let object = format!("uploads/{}/a", subjects[0].values("customerId")[0]);
+    let (shared_exists, object_key) = (Arc::clone(&exists), object.clone());
+    let handler = move |query: &QueryParams, body: &str| {
+        let mut exists = shared_exists.lock().unwrap();
+        if query.contains_key("delete") {
+            assert!(body.contains(&object_key) && !body.contains("VersionId"));
+            *exists = false;
         }
-        if asked.contains_key("versions") || asked.contains_key("versioning") {
-            return error(501, "NotImplemented", "");
+        if query.contains_key("versions") || query.contains_key("versioning") {
+            return error_response(501, "NotImplemented", "");
         }
-        let prefix = asked.get("prefix")?;
-        let mine = *there && of.starts_with(prefix);
-        mine.then(|| {
+        let prefix = query.get("prefix")?;
+        let is_listed = *exists && object_key.starts_with(prefix);
+        is_listed.then(|| {
             (
                 200,
                 format!(
-                    "<ListBucketResult><Contents><Key>{of}</Key></Contents></ListBucketResult>"
+                    "<ListBucketResult><Contents><Key>{object_key}</Key></Contents></ListBucketResult>"
                 ),
             )
         })
     };
-    let store = Store::new(says).await;
-    let c = store.connector();
+    let store = FakeS3::new(handler).await;
+    let connector = store.connector();
     assert_eq!(
-        probe(&*c, &people, &[]).await.unwrap(),
+        probe(&*connector, &subjects, &[]).await.unwrap(),
         [Ok(Presence::Present)]
     );
-    assert!(erase(&*c, &people).await.unwrap()[0].is_ok());
+    assert!(erase(&*connector, &subjects).await.unwrap()[0].is_ok());
     assert!(matches!(
-        probe(&*c, &people, &[]).await.unwrap()[0],
+        probe(&*connector, &subjects, &[]).await.unwrap()[0],
         Ok(Presence::Absent { .. })
     ));
     // A store that has versioning enabled but cannot list versions would retain the subject's data.
-    let hiding = Store::new(|asked, _| {
-        if asked.contains_key("versions") {
-            return error(501, "NotImplemented", "");
+    let unlistable = FakeS3::new(|query, _| {
+        if query.contains_key("versions") {
+            return error_response(501, "NotImplemented", "");
         }
         let enabled = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
-        asked.get("versioning").map(|_| (200, enabled.to_owned()))
+        query.get("versioning").map(|_| (200, enabled.to_owned()))
     })
     .await;
-    let seen = probe(&*hiding.connector(), &people, &[])
+    let presence = probe(&*unlistable.connector(), &subjects, &[])
         .await
         .unwrap()
         .remove(0);
-    assert_eq!(seen.unwrap_err().reason, FailureReason::Refused);
+    assert_eq!(presence.unwrap_err().reason, FailureReason::Refused);
 }

@@ -9,13 +9,13 @@ use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use rusty_s3::Method;
 
-use super::s3::{BUCKET, Bucket, of, target};
-use super::suite::{Piece, World, erase, erased, exported, is_absent, person, probe, proven};
-use crate::servers::until;
+use super::s3::{BUCKET, S3Fixture, first_value, target};
+use super::suite::{ExportItem, TargetFixture, erase, erase_ok, export_ok, is_absent, test_subject, probe, assert_absent};
+use crate::servers::wait_until;
 
-const LOCKS: [(&str, &str); 1] = [("x-amz-bucket-object-lock-enabled", "true")];
+const OBJECT_LOCK_HEADERS: [(&str, &str); 1] = [("x-amz-bucket-object-lock-enabled", "true")];
 
-fn with_residue(bucket: &Bucket, days: i32) -> Target {
+fn target_with_residue(bucket: &S3Fixture, days: i32) -> Target {
     Target {
         residue_days: Some(days),
         ..target(&bucket.endpoint())
@@ -24,224 +24,224 @@ fn with_residue(bucket: &Bucket, days: i32) -> Target {
 
 /// Seeds a subject and locks one of its objects for `seconds`. Returns the subject, the object's
 /// key and the end of the retention period.
-async fn locked(bucket: &Bucket, seconds: i64) -> (Identifiers, String, Timestamp) {
-    let one = person(1);
-    bucket.plant(&one).await;
-    let object = format!("uploads/{}/d/e", of(&one, "customerId"));
-    let until = Timestamp::now() + SignedDuration::from_secs(seconds);
-    let until = Timestamp::from_second(until.as_second()).unwrap();
-    let id = bucket.ids(&object).await.remove(0);
+async fn seed_locked_object(bucket: &S3Fixture, seconds: i64) -> (Identifiers, String, Timestamp) {
+    let subject = test_subject(1);
+    bucket.seed(&subject).await;
+    let object = format!("uploads/{}/d/e", first_value(&subject, "customerId"));
+    let retain_until = Timestamp::now() + SignedDuration::from_secs(seconds);
+    let retain_until = Timestamp::from_second(retain_until.as_second()).unwrap();
+    let id = bucket.version_ids(&object).await.remove(0);
     let retention = format!(
-        "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{until}</RetainUntilDate></Retention>"
+        "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>{retain_until}</RetainUntilDate></Retention>"
     );
     let query = [("retention", ""), ("versionId", id.as_str())];
-    bucket.set(&object, &query, &retention).await;
-    (one, object, until)
+    bucket.put_subresource(&object, &query, &retention).await;
+    (subject, object, retain_until)
 }
 
-async fn is_readable(bucket: &Bucket, object: &str) -> bool {
-    let read = bucket.ask(Method::Get, object, &[], &[], "").await.unwrap();
-    assert!(matches!(read.status, 200 | 404), "{read:?}");
-    read.status == 200
+async fn is_readable(bucket: &S3Fixture, object: &str) -> bool {
+    let response = bucket.try_request(Method::Get, object, &[], &[], "").await.unwrap();
+    assert!(matches!(response.status, 200 | 404), "{response:?}");
+    response.status == 200
 }
 
-async fn one(answer: Result<Vec<Result<Presence, TargetError>>, TargetError>) -> Result<Presence, TargetError> {
-    answer.unwrap().remove(0)
+async fn first_result(result: Result<Vec<Result<Presence, TargetError>>, TargetError>) -> Result<Presence, TargetError> {
+    result.unwrap().remove(0)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_versions_are_all_erased() {
-    let bucket = Bucket::new().await;
-    let (one, other) = (person(1), person(2));
-    bucket.plant(&other).await;
-    let id = of(&one, "customerId");
+async fn erases_all_pages_of_versions() {
+    let bucket = S3Fixture::new().await;
+    let (subject, other) = (test_subject(1), test_subject(2));
+    bucket.seed(&other).await;
+    let id = first_value(&subject, "customerId");
     let versions = std::iter::repeat_n(format!("avatars/{id}.png"), 230);
     let objects = (0..1150).map(|n| format!("uploads/{id}/{n}"));
-    let all: Vec<String> = versions.chain(objects).collect();
-    for some in all.chunks(20) {
-        futures::future::join_all(some.iter().map(|object| bucket.put(object))).await;
+    let keys: Vec<String> = versions.chain(objects).collect();
+    for chunk in keys.chunks(20) {
+        futures::future::join_all(chunk.iter().map(|object| bucket.put(object))).await;
     }
-    let before = bucket.left(&other).await;
+    let before = bucket.count_remaining(&other).await;
     // On a busy machine, a thousand versions take longer than the suite's timeouts.
-    let c = bucket.connector_within(&target(&bucket.endpoint()), ConnectorLimits::default());
-    let evidence = erased(&*c, std::slice::from_ref(&one)).await;
-    assert_eq!(Bucket::removed(&evidence[0]), 1380);
-    assert_eq!(bucket.left(&one).await, 0);
-    assert_eq!(bucket.left(&other).await, before);
-    proven(&*c, &[one], &evidence).await;
+    let connector = bucket.connector_within(&target(&bucket.endpoint()), ConnectorLimits::default());
+    let evidence = erase_ok(&*connector, std::slice::from_ref(&subject)).await;
+    assert_eq!(S3Fixture::removed_count(&evidence[0]), 1380);
+    assert_eq!(bucket.count_remaining(&subject).await, 0);
+    assert_eq!(bucket.count_remaining(&other).await, before);
+    assert_absent(&*connector, &[subject], &evidence).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_may_have_no_versions_or_have_them_no_more() {
-    let bucket = Bucket::with(&[]).await;
-    let c = bucket.connector();
-    let people = [person(1)];
+async fn erases_with_versioning_off_enabled_and_suspended() {
+    let bucket = S3Fixture::with_bucket_headers(&[]).await;
+    let connector = bucket.connector();
+    let subjects = [test_subject(1)];
     for status in ["", "Enabled", "Suspended"] {
         if !status.is_empty() {
             // Objects that were written under the previous versioning state remain.
-            bucket.plant(&people[0]).await;
+            bucket.seed(&subjects[0]).await;
             let body = format!(
                 "<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"
             );
-            bucket.set("", &[("versioning", "")], &body).await;
+            bucket.put_subresource("", &[("versioning", "")], &body).await;
         }
-        bucket.plant(&people[0]).await;
-        bucket.plant(&person(2)).await;
-        let evidence = erased(&*c, &people).await;
-        assert!(Bucket::removed(&evidence[0]) > 0);
-        assert_eq!(bucket.left(&people[0]).await, 0, "{status}");
-        proven(&*c, &people, &evidence).await;
-        assert!(bucket.left(&person(2)).await > 0);
+        bucket.seed(&subjects[0]).await;
+        bucket.seed(&test_subject(2)).await;
+        let evidence = erase_ok(&*connector, &subjects).await;
+        assert!(S3Fixture::removed_count(&evidence[0]) > 0);
+        assert_eq!(bucket.count_remaining(&subjects[0]).await, 0, "{status}");
+        assert_absent(&*connector, &subjects, &evidence).await;
+        assert!(bucket.count_remaining(&test_subject(2)).await > 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_lock_is_waited_for() {
-    let bucket = Bucket::with(&LOCKS).await;
-    let (one_, object, _) = locked(&bucket, 8).await;
-    let people = [one_];
-    let c = bucket.connector();
+async fn waits_for_short_retention_period() {
+    let bucket = S3Fixture::with_bucket_headers(&OBJECT_LOCK_HEADERS).await;
+    let (subject, object, _) = seed_locked_object(&bucket, 8).await;
+    let subjects = [subject];
+    let connector = bucket.connector();
     for _ in 0..2 {
-        let evidence = erased(&*c, &people).await;
+        let evidence = erase_ok(&*connector, &subjects).await;
         // Readers cannot see the object, however often the erasure is repeated.
         assert!(!is_readable(&bucket, &object).await);
-        match one(probe(&*c, &people, &evidence).await).await.unwrap() {
-            Presence::NotDurable { retry_after: again, evidence } => {
-                assert!(again < Duration::from_secs(10), "{again:?}");
+        match first_result(probe(&*connector, &subjects, &evidence).await).await.unwrap() {
+            Presence::NotDurable { retry_after, evidence } => {
+                assert!(retry_after < Duration::from_secs(10), "{retry_after:?}");
                 assert_eq!(evidence.0["lockedVersions"], 1);
             }
             other => panic!("{other:?}"),
         }
     }
     // The locked version and the delete marker that hides it remain.
-    assert_eq!(bucket.left(&people[0]).await, 2);
-    until("the lock expires", async || {
-        one(probe(&*c, &people, &[]).await).await == Ok(Presence::Present)
+    assert_eq!(bucket.count_remaining(&subjects[0]).await, 2);
+    wait_until("the lock expires", async || {
+        first_result(probe(&*connector, &subjects, &[]).await).await == Ok(Presence::Present)
     })
     .await;
-    let evidence = erased(&*c, &people).await;
-    assert_eq!(bucket.left(&people[0]).await, 0);
-    proven(&*c, &people, &evidence).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_eq!(bucket.count_remaining(&subjects[0]).await, 0);
+    assert_absent(&*connector, &subjects, &evidence).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_lock_bounds_the_end_if_something_removes_what_it_held() {
-    let bucket = Bucket::with(&LOCKS).await;
-    let (one_, object, until) = locked(&bucket, 90 * 86_400).await;
-    let people = [one_];
-    let c = bucket.connector();
-    erased(&*c, &people).await;
+async fn long_retention_requires_lifecycle_rule_or_residue_days() {
+    let bucket = S3Fixture::with_bucket_headers(&OBJECT_LOCK_HEADERS).await;
+    let (subject, object, retain_until) = seed_locked_object(&bucket, 90 * 86_400).await;
+    let subjects = [subject];
+    let connector = bucket.connector();
+    erase_ok(&*connector, &subjects).await;
     assert!(!is_readable(&bucket, &object).await);
-    let failure = one(probe(&*c, &people, &[]).await).await.unwrap_err();
+    let failure = first_result(probe(&*connector, &subjects, &[]).await).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
-    let day = until.strftime("%Y-%m-%d").to_string();
+    let day = retain_until.strftime("%Y-%m-%d").to_string();
     assert!(failure.detail.contains(&day), "{failure}");
-    let found = c.check().await.unwrap();
+    let findings = connector.check().await.unwrap();
     assert!(
-        found
+        findings
             .iter()
             .any(|f| f.detail.contains("NoncurrentVersionExpiration")),
-        "{found:?}"
+        "{findings:?}"
     );
     // By setting `residueDays`, the administrator takes responsibility for removing the locked
     // version.
-    let stated = bucket.connector_to(&with_residue(&bucket, 365));
-    assert!(is_absent(&one(probe(&*stated, &people, &[]).await).await));
+    let with_residue_days = bucket.connector_to(&target_with_residue(&bucket, 365));
+    assert!(is_absent(&first_result(probe(&*with_residue_days, &subjects, &[]).await).await));
 
     let rule = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>\
         <Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>\
         <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>";
-    bucket.set("", &[("lifecycle", "")], rule).await;
-    match one(probe(&*c, &people, &[]).await).await.unwrap() {
-        Presence::Absent { residue_until: bounded, evidence } => {
-            assert_eq!(bounded, Some(until + SignedDuration::from_hours(48)));
-            assert_eq!(evidence.0["lockedUntil"], until.to_string());
+    bucket.put_subresource("", &[("lifecycle", "")], rule).await;
+    match first_result(probe(&*connector, &subjects, &[]).await).await.unwrap() {
+        Presence::Absent { residue_until, evidence } => {
+            assert_eq!(residue_until, Some(retain_until + SignedDuration::from_hours(48)));
+            assert_eq!(evidence.0["lockedUntil"], retain_until.to_string());
         }
         other => panic!("{other:?}"),
     }
-    let found = c.check().await.unwrap();
+    let findings = connector.check().await.unwrap();
     assert!(
-        !found.iter().any(|f| f.detail.contains("Object Lock")),
-        "{found:?}"
+        !findings.iter().any(|f| f.detail.contains("Object Lock")),
+        "{findings:?}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_legal_hold_is_said_and_the_rest_is_erased() {
-    let bucket = Bucket::new().await;
-    let people = [person(1)];
-    bucket.plant(&people[0]).await;
-    bucket.poison(&people[0]).await;
-    let c = bucket.connector();
+async fn reports_legal_hold_and_erases_other_objects() {
+    let bucket = S3Fixture::new().await;
+    let subjects = [test_subject(1)];
+    bucket.seed(&subjects[0]).await;
+    bucket.block_erasure(&subjects[0]).await;
+    let connector = bucket.connector();
     for _ in 0..2 {
-        let failure = erase(&*c, &people).await.unwrap().remove(0).unwrap_err();
+        let failure = erase(&*connector, &subjects).await.unwrap().remove(0).unwrap_err();
         assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("legal hold"), "{failure}");
-        assert_eq!(bucket.left(&people[0]).await, 1);
+        assert_eq!(bucket.count_remaining(&subjects[0]).await, 1);
     }
     // The probe also reports the subject as present.
-    let seen = one(probe(&*c, &people, &[]).await).await;
-    assert_eq!(seen, Ok(Presence::Present));
+    let presence = first_result(probe(&*connector, &subjects, &[]).await).await;
+    assert_eq!(presence, Ok(Presence::Present));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bucket_says_what_may_go_wrong() {
-    let bucket = Bucket::with(&[]).await;
-    let found = bucket.connector().check().await.unwrap();
-    assert_eq!(found.len(), 1, "{found:?}");
-    assert!(found[0].detail.contains("residueDays"));
-    assert_eq!(found[0].severity, Severity::Advice);
-    let said = bucket.connector_to(&with_residue(&bucket, 7));
-    assert_eq!(said.check().await.unwrap(), []);
-    assert!(bucket.everything().await.is_empty());
+async fn check_reports_unset_residue_days_and_missing_bucket() {
+    let bucket = S3Fixture::with_bucket_headers(&[]).await;
+    let findings = bucket.connector().check().await.unwrap();
+    assert_eq!(findings.len(), 1, "{findings:?}");
+    assert!(findings[0].detail.contains("residueDays"));
+    assert_eq!(findings[0].severity, Severity::Advice);
+    let with_residue_days = bucket.connector_to(&target_with_residue(&bucket, 7));
+    assert_eq!(with_residue_days.check().await.unwrap(), []);
+    assert!(bucket.dump_contents().await.is_empty());
 
-    let mut elsewhere = target(&bucket.endpoint());
-    if let System::S3(place) = &mut elsewhere.system {
-        place.bucket = "nowhere".into();
+    let mut missing_bucket = target(&bucket.endpoint());
+    if let System::S3(object_store) = &mut missing_bucket.system {
+        object_store.bucket = "nowhere".into();
     }
-    let found = bucket.connector_to(&elsewhere).check().await.unwrap();
-    assert!(found.iter().all(|f| f.severity == Severity::Blocking), "{found:?}");
-    assert!(found[0].detail.contains("nowhere") && !found[0].detail.contains(BUCKET));
+    let findings = bucket.connector_to(&missing_bucket).check().await.unwrap();
+    assert!(findings.iter().all(|f| f.severity == Severity::Blocking), "{findings:?}");
+    assert!(findings[0].detail.contains("nowhere") && !findings[0].detail.contains(BUCKET));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_versions_of_a_persons_objects_are_handed_on() {
-    let bucket = Bucket::with(&LOCKS).await;
-    let (one, id) = (person(1), of(&person(1), "customerId"));
-    bucket.plant(&one).await;
-    bucket.plant(&person(2)).await;
+async fn exports_all_versions_of_subjects_objects() {
+    let bucket = S3Fixture::with_bucket_headers(&OBJECT_LOCK_HEADERS).await;
+    let (subject, id) = (test_subject(1), first_value(&test_subject(1), "customerId"));
+    bucket.seed(&subject).await;
+    bucket.seed(&test_subject(2)).await;
     // Larger than any response that the connector buffers in memory.
-    let film = "0123456789abcdef".repeat(20 << 16);
+    let large_body = "0123456789abcdef".repeat(20 << 16);
     for (object, body) in [
-        (format!("uploads/{id}/film.mkv"), film.as_str()),
+        (format!("uploads/{id}/film.mkv"), large_body.as_str()),
         (format!("avatars/{id}.png"), "newer"),
     ] {
-        bucket.done(Method::Put, &object, &[], &[], body).await;
+        bucket.request_ok(Method::Put, &object, &[], &[], body).await;
     }
 
-    let (evidence, pieces) = exported(&*bucket.connector(), &one).await;
-    let files = pieces.into_iter().map(|piece| match piece {
-        Piece::File(name, bytes) => (name, bytes),
-        Piece::Record(..) => panic!("objects are files"),
+    let (evidence, items) = export_ok(&*bucket.connector(), &subject).await;
+    let files = items.into_iter().map(|item| match item {
+        ExportItem::File(name, bytes) => (name, bytes),
+        ExportItem::Record(..) => panic!("objects are files"),
     });
     let mut files: Vec<(String, Vec<u8>)> = files.collect();
     files.sort();
     let expected = [
         (format!("avatars/{id} (older version 1).png"), "x"),
         (format!("avatars/{id}.png"), "newer"),
-        (format!("mail/{}", of(&one, "email")), "x"),
+        (format!("mail/{}", first_value(&subject, "email")), "x"),
         // The object was deleted, but its versions still exist.
         (format!("uploads/{id}/a (older version 1)"), "x"),
         (format!("uploads/{id}/a (older version 2)"), "x"),
         (format!("uploads/{id}/b c+%2F&<é"), "x"),
         (format!("uploads/{id}/d/e"), "x"),
-        (format!("uploads/{id}/film.mkv"), &film),
+        (format!("uploads/{id}/film.mkv"), &large_body),
     ];
     let names = |files: &[(String, Vec<u8>)]| files.iter().map(|f| f.0.clone()).collect::<Vec<_>>();
     let expected = expected.map(|(name, body)| (name, body.as_bytes().to_vec()));
     assert_eq!(names(&files), names(&expected));
     assert!(files == expected, "the file contents differ");
-    assert_eq!(Bucket::removed(&evidence), 8);
-    assert_eq!(evidence.0["bytes"], film.len() + 11);
+    assert_eq!(S3Fixture::removed_count(&evidence), 8);
+    assert_eq!(evidence.0["bytes"], large_body.len() + 11);
     assert_eq!(evidence.found(), Some(true));
 }

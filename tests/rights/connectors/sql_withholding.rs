@@ -5,10 +5,10 @@ use domicile::ledger::model::{Evidence, Severity};
 use serde_json::json;
 
 use super::postgres::rule;
-use super::suite::{LIMITS, Piece, export, exported, identifiers, with_withhold};
+use super::suite::{TEST_LIMITS, ExportItem, export, export_ok, identifiers, with_withhold};
 use super::{mysql, postgres};
 
-const SCHEMA: &str = "
+const SCHEMA_SQL: &str = "
     CREATE TABLE customer (id int PRIMARY KEY, password_hash text, ssn text, settings json);
     CREATE TABLE device (id int PRIMARY KEY, owner int, fingerprint text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
     INSERT INTO customer VALUES (1, 'not-a-real-hash', '000-00-0000', '{\"api_key\": \"not-a-real-key\", \"theme\": \"dark\"}');
@@ -20,13 +20,13 @@ async fn secret_advice(connector: &dyn Connector) -> Vec<String> {
     advice.map(|finding| finding.detail).collect()
 }
 
-async fn secrets_are_flagged_until_withheld(
+async fn assert_secrets_are_flagged_until_withheld(
     connect: impl Fn(&[&str]) -> Box<dyn Connector>,
     execute: impl AsyncFn(&str),
 ) {
     let subject = identifiers(&[("id", "1")]);
     let unfiltered = connect(&[]);
-    let (evidence, _) = exported(&*unfiltered, &subject).await;
+    let (evidence, _) = export_ok(&*unfiltered, &subject).await;
     assert_eq!(
         evidence.0[Evidence::POSSIBLE_SECRETS],
         json!([
@@ -48,11 +48,11 @@ async fn secrets_are_flagged_until_withheld(
         "customer.settings.api_key",
         "device.fingerprint",
     ]);
-    let (evidence, pieces) = exported(&*filtered, &subject).await;
+    let (evidence, items) = export_ok(&*filtered, &subject).await;
     assert_eq!(evidence.0.get(Evidence::POSSIBLE_SECRETS), None);
     assert_eq!(secret_advice(&*filtered).await, [""; 0]);
-    let [Piece::Record(_, row), Piece::Record(_, device)] = &pieces[..] else {
-        panic!("{pieces:?}");
+    let [ExportItem::Record(_, row), ExportItem::Record(_, device)] = &items[..] else {
+        panic!("{items:?}");
     };
     assert_eq!(
         (&row["id"], &row["ssn"]),
@@ -66,82 +66,82 @@ async fn secrets_are_flagged_until_withheld(
     assert!(row.contains("dark") && !row.contains("not-a-real"), "{row}");
 
     execute("ALTER TABLE customer RENAME COLUMN ssn TO tin").await;
-    let (result, pieces) = export(&*filtered, &subject, usize::MAX).await;
+    let (result, items) = export(&*filtered, &subject, usize::MAX).await;
     let failure = result.unwrap_err();
-    assert_eq!((failure.reason, pieces.len()), (FailureReason::Missing, 0));
+    assert_eq!((failure.reason, items.len()), (FailureReason::Missing, 0));
     assert!(failure.detail.contains("customer.ssn"), "{failure}");
 }
 
-fn postgres_connector(world: &postgres::Postgres, withhold: &[&str]) -> Box<dyn Connector> {
-    let store = world.database(&[&world.server.address]);
+fn postgres_connector(fixture: &postgres::PostgresFixture, withhold: &[&str]) -> Box<dyn Connector> {
+    let store = fixture.database(&[&fixture.server.address]);
     let target = postgres::target("app", Some(store), vec![rule("customer", "id", "id", &[])]);
-    world.of(&with_withhold(target, withhold), LIMITS)
+    fixture.connector_for_target(&with_withhold(target, withhold), TEST_LIMITS)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_secrets_are_flagged_until_withheld() {
-    let world = postgres::world(SCHEMA).await;
-    let connect = |withhold: &[&str]| postgres_connector(&world, withhold);
-    secrets_are_flagged_until_withheld(connect, async |sql| world.server.sql(sql).await).await;
+    let fixture = postgres::postgres_with_schema(SCHEMA_SQL).await;
+    let connect = |withhold: &[&str]| postgres_connector(&fixture, withhold);
+    assert_secrets_are_flagged_until_withheld(connect, async |sql| fixture.server.execute(sql).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mariadb_secrets_are_flagged_until_withheld() {
-    let world = mysql::MariaDb::with(&[], SCHEMA).await;
+    let fixture = mysql::MariaDbFixture::with_schema(&[], SCHEMA_SQL).await;
     let connect = |withhold: &[&str]| {
         let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
-        world.of(&with_withhold(target, withhold))
+        fixture.connector_for_target(&with_withhold(target, withhold))
     };
-    secrets_are_flagged_until_withheld(connect, async |sql| world.server.sql(sql).await).await;
+    assert_secrets_are_flagged_until_withheld(connect, async |sql| fixture.server.execute(sql).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cascading_tables_are_checked_under_the_name_of_their_partitioned_parent() {
-    let world = postgres::world(
+async fn checks_cascading_partition_under_parent_name() {
+    let fixture = postgres::postgres_with_schema(
         "CREATE TABLE customer (id int PRIMARY KEY);
          CREATE TABLE login (owner int REFERENCES customer ON DELETE CASCADE, token text) PARTITION BY LIST (owner);
          CREATE TABLE login_all PARTITION OF login DEFAULT;
          CREATE TABLE staff (password text)",
     )
     .await;
-    let advice = secret_advice(&*postgres_connector(&world, &[]))
+    let advice = secret_advice(&*postgres_connector(&fixture, &[]))
         .await
         .concat();
     assert!(advice.contains("secrets: login.token. "), "{advice}");
-    let by_partition = postgres_connector(&world, &["login_all.token"]);
+    let by_partition = postgres_connector(&fixture, &["login_all.token"]);
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
     assert_eq!(result.unwrap_err().reason, FailureReason::Missing);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_partition_with_its_own_foreign_key_is_checked_under_the_name_of_its_parent() {
-    let world = postgres::world(
+async fn checks_partition_with_own_foreign_key_under_parent_name() {
+    let fixture = postgres::postgres_with_schema(
         "CREATE TABLE customer (id int PRIMARY KEY);
          CREATE TABLE login (owner int, token text) PARTITION BY LIST (owner);
          CREATE TABLE login_all PARTITION OF login (FOREIGN KEY (owner) REFERENCES customer ON DELETE CASCADE) DEFAULT",
     )
     .await;
-    let advice = secret_advice(&*postgres_connector(&world, &[]))
+    let advice = secret_advice(&*postgres_connector(&fixture, &[]))
         .await
         .concat();
     assert!(advice.contains("secrets: login.token. "), "{advice}");
-    let by_partition = postgres_connector(&world, &["login_all.token"]);
+    let by_partition = postgres_connector(&fixture, &["login_all.token"]);
     let (result, _) = export(&*by_partition, &identifiers(&[("id", "1")]), usize::MAX).await;
     assert_eq!(result.unwrap_err().reason, FailureReason::Missing);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_entry_for_a_partitioned_table_applies_to_a_listed_partition() {
-    let world = postgres::world(
+async fn entry_for_partitioned_table_applies_to_listed_partition() {
+    let fixture = postgres::postgres_with_schema(
         "CREATE TABLE person (id int, ssn text) PARTITION BY LIST (id);
          CREATE TABLE customer PARTITION OF person DEFAULT;
          INSERT INTO person VALUES (1, '000-00-0000')",
     )
     .await;
-    let connector = postgres_connector(&world, &["person.ssn"]);
-    let (_, pieces) = exported(&*connector, &identifiers(&[("id", "1")])).await;
-    let [Piece::Record(_, row)] = &pieces[..] else {
-        panic!("{pieces:?}");
+    let connector = postgres_connector(&fixture, &["person.ssn"]);
+    let (_, items) = export_ok(&*connector, &identifiers(&[("id", "1")])).await;
+    let [ExportItem::Record(_, row)] = &items[..] else {
+        panic!("{items:?}");
     };
     assert_eq!(*row, json!({"id": 1, "ssn": {"withheld": true}}));
     assert_eq!(secret_advice(&*connector).await, [""; 0]);
@@ -152,9 +152,9 @@ async fn mariadb_secrets_are_flagged_in_cascading_tables() {
     let schema = "CREATE TABLE customer (id int PRIMARY KEY);
          CREATE TABLE login (id int PRIMARY KEY, owner int, token text, FOREIGN KEY (owner) REFERENCES customer (id) ON DELETE CASCADE);
          CREATE TABLE staff (password text)";
-    let world = mysql::MariaDb::with(&[], schema).await;
+    let fixture = mysql::MariaDbFixture::with_schema(&[], schema).await;
     let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
-    let connector = world.of(&with_withhold(target, &[]));
+    let connector = fixture.connector_for_target(&with_withhold(target, &[]));
     let advice = secret_advice(&*connector).await.concat();
     assert!(advice.contains("secrets: login.token. "), "{advice}");
 }

@@ -18,8 +18,8 @@ use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use crate::log::logged;
-use crate::servers::until;
+use crate::log::captured_logs;
+use crate::servers::wait_until;
 
 pub use self::exports::*;
 pub use self::trouble::*;
@@ -30,7 +30,7 @@ pub use self::withholding::*;
 pub const CANARY: &str = "canary7301994";
 
 /// Short timeouts, so that tests that run into them finish quickly.
-pub const LIMITS: ConnectorLimits = ConnectorLimits {
+pub const TEST_LIMITS: ConnectorLimits = ConnectorLimits {
     connect: Duration::from_secs(5),
     response: Duration::from_secs(6),
     lock: Duration::from_millis(800),
@@ -40,24 +40,24 @@ pub const LIMITS: ConnectorLimits = ConnectorLimits {
 };
 
 /// A real target system that holds personal data, with methods to seed, inspect and break it.
-pub trait World: Sized {
+pub trait TargetFixture: Sized {
     /// Whether the system has replicas that a connector could mistake for the primary.
-    const HAS_COPIES: bool = true;
+    const HAS_REPLICAS: bool = true;
     /// Whether the export tests apply. If false, the suite only checks that an export fails.
-    const EXPORTS: bool = false;
+    const SUPPORTS_EXPORT: bool = false;
     /// The size in bytes of a long value that the system accepts.
-    const LONG_VALUE: usize = 5_000_000;
+    const LONG_VALUE_BYTES: usize = 5_000_000;
     /// Starts a server that is dedicated to the calling test.
     async fn new() -> Self;
     /// Returns a new connector to the target, built the way a worker builds one.
     fn connector(&self) -> Box<dyn Connector> {
-        self.withholding(&[], LIMITS)
+        self.connector_with(&[], TEST_LIMITS)
     }
     /// Returns a new connector with the given `withhold` entries and timeouts.
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector>;
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector>;
     /// Stores [`SECRET`], repeated, for a seeded subject. Returns the `withhold` entries that cover
     /// it.
-    async fn plant_secret(
+    async fn seed_secret(
         &self,
         _subject: &Identifiers,
         _repeats: usize,
@@ -65,74 +65,74 @@ pub trait World: Sized {
         &[]
     }
     /// Stores every kind of data that such a system can hold about a subject.
-    async fn plant(&self, person: &Identifiers);
+    async fn seed(&self, subject: &Identifiers);
     /// Counts the subject's rows, keys or objects in the target.
-    async fn left(&self, person: &Identifiers) -> usize;
+    async fn count_remaining(&self, subject: &Identifiers) -> usize;
     /// Returns the target's entire contents, one line per row, key or object.
-    async fn everything(&self) -> BTreeSet<String>;
+    async fn dump_contents(&self) -> BTreeSet<String>;
     /// Returns the number of items that an erasure's evidence reports as removed.
-    fn removed(evidence: &Evidence) -> u64;
+    fn removed_count(evidence: &Evidence) -> u64;
     /// Returns subjects whose identifiers are dangerous unless treated as literals, such as
     /// wildcards and SQL injection.
-    fn hostile() -> Vec<Identifiers>;
+    fn hostile_subjects() -> Vec<Identifiers>;
     /// Suspends the server, so that it accepts connections but never responds.
     fn freeze(&self);
     /// Resumes a frozen server.
     fn thaw(&self);
-    async fn down(&mut self);
-    async fn up(&mut self);
+    async fn stop_server(&mut self);
+    async fn start_server(&mut self);
     /// Replaces the connector's credentials with invalid ones.
-    fn forge(&self);
-    fn mend(&self);
+    fn break_credentials(&self);
+    fn restore_credentials(&self);
     /// Makes the erasure of this one subject fail.
-    async fn poison(&self, person: &Identifiers);
-    async fn cure(&self, person: &Identifiers);
+    async fn block_erasure(&self, subject: &Identifiers);
+    async fn unblock_erasure(&self, subject: &Identifiers);
     /// Drops an object that the workflow refers to, such as a table, and returns its name. Returns
     /// `None` if the system has no such object.
-    async fn lose(&self) -> Option<String>;
+    async fn drop_referenced_object(&self) -> Option<String>;
     /// Returns a connector to a replica that has stopped replicating and so lacks everything that
     /// is seeded later.
-    async fn stale(&self) -> Box<dyn Connector>;
+    async fn stale_replica_connector(&self) -> Box<dyn Connector>;
     /// Injects a fault that still lets the fixture inspect the data. Returns false if the system
     /// does not support this fault.
-    async fn trouble(&self, _: Trouble) -> bool {
+    async fn inject_fault(&self, _: InjectedFault) -> bool {
         false
     }
-    async fn relieve(&self, _: Trouble) {}
+    async fn clear_fault(&self, _: InjectedFault) {}
     /// Starts a server whose data survives a kill. Returns `None` if the system does not support
     /// that.
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         None
     }
     /// Kills the server without a clean shutdown.
     fn kill(&self) {}
     /// Restarts a killed server on its existing data.
-    async fn revive(&self) {}
+    async fn restart_after_kill(&self) {}
     /// Writes new credentials to the worker's files, as an updated Secret would. The server then
     /// rejects the old ones, even on established connections. Returns false if the fixture does not
     /// support rotation.
-    async fn rotate(&self) -> bool {
+    async fn rotate_credentials(&self) -> bool {
         false
     }
     /// Modifies some of the subject's data, if any exists. Returns false if the system's data is
     /// immutable.
-    async fn touch(&self, _: &Identifiers) -> bool {
+    async fn modify_subject(&self, _: &Identifiers) -> bool {
         false
     }
     /// Returns whether an exported item holds the data that a line of
     /// [`TargetFixture::dump_contents`] describes.
-    fn shows(_piece: &Piece, _line: &str) -> bool {
+    fn item_matches_line(_item: &ExportItem, _line: &str) -> bool {
         false
     }
     /// Returns whether a line describes something without exportable content, such as a delete
     /// marker.
-    fn is_hollow(_line: &str) -> bool {
+    fn has_no_content(_line: &str) -> bool {
         false
     }
 }
 
 /// Returns the identifiers of the `n`th ordinary test subject.
-pub fn person(n: u32) -> Identifiers {
+pub fn test_subject(n: u32) -> Identifiers {
     let uuid = uuid::Uuid::from_u128(0x7301_9940_0000_4000_8000_0000_0000_0000 + u128::from(n));
     identifiers(&[
         (
@@ -148,43 +148,43 @@ pub fn identifiers(values: &[(&str, &str)]) -> Identifiers {
     values.iter().copied().collect()
 }
 
-pub fn subjects(people: &[Identifiers]) -> Vec<Subject<'_>> {
-    people
+pub fn as_subjects(subjects: &[Identifiers]) -> Vec<Subject<'_>> {
+    subjects
         .iter()
         .map(|identifiers| Subject { identifiers })
         .collect()
 }
 
 /// Erases the subjects. Asserts that there is one result per subject and that no identifier leaks.
-pub async fn erase(c: &dyn Connector, people: &[Identifiers]) -> Result<SubjectResults<Evidence>, TargetError> {
-    let answer = c.erase(&subjects(people)).await;
-    silent(&format!("{answer:?}"), people);
-    if let Ok(answers) = &answer {
-        assert_eq!(answers.len(), people.len(), "one result per subject");
+pub async fn erase(connector: &dyn Connector, subjects: &[Identifiers]) -> Result<SubjectResults<Evidence>, TargetError> {
+    let result = connector.erase(&as_subjects(subjects)).await;
+    assert_no_identifier_leak(&format!("{result:?}"), subjects);
+    if let Ok(results) = &result {
+        assert_eq!(results.len(), subjects.len(), "one result per subject");
     }
-    answer
+    result
 }
 
 /// Probes the subjects, with the same assertions as [`erase`].
 pub async fn probe(
-    c: &dyn Connector,
-    people: &[Identifiers],
-    erased: &[Evidence],
+    connector: &dyn Connector,
+    subjects: &[Identifiers],
+    evidence: &[Evidence],
 ) -> Result<SubjectResults<Presence>, TargetError> {
-    let answer = c.probe(&subjects(people), erased).await;
-    silent(&format!("{answer:?}"), people);
-    if let Ok(answers) = &answer {
-        assert_eq!(answers.len(), people.len(), "one result per subject");
+    let result = connector.probe(&as_subjects(subjects), evidence).await;
+    assert_no_identifier_leak(&format!("{result:?}"), subjects);
+    if let Ok(results) = &result {
+        assert_eq!(results.len(), subjects.len(), "one result per subject");
     }
-    answer
+    result
 }
 
 /// Erases the subjects and panics unless every erasure succeeds.
-pub async fn erased(c: &dyn Connector, people: &[Identifiers]) -> Vec<Evidence> {
-    let answers = erase(c, people).await.expect("the batch succeeds");
-    answers
+pub async fn erase_ok(connector: &dyn Connector, subjects: &[Identifiers]) -> Vec<Evidence> {
+    let results = erase(connector, subjects).await.expect("the batch succeeds");
+    results
         .into_iter()
-        .map(|a| a.expect("each succeeds"))
+        .map(|result| result.expect("each succeeds"))
         .collect()
 }
 
@@ -193,303 +193,303 @@ pub fn is_absent(presence: &Result<Presence, TargetError>) -> bool {
 }
 
 /// Probes the subjects and asserts that each of them is absent.
-pub async fn proven(c: &dyn Connector, people: &[Identifiers], evidence: &[Evidence]) {
-    let seen = probe(c, people, evidence)
+pub async fn assert_absent(connector: &dyn Connector, subjects: &[Identifiers], evidence: &[Evidence]) {
+    let presences = probe(connector, subjects, evidence)
         .await
         .expect("the probe succeeds");
-    for (n, presence) in seen.iter().enumerate() {
+    for (n, presence) in presences.iter().enumerate() {
         assert!(is_absent(presence), "{n}: {presence:?}");
     }
 }
 
 /// Asserts that no identifier of the subjects appears in `output` or in the logs.
-fn silent(said: &str, people: &[Identifiers]) {
-    let logged = logged();
-    for (_, value) in people.iter().flat_map(Identifiers::iter) {
+fn assert_no_identifier_leak(output: &str, subjects: &[Identifiers]) {
+    let logs = captured_logs();
+    for (_, value) in subjects.iter().flat_map(Identifiers::iter) {
         // Shorter values occur by chance.
         if value.len() >= 6 {
-            assert!(!said.contains(value), "an identifier is in the result: {said}");
-            assert!(!logged.contains(value), "an identifier is logged");
+            assert!(!output.contains(value), "an identifier is in the result: {output}");
+            assert!(!logs.contains(value), "an identifier is logged");
         }
     }
-    assert!(!said.contains(CANARY) && !logged.contains(CANARY));
+    assert!(!output.contains(CANARY) && !logs.contains(CANARY));
 }
 
 /// Returns the reason why a whole batch failed. Panics if the batch succeeded.
-fn outer<T: std::fmt::Debug>(answer: Result<SubjectResults<T>, TargetError>) -> FailureReason {
-    answer.expect_err("the whole batch fails").reason
+fn batch_failure_reason<T: std::fmt::Debug>(result: Result<SubjectResults<T>, TargetError>) -> FailureReason {
+    result.expect_err("the whole batch fails").reason
 }
 
 /// Seeds the subjects and returns, for each of them, the lines that it added to
 /// [`TargetFixture::dump_contents`].
-async fn plant_all<W: World>(world: &W, people: &[Identifiers]) -> Vec<BTreeSet<String>> {
-    let mut lines = Vec::with_capacity(people.len());
-    let mut everything = world.everything().await;
-    for one in people {
-        world.plant(one).await;
-        let after = world.everything().await;
-        let own: BTreeSet<String> = after.difference(&everything).cloned().collect();
-        assert!(!own.is_empty() && world.left(one).await > 0);
-        lines.push(own);
-        everything = after;
+async fn seed_all<W: TargetFixture>(fixture: &W, subjects: &[Identifiers]) -> Vec<BTreeSet<String>> {
+    let mut lines = Vec::with_capacity(subjects.len());
+    let mut before = fixture.dump_contents().await;
+    for subject in subjects {
+        fixture.seed(subject).await;
+        let after = fixture.dump_contents().await;
+        let added: BTreeSet<String> = after.difference(&before).cloned().collect();
+        assert!(!added.is_empty() && fixture.count_remaining(subject).await > 0);
+        lines.push(added);
+        before = after;
     }
     lines
 }
 
 /// Erases half of the subjects. The other subjects' data must stay exactly as it was.
-pub async fn a_batch_and_nobody_else<W: World>() {
-    let world = W::new().await;
-    let all: Vec<Identifiers> = (0..40).map(person).chain(W::hostile()).collect();
-    let lines = plant_all(&world, &all).await;
+pub async fn erases_batch_and_keeps_other_subjects<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let all: Vec<Identifiers> = (0..40).map(test_subject).chain(W::hostile_subjects()).collect();
+    let lines = seed_all(&fixture, &all).await;
     let lines: BTreeMap<Identifiers, _> = all.iter().cloned().zip(lines).collect();
-    let everything = world.everything().await;
-    let (go, stay): (Vec<_>, Vec<_>) = all.into_iter().enumerate().partition(|(n, _)| n % 2 == 0);
-    let go: Vec<Identifiers> = go.into_iter().map(|(_, p)| p).collect();
-    let c = world.connector();
-    let evidence = erased(&*c, &go).await;
-    for (one, evidence) in go.iter().zip(&evidence) {
-        assert!(W::removed(evidence) > 0);
-        assert_eq!(world.left(one).await, 0);
+    let before = fixture.dump_contents().await;
+    let (to_erase, to_keep): (Vec<_>, Vec<_>) = all.into_iter().enumerate().partition(|(n, _)| n % 2 == 0);
+    let to_erase: Vec<Identifiers> = to_erase.into_iter().map(|(_, p)| p).collect();
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &to_erase).await;
+    for (subject, evidence) in to_erase.iter().zip(&evidence) {
+        assert!(W::removed_count(evidence) > 0);
+        assert_eq!(fixture.count_remaining(subject).await, 0);
     }
-    let gone: BTreeSet<String> = go.iter().flat_map(|p| lines[p].clone()).collect();
+    let erased_lines: BTreeSet<String> = to_erase.iter().flat_map(|p| lines[p].clone()).collect();
     // A row with cleared columns remains, but appears as a different line.
-    let left: BTreeSet<String> = world.everything().await;
-    for (n, one) in &stay {
-        let missing: Vec<_> = lines[one].difference(&left).collect();
+    let remaining: BTreeSet<String> = fixture.dump_contents().await;
+    for (n, subject) in &to_keep {
+        let missing: Vec<_> = lines[subject].difference(&remaining).collect();
         assert!(missing.is_empty(), "{n} lost {missing:?}");
     }
-    let kept: BTreeSet<String> = everything.difference(&gone).cloned().collect();
-    assert!(kept.is_subset(&left), "another subject lost data");
+    let kept_lines: BTreeSet<String> = before.difference(&erased_lines).cloned().collect();
+    assert!(kept_lines.is_subset(&remaining), "another subject lost data");
     assert!(
-        left.is_disjoint(&gone),
+        remaining.is_disjoint(&erased_lines),
         "data of an erased subject remains"
     );
-    proven(&*c, &go, &evidence).await;
-    let stay: Vec<Identifiers> = stay.into_iter().map(|(_, p)| p).collect();
-    let seen = probe(&*c, &stay, &[]).await.unwrap();
+    assert_absent(&*connector, &to_erase, &evidence).await;
+    let to_keep: Vec<Identifiers> = to_keep.into_iter().map(|(_, p)| p).collect();
+    let presences = probe(&*connector, &to_keep, &[]).await.unwrap();
     assert!(
-        seen.iter().all(|s| *s == Ok(Presence::Present)),
-        "{seen:?}"
+        presences.iter().all(|s| *s == Ok(Presence::Present)),
+        "{presences:?}"
     );
 }
 
 /// Erases the subjects with hostile identifiers one at a time, while the other subjects are
 /// present.
-pub async fn hostile_identifiers<W: World>() {
-    let world = W::new().await;
-    let (bystander, people) = (person(1), W::hostile());
-    world.plant(&bystander).await;
-    for one in &people {
-        world.plant(one).await;
+pub async fn treats_hostile_identifiers_as_literals<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let (bystander, subjects) = (test_subject(1), W::hostile_subjects());
+    fixture.seed(&bystander).await;
+    for subject in &subjects {
+        fixture.seed(subject).await;
     }
-    let c = world.connector();
-    let mut before = world.everything().await.len();
-    for (n, one) in people.iter().enumerate() {
-        let own = world.left(one).await;
-        assert!(own > 0, "{n}");
-        let evidence = erased(&*c, std::slice::from_ref(one)).await;
-        assert_eq!(world.left(one).await, 0, "{n}");
-        let after = world.everything().await.len();
-        assert!(before - after <= own, "{n} also erased data of other subjects");
+    let connector = fixture.connector();
+    let mut before = fixture.dump_contents().await.len();
+    for (n, subject) in subjects.iter().enumerate() {
+        let own_count = fixture.count_remaining(subject).await;
+        assert!(own_count > 0, "{n}");
+        let evidence = erase_ok(&*connector, std::slice::from_ref(subject)).await;
+        assert_eq!(fixture.count_remaining(subject).await, 0, "{n}");
+        let after = fixture.dump_contents().await.len();
+        assert!(before - after <= own_count, "{n} also erased data of other subjects");
         before = after;
-        proven(&*c, std::slice::from_ref(one), &evidence).await;
+        assert_absent(&*connector, std::slice::from_ref(subject), &evidence).await;
     }
-    assert!(world.left(&bystander).await > 0);
+    assert!(fixture.count_remaining(&bystander).await > 0);
 }
 
-pub async fn twice_is_as_good_as_once<W: World>() {
-    let world = W::new().await;
-    let people = [person(1), person(2), person(1)];
-    world.plant(&people[0]).await;
-    world.plant(&people[1]).await;
-    let c = world.connector();
-    let first = erased(&*c, &people).await;
-    assert!(first.iter().map(W::removed).sum::<u64>() > 0);
-    let again = erased(&*c, &people).await;
-    assert!(again.iter().all(|e| W::removed(e) == 0), "{again:?}");
-    proven(&*c, &people, &again).await;
+pub async fn erasure_is_idempotent<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects = [test_subject(1), test_subject(2), test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.seed(&subjects[1]).await;
+    let connector = fixture.connector();
+    let first = erase_ok(&*connector, &subjects).await;
+    assert!(first.iter().map(W::removed_count).sum::<u64>() > 0);
+    let second = erase_ok(&*connector, &subjects).await;
+    assert!(second.iter().all(|e| W::removed_count(e) == 0), "{second:?}");
+    assert_absent(&*connector, &subjects, &second).await;
     // A new connector can verify the erasure too, without its evidence.
-    proven(&*world.connector(), &people, &[]).await;
-    assert!(erased(&*c, &[]).await.is_empty());
+    assert_absent(&*fixture.connector(), &subjects, &[]).await;
+    assert!(erase_ok(&*connector, &[]).await.is_empty());
 }
 
-pub async fn one_poisoned_person_fails_alone<W: World>() {
-    let world = W::new().await;
-    let people: Vec<Identifiers> = (0..30).map(person).collect();
-    for one in &people {
-        world.plant(one).await;
+pub async fn failure_of_one_subject_does_not_fail_batch<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects: Vec<Identifiers> = (0..30).map(test_subject).collect();
+    for subject in &subjects {
+        fixture.seed(subject).await;
     }
-    let poisoned = &people[17];
-    world.poison(poisoned).await;
-    let c = world.connector();
-    let answers = erase(&*c, &people).await.unwrap();
-    for (n, answer) in answers.iter().enumerate() {
-        assert_eq!(answer.is_err(), n == 17, "{n}: {answer:?}");
-        assert_eq!(world.left(&people[n]).await > 0, n == 17, "{n}");
+    let blocked = &subjects[17];
+    fixture.block_erasure(blocked).await;
+    let connector = fixture.connector();
+    let results = erase(&*connector, &subjects).await.unwrap();
+    for (n, result) in results.iter().enumerate() {
+        assert_eq!(result.is_err(), n == 17, "{n}: {result:?}");
+        assert_eq!(fixture.count_remaining(&subjects[n]).await > 0, n == 17, "{n}");
     }
-    let failure = answers[17].as_ref().unwrap_err();
+    let failure = results[17].as_ref().unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
-    world.cure(poisoned).await;
-    let evidence = erased(&*world.connector(), std::slice::from_ref(poisoned)).await;
-    assert!(W::removed(&evidence[0]) > 0);
-    assert_eq!(world.left(poisoned).await, 0);
+    fixture.unblock_erasure(blocked).await;
+    let evidence = erase_ok(&*fixture.connector(), std::slice::from_ref(blocked)).await;
+    assert!(W::removed_count(&evidence[0]) > 0);
+    assert_eq!(fixture.count_remaining(blocked).await, 0);
 }
 
-pub async fn a_frozen_server_costs_a_bounded_time<W: World>() {
-    let world = W::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
+pub async fn times_out_on_frozen_server<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
     // Only the first connector has an open connection when the server freezes.
-    let (old, new) = (world.connector(), world.connector());
-    let seen = probe(&*old, &people, &[]).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
-    world.freeze();
-    let begun = Instant::now();
-    let (a, b) = (&*old, &*new);
-    let (erased, erased_anew, probed, probed_anew) = tokio::join!(
-        erase(a, &people),
-        erase(b, &people),
-        probe(a, &people, &[]),
-        probe(b, &people, &[]),
+    let (connected, fresh) = (fixture.connector(), fixture.connector());
+    let presences = probe(&*connected, &subjects, &[]).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
+    fixture.freeze();
+    let started_at = Instant::now();
+    let (a, b) = (&*connected, &*fresh);
+    let (erase_connected, erase_fresh, probe_connected, probe_fresh) = tokio::join!(
+        erase(a, &subjects),
+        erase(b, &subjects),
+        probe(a, &subjects, &[]),
+        probe(b, &subjects, &[]),
     );
-    let took = begun.elapsed();
+    let elapsed = started_at.elapsed();
     for reason in [
-        outer(erased),
-        outer(erased_anew),
-        outer(probed),
-        outer(probed_anew),
+        batch_failure_reason(erase_connected),
+        batch_failure_reason(erase_fresh),
+        batch_failure_reason(probe_connected),
+        batch_failure_reason(probe_fresh),
     ] {
         assert!(
             matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
             "{reason}"
         );
     }
-    assert!(took < (LIMITS.connect + LIMITS.response) * 2, "{took:?}");
-    world.thaw();
-    for c in [a, b] {
+    assert!(elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2, "{elapsed:?}");
+    fixture.thaw();
+    for connector in [a, b] {
         // The server now runs the requests that it received while frozen. They may delay a new
         // erasure, but not forever.
-        until("the connector recovers", async || {
-            match erase(c, &people).await.map(|mut a| a.remove(0)) {
+        wait_until("the connector recovers", async || {
+            match erase(connector, &subjects).await.map(|mut a| a.remove(0)) {
                 Ok(Ok(evidence)) => {
-                    let seen = probe(c, &people, &[evidence]).await;
-                    seen.is_ok_and(|seen| is_absent(&seen[0]))
+                    let presences = probe(connector, &subjects, &[evidence]).await;
+                    presences.is_ok_and(|presences| is_absent(&presences[0]))
                 }
                 _ => false,
             }
         })
         .await;
     }
-    assert_eq!(world.left(&people[0]).await, 0);
+    assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
 }
 
-pub async fn a_server_that_is_away_comes_back<W: World>() {
-    let mut world = W::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    let c = world.connector();
+pub async fn reconnects_after_server_restart<W: TargetFixture>() {
+    let mut fixture = W::new().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    let connector = fixture.connector();
     assert_eq!(
-        probe(&*c, &people, &[]).await.unwrap(),
+        probe(&*connector, &subjects, &[]).await.unwrap(),
         [Ok(Presence::Present)]
     );
-    world.down().await;
-    assert_eq!(outer(erase(&*c, &people).await), FailureReason::Unreachable);
-    assert_eq!(outer(probe(&*c, &people, &[]).await), FailureReason::Unreachable);
-    world.up().await;
-    world.plant(&people[0]).await;
-    let evidence = erased(&*c, &people).await;
-    proven(&*c, &people, &evidence).await;
+    fixture.stop_server().await;
+    assert_eq!(batch_failure_reason(erase(&*connector, &subjects).await), FailureReason::Unreachable);
+    assert_eq!(batch_failure_reason(probe(&*connector, &subjects, &[]).await), FailureReason::Unreachable);
+    fixture.start_server().await;
+    fixture.seed(&subjects[0]).await;
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_absent(&*connector, &subjects, &evidence).await;
 }
 
-pub async fn wrong_credentials<W: World>() {
-    let world = W::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    world.forge();
-    let c = world.connector();
+pub async fn reports_invalid_credentials_and_recovers<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    fixture.break_credentials();
+    let connector = fixture.connector();
     for reason in [
-        outer(erase(&*c, &people).await),
-        outer(probe(&*c, &people, &[]).await),
+        batch_failure_reason(erase(&*connector, &subjects).await),
+        batch_failure_reason(probe(&*connector, &subjects, &[]).await),
     ] {
         assert_eq!(reason, FailureReason::Credentials);
     }
-    assert!(world.left(&people[0]).await > 0);
+    assert!(fixture.count_remaining(&subjects[0]).await > 0);
     // The same connector picks up the corrected credentials.
-    world.mend();
-    let evidence = erased(&*c, &people).await;
-    proven(&*c, &people, &evidence).await;
+    fixture.restore_credentials();
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_absent(&*connector, &subjects, &evidence).await;
 }
 
-pub async fn a_missing_object_is_no_success<W: World>() {
-    let world = W::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    let c = world.connector();
+pub async fn fails_if_referenced_object_is_missing<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    let connector = fixture.connector();
     assert_eq!(
-        probe(&*c, &people, &[]).await.unwrap(),
+        probe(&*connector, &subjects, &[]).await.unwrap(),
         [Ok(Presence::Present)]
     );
-    let Some(name) = world.lose().await else {
+    let Some(name) = fixture.drop_referenced_object().await else {
         return;
     };
-    let before = world.everything().await;
+    let before = fixture.dump_contents().await;
     for failure in [
-        erase(&*c, &people).await.unwrap_err(),
-        probe(&*c, &people, &[]).await.unwrap_err(),
+        erase(&*connector, &subjects).await.unwrap_err(),
+        probe(&*connector, &subjects, &[]).await.unwrap_err(),
     ] {
         assert_eq!(failure.reason, FailureReason::Missing);
         assert!(failure.detail.contains(&name), "{failure}");
     }
     assert_eq!(
-        world.everything().await,
+        fixture.dump_contents().await,
         before,
         "the failed erasure changed data"
     );
 }
 
-pub async fn who_lacks_an_identifier_isnt_erased<W: World>() {
-    let world = W::new().await;
+pub async fn rejects_subject_without_required_identifier<W: TargetFixture>() {
+    let fixture = W::new().await;
     let lacking = identifiers(&[("somethingElse", CANARY)]);
-    let empty = person(2).iter().map(|(name, _)| (name, "")).collect();
-    let people = [person(1), lacking, empty];
-    world.plant(&people[0]).await;
-    let c = world.connector();
-    let answers = erase(&*c, &people).await.unwrap();
-    assert!(answers[0].is_ok());
-    for answer in &answers[1..] {
-        assert_eq!(answer.as_ref().unwrap_err().reason, FailureReason::Identifier);
+    let empty = test_subject(2).iter().map(|(name, _)| (name, "")).collect();
+    let subjects = [test_subject(1), lacking, empty];
+    fixture.seed(&subjects[0]).await;
+    let connector = fixture.connector();
+    let results = erase(&*connector, &subjects).await.unwrap();
+    assert!(results[0].is_ok());
+    for result in &results[1..] {
+        assert_eq!(result.as_ref().unwrap_err().reason, FailureReason::Identifier);
     }
-    let seen = probe(&*c, &people, &[]).await.unwrap();
-    assert!(is_absent(&seen[0]));
-    for presence in &seen[1..] {
+    let presences = probe(&*connector, &subjects, &[]).await.unwrap();
+    assert!(is_absent(&presences[0]));
+    for presence in &presences[1..] {
         assert_eq!(presence.as_ref().unwrap_err().reason, FailureReason::Identifier);
     }
 }
 
 /// A later probe finds data that an application writes back after the erasure.
-pub async fn a_late_writer_is_caught<W: World>() {
-    let world = W::new().await;
-    let people = [person(1), person(2)];
-    world.plant(&people[0]).await;
-    let c = world.connector();
-    let evidence = erased(&*c, &people).await;
-    proven(&*c, &people, &evidence).await;
-    world.plant(&people[0]).await;
-    let seen = probe(&*c, &people, &evidence).await.unwrap();
-    assert_eq!(seen[0], Ok(Presence::Present));
-    assert!(is_absent(&seen[1]));
+pub async fn probe_detects_write_after_erasure<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects = [test_subject(1), test_subject(2)];
+    fixture.seed(&subjects[0]).await;
+    let connector = fixture.connector();
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_absent(&*connector, &subjects, &evidence).await;
+    fixture.seed(&subjects[0]).await;
+    let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
+    assert_eq!(presences[0], Ok(Presence::Present));
+    assert!(is_absent(&presences[1]));
 }
 
 /// Wraps a connector and reports every erasure as successful without erasing anything.
-struct Liar(Box<dyn Connector>);
+struct NoopEraser(Box<dyn Connector>);
 
-impl Connector for Liar {
+impl Connector for NoopEraser {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        let answer = subjects.iter().map(|_| Ok(Evidence::default())).collect();
-        async { Ok(answer) }.boxed()
+        let results = subjects.iter().map(|_| Ok(Evidence::default())).collect();
+        async { Ok(results) }.boxed()
     }
 
     fn probe<'a>(
@@ -503,9 +503,9 @@ impl Connector for Liar {
     fn export<'a>(
         &'a self,
         subject: Subject<'a>,
-        to: &'a mut dyn ExportWriter,
+        writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.0.export(subject, to)
+        self.0.export(subject, writer)
     }
 
     fn residue(&self) -> Option<domicile::connectors::Residue> {
@@ -513,64 +513,64 @@ impl Connector for Liar {
     }
 }
 
-pub async fn a_false_success_is_caught<W: World>() {
-    let world = W::new().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    let liar = Liar(world.connector());
-    let evidence = erased(&liar, &people).await;
-    let seen = probe(&liar, &people, &evidence).await.unwrap();
-    assert_eq!(seen, [Ok(Presence::Present)]);
-    assert!(world.left(&people[0]).await > 0);
+pub async fn probe_detects_false_success<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    let noop_eraser = NoopEraser(fixture.connector());
+    let evidence = erase_ok(&noop_eraser, &subjects).await;
+    let presences = probe(&noop_eraser, &subjects, &evidence).await.unwrap();
+    assert_eq!(presences, [Ok(Presence::Present)]);
+    assert!(fixture.count_remaining(&subjects[0]).await > 0);
 }
 
 /// A lagging replica does not have the subject yet, so reading from it would wrongly report the
 /// subject as absent.
-pub async fn a_stale_copy_proves_nothing<W: World>() {
-    if !W::HAS_COPIES {
+pub async fn rejects_stale_replica<W: TargetFixture>() {
+    if !W::HAS_REPLICAS {
         return;
     }
-    let world = W::new().await;
-    let stale = world.stale().await;
-    let people = [person(1)];
-    world.plant(&people[0]).await;
-    let evidence = erased(&Liar(world.connector()), &people).await;
-    for erased in [evidence.as_slice(), &[]] {
-        match probe(&*stale, &people, erased).await {
+    let fixture = W::new().await;
+    let stale = fixture.stale_replica_connector().await;
+    let subjects = [test_subject(1)];
+    fixture.seed(&subjects[0]).await;
+    let evidence = erase_ok(&NoopEraser(fixture.connector()), &subjects).await;
+    for probe_evidence in [evidence.as_slice(), &[]] {
+        match probe(&*stale, &subjects, probe_evidence).await {
             Err(_) => {}
-            Ok(seen) => assert!(seen[0].is_err(), "a stale replica proved {seen:?}"),
+            Ok(presences) => assert!(presences[0].is_err(), "a stale replica proved {presences:?}"),
         }
     }
-    match erase(&*stale, &people).await {
+    match erase(&*stale, &subjects).await {
         Err(_) => {}
-        Ok(done) => assert!(done[0].is_err(), "a stale replica erased {done:?}"),
+        Ok(results) => assert!(results[0].is_err(), "a stale replica erased {results:?}"),
     }
-    if W::EXPORTS {
-        let (answer, pieces) = export(&*stale, &people[0], usize::MAX).await;
-        assert!(answer.is_err() && pieces.is_empty(), "{answer:?}");
+    if W::SUPPORTS_EXPORT {
+        let (result, items) = export(&*stale, &subjects[0], usize::MAX).await;
+        assert!(result.is_err() && items.is_empty(), "{result:?}");
     }
-    assert!(world.left(&people[0]).await > 0);
+    assert!(fixture.count_remaining(&subjects[0]).await > 0);
 }
 
 /// A connector remains usable after the future of an erasure or a probe is dropped midway.
-pub async fn dropped_work_does_no_harm<W: World>() {
-    let world = W::new().await;
-    let people: Vec<Identifiers> = (0..20).map(person).collect();
-    for one in &people {
-        world.plant(one).await;
+pub async fn survives_canceled_operations<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let subjects: Vec<Identifiers> = (0..20).map(test_subject).collect();
+    for subject in &subjects {
+        fixture.seed(subject).await;
     }
-    let c = world.connector();
-    let subjects = subjects(&people);
+    let connector = fixture.connector();
+    let batch = as_subjects(&subjects);
     for micros in (0..40).map(|n| n * 250) {
-        let work = c.erase(&subjects);
-        let _ = tokio::time::timeout(Duration::from_micros(micros), work).await;
-        let work = c.probe(&subjects, &[]);
-        let _ = tokio::time::timeout(Duration::from_micros(micros), work).await;
+        let operation = connector.erase(&batch);
+        let _ = tokio::time::timeout(Duration::from_micros(micros), operation).await;
+        let operation = connector.probe(&batch, &[]);
+        let _ = tokio::time::timeout(Duration::from_micros(micros), operation).await;
     }
-    let evidence = erased(&*c, &people).await;
-    proven(&*c, &people, &evidence).await;
-    for one in &people {
-        assert_eq!(world.left(one).await, 0);
+    let evidence = erase_ok(&*connector, &subjects).await;
+    assert_absent(&*connector, &subjects, &evidence).await;
+    for subject in &subjects {
+        assert_eq!(fixture.count_remaining(subject).await, 0);
     }
 }
 

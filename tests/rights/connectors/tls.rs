@@ -21,10 +21,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::servers::{Authority, folder};
+use crate::servers::{TestCa, temp_dir};
 
 const HOST: &str = "127.0.0.1";
-const KINDS: [&str; 9] = [
+const TARGET_KINDS: [&str; 9] = [
     "PostgreSQL",
     "MySQL",
     "MongoDB",
@@ -38,34 +38,34 @@ const KINDS: [&str; 9] = [
 
 /// Starts a fake server of the given kind and returns its port. Without `tls`, the server does not
 /// support TLS.
-async fn serve(kind: &'static str, tls: Option<TlsAcceptor>) -> u16 {
+async fn start_fake_server(kind: &'static str, tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind((HOST, 0)).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(talk(kind, stream, tls.clone()));
+            tokio::spawn(handle_connection(kind, stream, tls.clone()));
         }
     });
     port
 }
 
-async fn talk(kind: &str, mut stream: TcpStream, tls: Option<TlsAcceptor>) -> std::io::Result<()> {
-    let secure = tls.is_some();
+async fn handle_connection(kind: &str, mut stream: TcpStream, tls: Option<TlsAcceptor>) -> std::io::Result<()> {
+    let has_tls = tls.is_some();
     match kind {
         "PostgreSQL" => {
             stream.read_exact(&mut [0; 8]).await?;
-            stream.write_all(if secure { b"S" } else { b"N" }).await?;
+            stream.write_all(if has_tls { b"S" } else { b"N" }).await?;
         }
         "MySQL" => {
-            stream.write_all(&greeting(secure)).await?;
-            if secure {
+            stream.write_all(&mysql_handshake_packet(has_tls)).await?;
+            if has_tls {
                 stream.read_exact(&mut [0; 36]).await?;
             }
         }
         "NATS" => {
             let info = format!(
                 "INFO {{\"server_id\":\"a\",\"server_name\":\"a\",\"version\":\"2.9.0\",\"go\":\"go1\",\"host\":\"{HOST}\",\"port\":4222,\
-                 \"headers\":true,\"max_payload\":1048576,\"proto\":1,\"client_id\":1,\"tls_required\":{secure}}}\r\n"
+                 \"headers\":true,\"max_payload\":1048576,\"proto\":1,\"client_id\":1,\"tls_required\":{has_tls}}}\r\n"
             );
             stream.write_all(info.as_bytes()).await?;
         }
@@ -81,18 +81,18 @@ async fn talk(kind: &str, mut stream: TcpStream, tls: Option<TlsAcceptor>) -> st
 }
 
 /// Builds MySQL's initial handshake packet.
-fn greeting(secure: bool) -> Vec<u8> {
-    let capabilities: u32 = 0x0008_a209 | if secure { 0x800 } else { 0 };
+fn mysql_handshake_packet(has_tls: bool) -> Vec<u8> {
+    let capabilities: u32 = 0x0008_a209 | if has_tls { 0x800 } else { 0 };
     let [a, b, c, d] = capabilities.to_le_bytes();
-    let mut said = b"\x0a8.0.0\0\x01\0\0\0saltsalt\0".to_vec();
-    said.extend([a, b, 45, 2, 0, c, d, 21]);
-    said.extend([0; 10]);
-    said.extend(b"saltsaltsalt\0mysql_native_password\0");
-    let length = u32::try_from(said.len()).unwrap().to_le_bytes();
-    [&length[..3], &[0], &said].concat()
+    let mut payload = b"\x0a8.0.0\0\x01\0\0\0saltsalt\0".to_vec();
+    payload.extend([a, b, 45, 2, 0, c, d, 21]);
+    payload.extend([0; 10]);
+    payload.extend(b"saltsaltsalt\0mysql_native_password\0");
+    let length = u32::try_from(payload.len()).unwrap().to_le_bytes();
+    [&length[..3], &[0], &payload].concat()
 }
 
-fn system(kind: &str, port: u16) -> System {
+fn system_config(kind: &str, port: u16) -> System {
     let id = || [("id".to_owned(), "id".to_owned())].into();
     let table = || {
         vec![TableErasure {
@@ -101,7 +101,7 @@ fn system(kind: &str, port: u16) -> System {
             ..TableErasure::default()
         }]
     };
-    let place = format!("https://{HOST}:{port}");
+    let endpoint = format!("https://{HOST}:{port}");
     match kind {
         "PostgreSQL" => System::PostgreSql {
             store: None,
@@ -138,15 +138,15 @@ fn system(kind: &str, port: u16) -> System {
         }),
         "S3" => System::S3(ObjectStore {
             bucket: "photos".into(),
-            endpoint: Some(place),
+            endpoint: Some(endpoint),
             signing_region: "r".into(),
             prefixes: Vec::new(),
             objects: vec!["a/{id}".into()],
             listed: Vec::new(),
         }),
         _ => System::Webhook(Service {
-            erase_url: place.clone(),
-            probe_url: place,
+            erase_url: endpoint.clone(),
+            probe_url: endpoint,
             export_url: None,
             identifiers: vec!["id".into()],
             timeout_seconds: 5,
@@ -155,7 +155,7 @@ fn system(kind: &str, port: u16) -> System {
 }
 
 fn url(kind: &str, port: u16) -> String {
-    let (scheme, more) = match kind {
+    let (scheme, suffix) = match kind {
         "PostgreSQL" => ("postgresql://u:p@", "/d"),
         "MySQL" => ("mysql://u:p@", "/d"),
         "MongoDB" => ("mongodb://u:p@", "/d?tls=true"),
@@ -163,22 +163,22 @@ fn url(kind: &str, port: u16) -> String {
         "Redis" => ("rediss://", ""),
         _ => ("tls://", ""),
     };
-    format!("{scheme}{HOST}:{port}{more}")
+    format!("{scheme}{HOST}:{port}{suffix}")
 }
 
 /// Starts a fake server and returns the error of a connector that trusts only `trusted_ca`.
-async fn said(kind: &'static str, known: &str, tls: Option<TlsAcceptor>) -> TargetError {
-    let port = serve(kind, tls).await;
-    ask(kind, known, system(kind, port), &url(kind, port)).await
+async fn check_against_fake_server(kind: &'static str, trusted_ca: &str, tls: Option<TlsAcceptor>) -> TargetError {
+    let port = start_fake_server(kind, tls).await;
+    expect_check_failure(kind, trusted_ca, system_config(kind, port), &url(kind, port)).await
 }
 
-async fn ask(kind: &str, known: &str, system: System, url: &str) -> TargetError {
-    let credentials = folder();
+async fn expect_check_failure(kind: &str, trusted_ca: &str, system: System, url: &str) -> TargetError {
+    let credentials = temp_dir();
     let key = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIz";
     std::fs::create_dir(credentials.path().join("a")).unwrap();
     for (file, content) in [
         (files::URL, url),
-        (files::CA, known),
+        (files::CA, trusted_ca),
         (files::ACCESS_KEY_ID, "k"),
         (files::SECRET_ACCESS_KEY, "s"),
         (files::SIGNING_KEY, key),
@@ -200,8 +200,8 @@ async fn ask(kind: &str, known: &str, system: System, url: &str) -> TargetError 
         response: Duration::from_secs(10),
         ..ConnectorLimits::default()
     };
-    let none = std::path::Path::new("/nonexistent");
-    let connector = build_connector(&target, none, credentials.path(), "x", limits).unwrap();
+    let missing_dir = std::path::Path::new("/nonexistent");
+    let connector = build_connector(&target, missing_dir, credentials.path(), "x", limits).unwrap();
     connector.check().await.expect_err(kind)
 }
 
@@ -219,7 +219,7 @@ fn acceptor(certificate: &str, key: &str) -> TlsAcceptor {
 
 /// Returns the certificate and key of a self-signed CA whose name differs from that of the shared
 /// test CA.
-fn stranger() -> (String, String) {
+fn unrelated_ca() -> (String, String) {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(vec![HOST.into()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -229,63 +229,63 @@ fn stranger() -> (String, String) {
 }
 
 /// Checks all kinds of targets concurrently, because some of them fail only after a timeout.
-async fn all(known: &str, tls: Option<&TlsAcceptor>, expected: impl Fn(&str, &TargetError)) {
-    let said = KINDS.map(|kind| said(kind, known, tls.cloned()));
-    for (kind, failure) in KINDS.iter().zip(join_all(said).await) {
-        expected(kind, &failure);
+async fn check_all_kinds(trusted_ca: &str, tls: Option<&TlsAcceptor>, assert_failure: impl Fn(&str, &TargetError)) {
+    let checks = TARGET_KINDS.map(|kind| check_against_fake_server(kind, trusted_ca, tls.cloned()));
+    for (kind, failure) in TARGET_KINDS.iter().zip(join_all(checks).await) {
+        assert_failure(kind, &failure);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_authority_of_ones_own_is_named_as_the_cause() {
-    let authority = Authority::new();
-    let (certificate, key) = authority.pair(&[HOST]);
+async fn reports_unknown_ca() {
+    let ca = TestCa::new();
+    let (certificate, key) = ca.issue_pem(&[HOST]);
     let tls = acceptor(&certificate, &key);
-    all(&stranger().0, Some(&tls), |kind, failure| {
+    check_all_kinds(&unrelated_ca().0, Some(&tls), |kind, failure| {
         assert_eq!(failure.reason, FailureReason::Credentials, "{kind}: {failure}");
-        let place = match kind {
+        let remedy = match kind {
             "PostgreSQL" | "Redis" | "NATS" => "as ca.crt to the Secret that holds the URL",
             _ => "reference its key in caFrom",
         };
-        let words = failure.detail.as_str();
+        let detail = failure.detail.as_str();
         assert!(
-            words.contains("signed by an unknown CA"),
+            detail.contains("signed by an unknown CA"),
             "{kind}: {failure}"
         );
-        assert!(words.contains(place), "{kind}: {failure}");
+        assert!(detail.contains(remedy), "{kind}: {failure}");
     })
     .await;
     // With the right CA the error is a different one, because the server closes the connection
     // after the handshake.
-    all(&authority.pem, Some(&tls), |kind, failure| {
+    check_all_kinds(&ca.pem, Some(&tls), |kind, failure| {
         assert!(!failure.detail.contains("certificate"), "{kind}: {failure}");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_for_somebody_else_is_told_from_one_of_an_authority() {
-    let authority = Authority::new();
-    let (certificate, key) = authority.pair(&["elsewhere.example"]);
+async fn distinguishes_wrong_host_name_from_ca_used_as_leaf() {
+    let ca = TestCa::new();
+    let (certificate, key) = ca.issue_pem(&["elsewhere.example"]);
     let tls = acceptor(&certificate, &key);
-    all(&authority.pem, Some(&tls), |kind, failure| {
+    check_all_kinds(&ca.pem, Some(&tls), |kind, failure| {
         assert!(
             failure.detail.contains("is not valid for its host name"),
             "{kind}: {failure}"
         );
     })
     .await;
-    let (certificate, key) = stranger();
+    let (certificate, key) = unrelated_ca();
     let tls = acceptor(&certificate, &key);
-    all(&certificate, Some(&tls), |kind, failure| {
+    check_all_kinds(&certificate, Some(&tls), |kind, failure| {
         assert!(failure.detail.contains("CA:FALSE"), "{kind}: {failure}");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_without_tls_is_told_as_such() {
-    all(&Authority::new().pem, None, |kind, failure| {
+async fn reports_server_without_tls() {
+    check_all_kinds(&TestCa::new().pem, None, |kind, failure| {
         assert_eq!(failure.reason, FailureReason::Credentials, "{kind}: {failure}");
         let phrases: &[&str] = match kind {
             "PostgreSQL" | "MySQL" => &["does not support TLS"],
@@ -301,18 +301,18 @@ async fn a_server_without_tls_is_told_as_such() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_that_wants_tls_is_told_as_such() {
-    let (certificate, key) = Authority::new().pair(&[HOST]);
+async fn reports_server_that_requires_tls() {
+    let (certificate, key) = TestCa::new().issue_pem(&[HOST]);
     let tls = acceptor(&certificate, &key);
-    let port = serve("Redis", Some(tls.clone())).await;
+    let port = start_fake_server("Redis", Some(tls.clone())).await;
     let url = format!("redis://{HOST}:{port}");
-    let failure = ask("Redis", "", system("Redis", port), &url).await;
+    let failure = expect_check_failure("Redis", "", system_config("Redis", port), &url).await;
     assert!(failure.detail.contains("rediss://"), "{failure}");
-    let port = serve("Kafka", Some(tls)).await;
-    let mut plain = system("Kafka", port);
+    let port = start_fake_server("Kafka", Some(tls)).await;
+    let mut plain = system_config("Kafka", port);
     if let System::Kafka(cluster) = &mut plain {
         cluster.tls = false;
     }
-    let failure = ask("Kafka", "", plain, "").await;
+    let failure = expect_check_failure("Kafka", "", plain, "").await;
     assert!(failure.detail.contains("caFrom"), "{failure}");
 }

@@ -17,21 +17,21 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 
-use super::suite::{CANARY, Trouble, World, identifiers, with_withhold};
-use crate::servers::{Authority, folder, until};
+use super::suite::{CANARY, InjectedFault, TargetFixture, identifiers, with_withhold};
+use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
-use crate::volume::Volume;
+use crate::volume::TmpfsVolume;
 
 /// Debian's Python. Another installation may be in a directory that the test user cannot read.
 const PYTHON: &str = "/usr/bin/python3";
-const SERVICE: &str = include_str!("../../../docs/webhook/service.py");
+const SERVICE_SCRIPT: &str = include_str!("../../../docs/webhook/service.py");
 const PORT: u16 = 8443;
 /// Relative to the service's directory.
-const DATABASE: &str = "data/people.db";
-pub const KEY: &str = "whsec_dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz";
+const DATABASE_PATH: &str = "data/people.db";
+pub const SIGNING_KEY: &str = "whsec_dGhpcnR5LXR3byBieXRlcywgbm90IHJhbmRvbSBvbmVz";
 /// Reads one JSON-encoded SQL statement per line, runs it directly on the service's database, and
 /// prints the rows.
-const LOOK: &str = r"
+const SQL_SHELL_SCRIPT: &str = r"
 import json, sqlite3, sys
 db = sqlite3.connect('data/people.db', isolation_level=None, timeout=60)
 for line in sys.stdin:
@@ -39,7 +39,7 @@ for line in sys.stdin:
 ";
 
 /// Writes the target's signing key to the worker's credentials directory.
-pub fn write_key(dir: &Path, key: &str) {
+pub fn write_signing_key(dir: &Path, key: &str) {
     std::fs::create_dir_all(dir.join("letters")).unwrap();
     std::fs::write(dir.join("letters/signing-key"), format!("{key}\n")).unwrap();
 }
@@ -62,28 +62,28 @@ pub fn target(url: &str) -> Target {
     }
 }
 
-pub fn connector(target: &Target, credentials: &Path, limits: ConnectorLimits) -> Box<dyn Connector> {
-    let none = Path::new("/nonexistent");
-    build_connector(target, none, credentials, "x", limits).unwrap()
+pub fn webhook_connector(target: &Target, credentials: &Path, limits: ConnectorLimits) -> Box<dyn Connector> {
+    let missing_dir = Path::new("/nonexistent");
+    build_connector(target, missing_dir, credentials, "x", limits).unwrap()
 }
 
 /// The example service, with its database and certificate.
-pub struct Example {
+pub struct WebhookFixture {
     pub address: String,
     /// The volume that holds the database, or `None` if the test process may not mount one.
     /// Declared before `dir`, which contains it, so that it is dropped first.
-    volume: Option<Volume>,
+    volume: Option<TmpfsVolume>,
     dir: TempDir,
     process: Mutex<Child>,
-    look: Mutex<(Child, ChildStdin, BufReader<ChildStdout>)>,
+    sql_shell: Mutex<(Child, ChildStdin, BufReader<ChildStdout>)>,
     pub credentials: TempDir,
 }
 
-impl Drop for Example {
+impl Drop for WebhookFixture {
     fn drop(&mut self) {
         for child in [
             &mut *self.process.lock().unwrap(),
-            &mut self.look.lock().unwrap().0,
+            &mut self.sql_shell.lock().unwrap().0,
         ] {
             let _ = child.kill();
             let _ = child.wait();
@@ -92,17 +92,17 @@ impl Drop for Example {
 }
 
 /// Returns a Python command with the service's working directory and environment.
-fn python(dir: &Path, key: &str) -> Command {
-    let mut python = Command::new(PYTHON);
-    python
+fn python_command(dir: &Path, key: &str) -> Command {
+    let mut command = Command::new(PYTHON);
+    command
         .current_dir(dir)
         .env("SIGNING_KEY", key)
-        .env("DATABASE", DATABASE);
-    python
+        .env("DATABASE", DATABASE_PATH);
+    command
 }
 
-fn run(dir: &Path, address: &str, key: &str) -> Child {
-    python(dir, key)
+fn spawn_service(dir: &Path, address: &str, key: &str) -> Child {
+    python_command(dir, key)
         .arg("service.py")
         .env("HOST", address)
         .stdin(Stdio::null())
@@ -112,34 +112,34 @@ fn run(dir: &Path, address: &str, key: &str) -> Child {
         .expect("python3: install the package python3")
 }
 
-impl Example {
+impl WebhookFixture {
     /// Runs a statement directly on the service's database and returns the rows.
     pub fn sql(&self, statement: &str, values: &[&str]) -> Vec<Value> {
-        let mut look = self.look.lock().unwrap();
-        writeln!(look.1, "{}", json!([statement, values])).unwrap();
-        let mut answer = String::new();
-        look.2.read_line(&mut answer).unwrap();
-        serde_json::from_str(&answer).unwrap()
+        let mut sql_shell = self.sql_shell.lock().unwrap();
+        writeln!(sql_shell.1, "{}", json!([statement, values])).unwrap();
+        let mut output = String::new();
+        sql_shell.2.read_line(&mut output).unwrap();
+        serde_json::from_str(&output).unwrap()
     }
 
     /// Returns a Python command with the service's working directory and environment.
     pub fn python(&self) -> Command {
-        python(self.dir.path(), KEY)
+        python_command(self.dir.path(), SIGNING_KEY)
     }
 
     /// Starts a new service process with the given signing key.
-    async fn start_with(&self, key: &str) {
-        *self.process.lock().unwrap() = run(self.dir.path(), &self.address, key);
-        self.ready().await;
+    async fn start_with_key(&self, key: &str) {
+        *self.process.lock().unwrap() = spawn_service(self.dir.path(), &self.address, key);
+        self.wait_for_listener().await;
     }
 
     fn set_mode(&self, mode: u32) {
         let mode = std::fs::Permissions::from_mode(mode);
-        std::fs::set_permissions(self.dir.path().join(DATABASE), mode).unwrap();
+        std::fs::set_permissions(self.dir.path().join(DATABASE_PATH), mode).unwrap();
     }
 
-    async fn ready(&self) {
-        until("the service listens", async || {
+    async fn wait_for_listener(&self) {
+        wait_until("the service listens", async || {
             TcpStream::connect((self.address.as_str(), PORT))
                 .await
                 .is_ok()
@@ -157,69 +157,69 @@ impl Example {
     }
 }
 
-impl World for Example {
+impl TargetFixture for WebhookFixture {
     // The connector only ever reaches the service itself.
-    const HAS_COPIES: bool = false;
+    const HAS_REPLICAS: bool = false;
 
     async fn new() -> Self {
-        let (address, dir, credentials) = (Subnet::new().at(1).to_string(), folder(), folder());
-        std::fs::write(dir.path().join("service.py"), SERVICE).unwrap();
-        let volume = Volume::over(&dir.path().join("data"), 4);
-        let authority = Authority::new();
-        let (certificate, key) = authority.pair(&[&address]);
+        let (address, dir, credentials) = (Subnet::new().address(1).to_string(), temp_dir(), temp_dir());
+        std::fs::write(dir.path().join("service.py"), SERVICE_SCRIPT).unwrap();
+        let volume = TmpfsVolume::mount(&dir.path().join("data"), 4);
+        let ca = TestCa::new();
+        let (certificate, key) = ca.issue_pem(&[&address]);
         std::fs::write(dir.path().join("tls.crt"), certificate).unwrap();
         std::fs::write(dir.path().join("tls.key"), key).unwrap();
-        write_key(credentials.path(), KEY);
-        std::fs::write(credentials.path().join("letters/ca.crt"), &authority.pem).unwrap();
-        let mut look = Command::new(PYTHON)
-            .args(["-c", LOOK])
+        write_signing_key(credentials.path(), SIGNING_KEY);
+        std::fs::write(credentials.path().join("letters/ca.crt"), &ca.pem).unwrap();
+        let mut sql_shell = Command::new(PYTHON)
+            .args(["-c", SQL_SHELL_SCRIPT])
             .current_dir(dir.path())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (to, from) = (look.stdin.take().unwrap(), look.stdout.take().unwrap());
-        let example = Self {
-            process: Mutex::new(run(dir.path(), &address, KEY)),
+        let (stdin, stdout) = (sql_shell.stdin.take().unwrap(), sql_shell.stdout.take().unwrap());
+        let fixture = Self {
+            process: Mutex::new(spawn_service(dir.path(), &address, SIGNING_KEY)),
             volume,
-            look: Mutex::new((look, to, BufReader::new(from))),
+            sql_shell: Mutex::new((sql_shell, stdin, BufReader::new(stdout))),
             address,
             dir,
             credentials,
         };
         // Test data does not need to be flushed to disk.
-        example.sql("PRAGMA synchronous = OFF", &[]);
-        example.sql("CREATE TABLE subscriber (email TEXT PRIMARY KEY)", &[]);
-        example.ready().await;
-        example
+        fixture.sql("PRAGMA synchronous = OFF", &[]);
+        fixture.sql("CREATE TABLE subscriber (email TEXT PRIMARY KEY)", &[]);
+        fixture.wait_for_listener().await;
+        fixture
     }
 
-    fn withholding(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
+    fn connector_with(&self, entries: &[&str], limits: ConnectorLimits) -> Box<dyn Connector> {
         let target = with_withhold(target(&self.url()), entries);
-        connector(&target, self.credentials.path(), limits)
+        webhook_connector(&target, self.credentials.path(), limits)
     }
 
-    async fn plant(&self, person: &Identifiers) {
-        let email = &person.values("email")[0];
+    async fn seed(&self, subject: &Identifiers) {
+        let email = &subject.values("email")[0];
         self.sql("INSERT OR REPLACE INTO subscriber VALUES (?)", &[email]);
     }
 
-    async fn left(&self, person: &Identifiers) -> usize {
-        let email = &person.values("email")[0];
+    async fn count_remaining(&self, subject: &Identifiers) -> usize {
+        let email = &subject.values("email")[0];
         let rows = self.sql("SELECT 1 FROM subscriber WHERE email = ?", &[email]);
         rows.len()
     }
 
-    async fn everything(&self) -> BTreeSet<String> {
+    async fn dump_contents(&self) -> BTreeSet<String> {
         let rows = self.sql("SELECT email FROM subscriber", &[]);
         rows.iter().map(Value::to_string).collect()
     }
 
-    fn removed(evidence: &Evidence) -> u64 {
+    fn removed_count(evidence: &Evidence) -> u64 {
         u64::from(evidence.found().unwrap())
     }
 
-    fn hostile() -> Vec<Identifiers> {
+    fn hostile_subjects() -> Vec<Identifiers> {
         [
             "%",
             "_",
@@ -246,46 +246,46 @@ impl World for Example {
         self.signal(Signal::SIGCONT);
     }
 
-    async fn down(&mut self) {
+    async fn stop_server(&mut self) {
         let mut process = self.process.lock().unwrap();
         process.kill().unwrap();
         process.wait().unwrap();
     }
 
-    async fn up(&mut self) {
-        self.start_with(KEY).await;
+    async fn start_server(&mut self) {
+        self.start_with_key(SIGNING_KEY).await;
     }
 
-    fn forge(&self) {
-        let other = KEY.replace("dGhpcnR5", "Zm9ydHkg");
-        write_key(self.credentials.path(), &other);
+    fn break_credentials(&self) {
+        let wrong_key = SIGNING_KEY.replace("dGhpcnR5", "Zm9ydHkg");
+        write_signing_key(self.credentials.path(), &wrong_key);
     }
 
-    fn mend(&self) {
-        write_key(self.credentials.path(), KEY);
+    fn restore_credentials(&self) {
+        write_signing_key(self.credentials.path(), SIGNING_KEY);
     }
 
-    async fn poison(&self, person: &Identifiers) {
-        let email = &person.values("email")[0];
-        let when = format!("WHEN old.email = '{email}' BEGIN SELECT RAISE(ABORT, 'kept'); END");
-        let trigger = format!("CREATE TRIGGER keeps BEFORE DELETE ON subscriber {when}");
+    async fn block_erasure(&self, subject: &Identifiers) {
+        let email = &subject.values("email")[0];
+        let condition = format!("WHEN old.email = '{email}' BEGIN SELECT RAISE(ABORT, 'kept'); END");
+        let trigger = format!("CREATE TRIGGER keeps BEFORE DELETE ON subscriber {condition}");
         self.sql(&trigger, &[]);
     }
 
-    async fn cure(&self, _: &Identifiers) {
+    async fn unblock_erasure(&self, _: &Identifiers) {
         self.sql("DROP TRIGGER keeps", &[]);
     }
 
-    async fn lose(&self) -> Option<String> {
+    async fn drop_referenced_object(&self) -> Option<String> {
         // The workflow does not refer to any of the service's internal storage.
         None
     }
 
-    async fn stale(&self) -> Box<dyn Connector> {
+    async fn stale_replica_connector(&self) -> Box<dyn Connector> {
         unreachable!("the target has no replicas")
     }
 
-    async fn lasting() -> Option<Self> {
+    async fn new_durable() -> Option<Self> {
         Some(Self::new().await)
     }
 
@@ -294,32 +294,32 @@ impl World for Example {
         self.process.lock().unwrap().wait().unwrap();
     }
 
-    async fn revive(&self) {
-        self.start_with(KEY).await;
+    async fn restart_after_kill(&self) {
+        self.start_with_key(SIGNING_KEY).await;
     }
 
-    async fn trouble(&self, trouble: Trouble) -> bool {
-        match (trouble, &self.volume) {
-            (Trouble::ReadOnly, _) => self.set_mode(0o444),
-            (Trouble::DiskFull, Some(volume)) => volume.fill(),
+    async fn inject_fault(&self, fault: InjectedFault) -> bool {
+        match (fault, &self.volume) {
+            (InjectedFault::ReadOnly, _) => self.set_mode(0o444),
+            (InjectedFault::DiskFull, Some(volume)) => volume.fill(),
             _ => return false,
         }
         true
     }
 
-    async fn relieve(&self, trouble: Trouble) {
-        match (trouble, &self.volume) {
-            (Trouble::ReadOnly, _) => self.set_mode(0o644),
-            (Trouble::DiskFull, Some(volume)) => volume.empty(),
+    async fn clear_fault(&self, fault: InjectedFault) {
+        match (fault, &self.volume) {
+            (InjectedFault::ReadOnly, _) => self.set_mode(0o644),
+            (InjectedFault::DiskFull, Some(volume)) => volume.free_space(),
             _ => {}
         }
     }
 
-    async fn rotate(&self) -> bool {
-        let other = KEY.replace("dGhpcnR5", "c2l4dHkg");
+    async fn rotate_credentials(&self) -> bool {
+        let new_key = SIGNING_KEY.replace("dGhpcnR5", "c2l4dHkg");
         self.kill();
-        self.start_with(&other).await;
-        write_key(self.credentials.path(), &other);
+        self.start_with_key(&new_key).await;
+        write_signing_key(self.credentials.path(), &new_key);
         true
     }
 }

@@ -17,63 +17,63 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::suite::{LIMITS, erase, erased, person, probe, subjects};
-use super::webhook::{KEY, connector, target, write_key};
-use crate::servers::folder;
+use super::suite::{TEST_LIMITS, erase, erase_ok, test_subject, probe, as_subjects};
+use super::webhook::{SIGNING_KEY, webhook_connector, target, write_signing_key};
+use crate::servers::temp_dir;
 use crate::subnet::Subnet;
 
-const CONTRACT: &str = include_str!("../../../docs/webhook/openapi.yaml");
+const OPENAPI_SPEC: &str = include_str!("../../../docs/webhook/openapi.yaml");
 
 #[derive(Clone, Debug)]
-struct Asked {
+struct RecordedRequest {
     path: String,
     headers: HeaderMap,
     body: Value,
 }
 
-impl Asked {
+impl RecordedRequest {
     fn header(&self, name: &str) -> &str {
         self.headers[name].to_str().unwrap()
     }
 
     /// Builds a response body that gives every subject of the request this state.
-    fn everybody(&self, state: &str) -> Value {
-        let people = self.body["people"].as_array().unwrap();
-        let people = people
+    fn response_for_all(&self, state: &str) -> Value {
+        let subjects = self.body["people"].as_array().unwrap();
+        let subjects = subjects
             .iter()
-            .map(|one| json!({"id": one["id"], "state": state}));
-        json!({"people": people.collect::<Vec<_>>()})
+            .map(|entry| json!({"id": entry["id"], "state": state}));
+        json!({"people": subjects.collect::<Vec<_>>()})
     }
 }
 
-type Answer = Box<dyn Fn(&Asked) -> (u16, String) + Send + Sync>;
+type Handler = Box<dyn Fn(&RecordedRequest) -> (u16, String) + Send + Sync>;
 
 /// A webhook service that records requests and responds with the status and body that a handler
 /// returns.
-struct Fake {
+struct FakeService {
     url: String,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
     credentials: TempDir,
 }
 
-impl Fake {
-    async fn new(answer: impl Fn(&Asked) -> (u16, String) + Send + Sync + 'static) -> Self {
-        let address = Subnet::new().at(1);
+impl FakeService {
+    async fn new(handler: impl Fn(&RecordedRequest) -> (u16, String) + Send + Sync + 'static) -> Self {
+        let address = Subnet::new().address(1);
         let listener = tokio::net::TcpListener::bind((address, 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (asked, answer): (Arc<Mutex<Vec<Asked>>>, Arc<Answer>) =
-            (Arc::default(), Arc::new(Box::new(answer)));
-        let all = asked.clone();
+        let (requests, handler): (Arc<Mutex<Vec<RecordedRequest>>>, Arc<Handler>) =
+            (Arc::default(), Arc::new(Box::new(handler)));
+        let shared_requests = requests.clone();
         let router = Router::new().fallback(async move |request: Request| {
             let (parts, body) = request.into_parts();
             let body = to_bytes(body, 1 << 24).await.unwrap();
-            let one = Asked {
+            let recorded = RecordedRequest {
                 path: parts.uri.to_string(),
                 headers: parts.headers,
                 body: serde_json::from_slice(&body).unwrap(),
             };
-            let (status, body) = answer(&one);
-            all.lock().unwrap().push(one);
+            let (status, body) = handler(&recorded);
+            shared_requests.lock().unwrap().push(recorded);
             if status == 0 {
                 // Status 0 means that the service never responds.
                 std::future::pending::<()>().await;
@@ -82,43 +82,43 @@ impl Fake {
             (StatusCode::from_u16(status).unwrap(), location, body)
         });
         tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
-        let credentials = folder();
-        write_key(credentials.path(), KEY);
+        let credentials = temp_dir();
+        write_signing_key(credentials.path(), SIGNING_KEY);
         Self {
             url,
-            asked,
+            requests,
             credentials,
         }
     }
 
     fn connector(&self) -> Box<dyn Connector> {
-        self.with(|_| {})
+        self.connector_with(|_| {})
     }
 
     /// Returns a connector to this service after applying `configure` to the target.
-    fn with(
+    fn connector_with(
         &self,
-        change: impl FnOnce(&mut domicile::ledger::workflow_file::Target),
+        configure: impl FnOnce(&mut domicile::ledger::workflow_file::Target),
     ) -> Box<dyn Connector> {
         let mut target = target(&self.url);
         if let System::Webhook(service) = &mut target.system {
             service.export_url = Some(format!("{}/export", self.url));
             service.timeout_seconds = 2;
         }
-        change(&mut target);
-        connector(&target, self.credentials.path(), LIMITS)
+        configure(&mut target);
+        webhook_connector(&target, self.credentials.path(), TEST_LIMITS)
     }
 
-    fn asked(&self) -> Vec<Asked> {
-        std::mem::take(&mut self.asked.lock().unwrap())
+    fn take_requests(&self) -> Vec<RecordedRequest> {
+        std::mem::take(&mut self.requests.lock().unwrap())
     }
 }
 
 /// Only a well-formed response that covers exactly the requested subjects can prove them absent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lies_and_accidents_are_no_success() {
-    type Odd = fn(&Asked) -> (u16, String);
-    let odd: [(Odd, FailureReason); 17] = [
+async fn rejects_malformed_and_error_responses() {
+    type HandlerFn = fn(&RecordedRequest) -> (u16, String);
+    let cases: [(HandlerFn, FailureReason); 17] = [
         (|_| (200, String::new()), FailureReason::Refused),
         (|_| (204, String::new()), FailureReason::Refused),
         (|_| (200, "<html>gone</html>".into()), FailureReason::Refused),
@@ -126,94 +126,94 @@ async fn lies_and_accidents_are_no_success() {
         (|_| (200, r#"{"state": "gone"}"#.into()), FailureReason::Refused),
         // An unknown ID, a repeated ID in place of another, and an extra entry.
         (
-            |a| {
-                let other = a.everybody("gone").to_string();
+            |request| {
+                let other = request.response_for_all("gone").to_string();
                 (200, other.replace("-1\"", "-2\""))
             },
             FailureReason::Refused,
         ),
         (
-            |a| {
-                let twice = a.everybody("gone").to_string();
+            |request| {
+                let twice = request.response_for_all("gone").to_string();
                 (200, twice.replace("-1\"", "-0\""))
             },
             FailureReason::Refused,
         ),
         (
-            |a| {
-                let mut more = a.everybody("gone");
-                let one = more["people"][0].clone();
-                more["people"].as_array_mut().unwrap().push(one);
-                (200, more.to_string())
+            |request| {
+                let mut extra = request.response_for_all("gone");
+                let duplicate = extra["people"][0].clone();
+                extra["people"].as_array_mut().unwrap().push(duplicate);
+                (200, extra.to_string())
             },
             FailureReason::Refused,
         ),
         // A state that belongs to the erase endpoint.
         (
-            |a| (200, a.everybody("erased").to_string()),
+            |request| (200, request.response_for_all("erased").to_string()),
             FailureReason::Refused,
         ),
-        (|a| (200, a.everybody("Gone").to_string()), FailureReason::Refused),
+        (|request| (200, request.response_for_all("Gone").to_string()), FailureReason::Refused),
         (
-            |a| (200, a.everybody("gone").to_string() + &" ".repeat(17 << 20)),
+            |request| (200, request.response_for_all("gone").to_string() + &" ".repeat(17 << 20)),
             FailureReason::Protocol,
         ),
-        (|a| (302, a.everybody("gone").to_string()), FailureReason::Missing),
-        (|a| (404, a.everybody("gone").to_string()), FailureReason::Missing),
+        (|request| (302, request.response_for_all("gone").to_string()), FailureReason::Missing),
+        (|request| (404, request.response_for_all("gone").to_string()), FailureReason::Missing),
         (
-            |a| (401, a.everybody("gone").to_string()),
+            |request| (401, request.response_for_all("gone").to_string()),
             FailureReason::Credentials,
         ),
         (
-            |a| (503, a.everybody("gone").to_string()),
+            |request| (503, request.response_for_all("gone").to_string()),
             FailureReason::Unreachable,
         ),
-        (|a| (422, a.everybody("gone").to_string()), FailureReason::Refused),
+        (|request| (422, request.response_for_all("gone").to_string()), FailureReason::Refused),
         (|_| (0, String::new()), FailureReason::Timeout),
     ];
-    let people = [person(1), person(2)];
-    for (n, (answer, reason)) in odd.into_iter().enumerate() {
-        let fake = Fake::new(answer).await;
-        let c = fake.connector();
-        let failure = probe(&*c, &people, &[]).await.unwrap_err();
+    let subjects = [test_subject(1), test_subject(2)];
+    for (n, (handler, reason)) in cases.into_iter().enumerate() {
+        let service = FakeService::new(handler).await;
+        let connector = service.connector();
+        let failure = probe(&*connector, &subjects, &[]).await.unwrap_err();
         assert_eq!(failure.reason, reason, "{n}: {failure}");
-        assert_eq!(fake.asked().len(), 1, "{n}: the request was retried or redirected");
+        assert_eq!(service.take_requests().len(), 1, "{n}: the request was retried or redirected");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_person_has_an_answer_of_their_own() {
-    let fake = Fake::new(|asked| {
-        let mut answer = asked.everybody("gone");
-        let words = match asked.path.as_str() {
+async fn maps_results_to_subjects_by_id() {
+    let service = FakeService::new(|request| {
+        let mut response = request.response_for_all("gone");
+        let states = match request.path.as_str() {
             "/erase" => ["erased", "not-found", "started", "refused"],
             _ => ["gone", "still-there", "gone", "gone"],
         };
-        let people = answer["people"].as_array_mut().unwrap();
-        for (one, word) in people.iter_mut().zip(words) {
-            one["state"] = json!(word);
+        let subjects = response["people"].as_array_mut().unwrap();
+        for (entry, state) in subjects.iter_mut().zip(states) {
+            entry["state"] = json!(state);
         }
-        people.reverse();
-        (200, answer.to_string())
+        subjects.reverse();
+        (200, response.to_string())
     })
     .await;
-    let c = fake.connector();
-    let people: Vec<Identifiers> = (1..5).map(person).collect();
-    let answers = erase(&*c, &people).await.unwrap();
-    let found = answers[..3].iter().map(|a| a.as_ref().unwrap().found());
+    let connector = service.connector();
+    let subjects: Vec<Identifiers> = (1..5).map(test_subject).collect();
+    let results = erase(&*connector, &subjects).await.unwrap();
+    let found = results[..3].iter().map(|result| result.as_ref().unwrap().found());
     assert_eq!(found.collect::<Vec<_>>(), [Some(true), Some(false), None]);
-    assert_eq!(answers[3].as_ref().unwrap_err().reason, FailureReason::Refused);
-    let seen = probe(&*c, &people, &[]).await.unwrap();
-    assert_eq!(seen[1], Ok(Presence::Present));
-    let gone = |n: usize| matches!(seen[n], Ok(Presence::Absent { .. }));
-    assert!(gone(0) && gone(2) && gone(3));
+    assert_eq!(results[3].as_ref().unwrap_err().reason, FailureReason::Refused);
+    let presences = probe(&*connector, &subjects, &[]).await.unwrap();
+    assert_eq!(presences[1], Ok(Presence::Present));
+    let is_absent = |n: usize| matches!(presences[n], Ok(Presence::Absent { .. }));
+    assert!(is_absent(0) && is_absent(2) && is_absent(3));
 }
 
 /// The evidence states until when the service's backups may hold a subject's data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_are_bounded_as_the_service_and_the_workflow_say() {
+async fn residue_period_combines_service_and_workflow_values() {
     let days = |n: i64| SignedDuration::from_hours(24 * n);
-    for (said, residue, expected) in [
+    for (reported_days, residue_days, expected) in [
         (None, None, Some(30)),
         (None, Some(7), Some(7)),
         (Some(9), None, Some(9)),
@@ -222,86 +222,86 @@ async fn copies_are_bounded_as_the_service_and_the_workflow_say() {
         (Some(-1), None, None),
         (Some(-1), Some(7), Some(7)),
     ] {
-        let fake = Fake::new(move |asked| {
-            let mut answer = asked.everybody("gone");
-            if let Some(said) = said {
-                answer["people"][0]["until"] = json!(Timestamp::now() + days(said));
+        let service = FakeService::new(move |request| {
+            let mut response = request.response_for_all("gone");
+            if let Some(reported_days) = reported_days {
+                response["people"][0]["until"] = json!(Timestamp::now() + days(reported_days));
             }
-            (200, answer.to_string())
+            (200, response.to_string())
         })
         .await;
-        let c = fake.with(|target| target.residue_days = residue);
-        let seen = probe(&*c, &[person(1)], &[]).await.unwrap().remove(0);
-        let Ok(Presence::Absent { residue_until: bounded, .. }) = seen else {
-            panic!("{seen:?}");
+        let connector = service.connector_with(|target| target.residue_days = residue_days);
+        let presence = probe(&*connector, &[test_subject(1)], &[]).await.unwrap().remove(0);
+        let Ok(Presence::Absent { residue_until, .. }) = presence else {
+            panic!("{presence:?}");
         };
-        let left = bounded.map(|until| until.duration_since(Timestamp::now()));
-        let left = left.map(|left| (left + SignedDuration::from_hours(1)).as_hours() / 24);
-        assert_eq!(left, expected, "{said:?} {residue:?}");
+        let remaining = residue_until.map(|until| until.duration_since(Timestamp::now()));
+        let remaining = remaining.map(|remaining| (remaining + SignedDuration::from_hours(1)).as_hours() / 24);
+        assert_eq!(remaining, expected, "{reported_days:?} {residue_days:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_sent_is_little_and_signed() {
-    let fake = Fake::new(|asked| (200, asked.everybody("erased").to_string())).await;
-    let c = fake.connector();
-    let mut people: Vec<Identifiers> = (0..150).map(person).collect();
-    people.push(person(0));
-    erased(&*c, &people).await;
-    let asked = fake.asked();
-    let sizes = asked
+async fn requests_are_batched_minimal_and_signed() {
+    let service = FakeService::new(|received| (200, received.response_for_all("erased").to_string())).await;
+    let connector = service.connector();
+    let mut subjects: Vec<Identifiers> = (0..150).map(test_subject).collect();
+    subjects.push(test_subject(0));
+    erase_ok(&*connector, &subjects).await;
+    let received = service.take_requests();
+    let batch_sizes = received
         .iter()
-        .map(|a| a.body["people"].as_array().unwrap().len());
-    assert_eq!(sizes.collect::<Vec<_>>(), [100, 50]);
-    for one in &asked {
-        assert_eq!(one.path, "/erase");
-        assert!(one.header("webhook-signature").starts_with("v1,"));
-        let sent = &one.body["people"][0]["identifiers"];
+        .map(|batch| batch.body["people"].as_array().unwrap().len());
+    assert_eq!(batch_sizes.collect::<Vec<_>>(), [100, 50]);
+    for recorded in &received {
+        assert_eq!(recorded.path, "/erase");
+        assert!(recorded.header("webhook-signature").starts_with("v1,"));
+        let sent = &recorded.body["people"][0]["identifiers"];
         assert_eq!(sent.as_object().unwrap().len(), 1);
-        let at: i64 = one.header("webhook-timestamp").parse().unwrap();
-        assert!((Timestamp::now().as_second() - at).abs() < 60);
+        let timestamp: i64 = recorded.header("webhook-timestamp").parse().unwrap();
+        assert!((Timestamp::now().as_second() - timestamp).abs() < 60);
     }
     // The requests have the same fields as the example in the OpenAPI document.
-    let contract: Value = serde_yaml::from_str(CONTRACT).unwrap();
-    let example = contract.pointer("/components/schemas/People/example/people/0");
-    let names = |of: &Value| of.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    assert_eq!(names(example.unwrap()), names(&asked[0].body["people"][0]));
+    let spec: Value = serde_yaml::from_str(OPENAPI_SPEC).unwrap();
+    let example = spec.pointer("/components/schemas/People/example/people/0");
+    let field_names = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    assert_eq!(field_names(example.unwrap()), field_names(&received[0].body["people"][0]));
 }
 
 /// A retry reuses the message ID and body until the service responds successfully. The next erasure
 /// gets a new ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_message_has_its_id() {
-    let answers = Mutex::new(vec![200, 200, 503, 0]);
-    let fake = Fake::new(move |asked| {
-        let status = answers.lock().unwrap().pop().unwrap();
-        (status, asked.everybody("erased").to_string())
+async fn retry_reuses_message_id() {
+    let statuses = Mutex::new(vec![200, 200, 503, 0]);
+    let service = FakeService::new(move |received| {
+        let status = statuses.lock().unwrap().pop().unwrap();
+        (status, received.response_for_all("erased").to_string())
     })
     .await;
-    let c = fake.connector();
-    let people = [person(1)];
+    let connector = service.connector();
+    let subjects = [test_subject(1)];
     for _ in 0..2 {
-        let failure = erase(&*c, &people).await.unwrap_err();
+        let failure = erase(&*connector, &subjects).await.unwrap_err();
         assert!(failure.maybe_applied);
     }
-    erased(&*c, &people).await;
-    erased(&*c, &people).await;
-    let asked = fake.asked();
-    let ids: Vec<&str> = asked.iter().map(|a| a.header("webhook-id")).collect();
+    erase_ok(&*connector, &subjects).await;
+    erase_ok(&*connector, &subjects).await;
+    let received = service.take_requests();
+    let ids: Vec<&str> = received.iter().map(|recorded| recorded.header("webhook-id")).collect();
     assert!(ids[0] == ids[1] && ids[1] == ids[2], "{ids:?}");
-    assert_eq!(asked[0].body, asked[2].body);
+    assert_eq!(received[0].body, received[2].body);
     assert_ne!(ids[2], ids[3]);
-    assert_ne!(asked[2].body, asked[3].body);
+    assert_ne!(received[2].body, received[3].body);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_is_tried_out_before_anybody_needs_it() {
-    let fake = Fake::new(|asked| match asked.path.as_str() {
+async fn check_reports_missing_erase_endpoint() {
+    let service = FakeService::new(|request| match request.path.as_str() {
         "/erase" => (404, String::new()),
         _ => (200, r#"{"people": []}"#.into()),
     })
     .await;
-    let findings = fake.connector().check().await.unwrap();
+    let findings = service.connector().check().await.unwrap();
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert_eq!(findings[0].severity, Severity::Blocking);
     assert!(findings[0].detail.contains("eraseURL"), "{findings:?}");
@@ -309,9 +309,9 @@ async fn a_service_is_tried_out_before_anybody_needs_it() {
 
 /// An export writer that collects each record and file as a string.
 #[derive(Default)]
-struct Kept(Vec<String>);
+struct CollectingWriter(Vec<String>);
 
-impl ExportWriter for Kept {
+impl ExportWriter for CollectingWriter {
     fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
@@ -334,48 +334,48 @@ impl ExportWriter for Kept {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_export_is_handed_on_line_by_line() {
+async fn streams_ndjson_export() {
     // The OpenAPI document's example, plus a second chunk of its file.
-    let contract: Value = serde_yaml::from_str(CONTRACT).unwrap();
+    let spec: Value = serde_yaml::from_str(OPENAPI_SPEC).unwrap();
     let example =
         "/paths/~1export/post/responses/200/content/application~1x-ndjson/example".to_owned();
-    let example = contract.pointer(&example).unwrap().as_str().unwrap();
-    let pieces = r#"{"file": "letters/1.txt", "base64": "IHNlZSB5b3U="}"#;
-    let example = example.replace("{\"end\"", &format!("{pieces}\n{{\"end\""));
-    let fake = Fake::new(move |_| (200, example.clone())).await;
-    let (c, people) = (fake.connector(), [person(1)]);
-    let mut kept = Kept::default();
-    let evidence = c.export(subjects(&people)[0], &mut kept).await.unwrap();
+    let example = spec.pointer(&example).unwrap().as_str().unwrap();
+    let second_chunk = r#"{"file": "letters/1.txt", "base64": "IHNlZSB5b3U="}"#;
+    let example = example.replace("{\"end\"", &format!("{second_chunk}\n{{\"end\""));
+    let service = FakeService::new(move |_| (200, example.clone())).await;
+    let (connector, subjects) = (service.connector(), [test_subject(1)]);
+    let mut writer = CollectingWriter::default();
+    let evidence = connector.export(as_subjects(&subjects)[0], &mut writer).await.unwrap();
     assert_eq!(evidence.0["records"], 1);
     assert_eq!(evidence.found(), Some(true));
     let letter = "letters/1.txt: Dear Ada, see you";
-    assert_eq!(kept.0.len(), 2);
+    assert_eq!(writer.0.len(), 2);
     assert!(
-        kept.0[0].starts_with("subscriber {") && kept.0[1] == letter,
+        writer.0[0].starts_with("subscriber {") && writer.0[1] == letter,
         "{:?}",
-        kept.0
+        writer.0
     );
-    assert_eq!(fake.asked()[0].path, "/export");
+    assert_eq!(service.take_requests()[0].path, "/export");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn fields_of_a_webhook_export_are_withheld() {
+async fn withholds_fields_of_export() {
     let line = r#"{"collection": "user", "record": {"pin": "1234", "token": "t"}}"#;
-    let service = Fake::new(move |_| (200, format!("{line}\n{{\"end\": true}}"))).await;
-    let connector = service.with(|target| target.withhold = vec!["user.pin".into()]);
-    let (people, mut kept) = ([person(1)], Kept::default());
+    let service = FakeService::new(move |_| (200, format!("{line}\n{{\"end\": true}}"))).await;
+    let connector = service.connector_with(|target| target.withhold = vec!["user.pin".into()]);
+    let (subjects, mut writer) = ([test_subject(1)], CollectingWriter::default());
     let evidence = connector
-        .export(subjects(&people)[0], &mut kept)
+        .export(as_subjects(&subjects)[0], &mut writer)
         .await
         .unwrap();
-    assert_eq!(kept.0, [r#"user {"pin":{"withheld":true},"token":"t"}"#]);
+    assert_eq!(writer.0, [r#"user {"pin":{"withheld":true},"token":"t"}"#]);
     assert_eq!(evidence.0["possibleSecrets"], json!(["user.token"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_an_export_is_none() {
+async fn rejects_truncated_or_malformed_export() {
     let record = r#"{"collection": "a", "record": {}}"#;
-    for (body, fine) in [
+    for (body, is_valid) in [
         ("{\"end\": true}".to_owned(), true),
         (format!("{record}\n\n{{\"end\": true}}\n"), true),
         (String::new(), false),
@@ -392,38 +392,38 @@ async fn half_an_export_is_none() {
             false,
         ),
     ] {
-        let answer = body.clone();
-        let fake = Fake::new(move |_| (200, answer.clone())).await;
-        let (c, people) = (fake.connector(), [person(1)]);
-        let exported = c.export(subjects(&people)[0], &mut Kept::default()).await;
-        assert_eq!(exported.is_ok(), fine, "{exported:?}");
+        let response = body.clone();
+        let service = FakeService::new(move |_| (200, response.clone())).await;
+        let (connector, subjects) = (service.connector(), [test_subject(1)]);
+        let result = connector.export(as_subjects(&subjects)[0], &mut CollectingWriter::default()).await;
+        assert_eq!(result.is_ok(), is_valid, "{result:?}");
     }
     // Without an export URL, the error names the missing field.
-    let fake = Fake::new(|_| (200, String::new())).await;
-    let c = connector(&target(&fake.url), fake.credentials.path(), LIMITS);
-    let people = [person(1)];
-    let subject: Subject<'_> = subjects(&people)[0];
-    let failure = c.export(subject, &mut Kept::default()).await.unwrap_err();
+    let service = FakeService::new(|_| (200, String::new())).await;
+    let connector = webhook_connector(&target(&service.url), service.credentials.path(), TEST_LIMITS);
+    let subjects = [test_subject(1)];
+    let first_subject: Subject<'_> = as_subjects(&subjects)[0];
+    let failure = connector.export(first_subject, &mut CollectingWriter::default()).await.unwrap_err();
     assert!(failure.detail.contains("exportURL"), "{failure}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_messages_have_a_bound_in_all() {
-    let fake = Fake::new(|asked| {
+async fn operation_timeout_covers_all_batches() {
+    let service = FakeService::new(|request| {
         std::thread::sleep(Duration::from_millis(100));
-        (200, asked.everybody("gone").to_string())
+        (200, request.response_for_all("gone").to_string())
     })
     .await;
     let limits = ConnectorLimits {
         operation: Duration::from_millis(50),
-        ..LIMITS
+        ..TEST_LIMITS
     };
-    let c = connector(&target(&fake.url), fake.credentials.path(), limits);
-    let people: Vec<Identifiers> = (0..500).map(person).collect();
-    let begun = Instant::now();
-    let seen = probe(&*c, &people, &[]).await.unwrap();
-    assert!(begun.elapsed() < Duration::from_secs(30));
-    let timeouts = seen.iter().flat_map(|s| s.as_ref().err());
+    let connector = webhook_connector(&target(&service.url), service.credentials.path(), limits);
+    let subjects: Vec<Identifiers> = (0..500).map(test_subject).collect();
+    let started_at = Instant::now();
+    let presences = probe(&*connector, &subjects, &[]).await.unwrap();
+    assert!(started_at.elapsed() < Duration::from_secs(30));
+    let timeouts = presences.iter().flat_map(|s| s.as_ref().err());
     assert_eq!(
         timeouts.filter(|f| f.reason == FailureReason::Timeout).count(),
         400

@@ -7,49 +7,49 @@ use domicile::api::rights_desk::RequestKind;
 use domicile::ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use jiff::{ToSpan as _, Zoned};
 
-use super::bed::{Bed, CANARY, Page, desk, lead, visitor, with_second_identifier};
-use crate::bounded;
-use crate::log::logged;
+use super::bed::{DeskFixture, CANARY, PageResponse, new_desk, team_lead, read_only_user, desk_with_second_identifier};
+use crate::with_timeout;
+use crate::log::captured_logs;
 
 /// Asserts that the response redirects to a receipt and returns the new request's ID.
-fn filed(page: &Page) -> String {
+fn submitted_id(page: &PageResponse) -> String {
     assert_eq!(page.status, 303, "{page:?}");
-    let place = page.headers["location"].to_str().unwrap();
-    let path = place.split('?').next().unwrap();
+    let location = page.headers["location"].to_str().unwrap();
+    let path = location.split('?').next().unwrap();
     path.strip_prefix("/filed/").unwrap().to_owned()
 }
 
-fn fields(kind: &str) -> String {
+fn form_fields(kind: &str) -> String {
     format!("kind={kind}&channel=operator&received=&message=&who.email={CANARY}%40mail.example")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_form_is_one_request_however_often_it_is_sent() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
-        let form = bed.get("/file").await;
+async fn resubmitted_form_creates_one_request() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let form = fixture.get("/file").await;
         assert_eq!(form.status, 200, "{form:?}");
-        let press = || bed.press(&form, "/file", "");
-        assert_eq!(press().await.status, 422, "the form has no identifier");
-        let fields = fields("deletion");
-        let press = || bed.press(&form, "/file", &fields);
-        let (first, second) = tokio::join!(press(), press());
-        let id = filed(&first);
-        assert_eq!(id, filed(&second));
-        let view = bed.ledger.read(id.parse().unwrap()).await;
+        let submit = || fixture.submit_form(&form, "/file", "");
+        assert_eq!(submit().await.status, 422, "the form has no identifier");
+        let fields = form_fields("deletion");
+        let submit = || fixture.submit_form(&form, "/file", &fields);
+        let (first, second) = tokio::join!(submit(), submit());
+        let id = submitted_id(&first);
+        assert_eq!(id, submitted_id(&second));
+        let view = fixture.ledger.get_request(id.parse().unwrap()).await;
         assert_eq!(
             (view.kind, view.channel, view.state),
             (PrivacyRequestKind::Deletion, Channel::Operator, RequestState::Open)
         );
-        let receipt = bed.get(&format!("/filed/{id}")).await;
+        let receipt = fixture.get(&format!("/filed/{id}")).await;
         assert!(
             receipt.text.contains(&format!("<strong>{id}</strong>")),
             "{}",
             receipt.text
         );
         assert!(receipt.text.contains("days left"), "{}", receipt.text);
-        let request = bed.get(&format!("/requests/{id}")).await;
+        let request = fixture.get(&format!("/requests/{id}")).await;
         assert!(
             request.text.contains("You submitted the request"),
             "{}",
@@ -58,7 +58,7 @@ async fn a_form_is_one_request_however_often_it_is_sent() {
 
         // If the user goes back and changes the form, the desk reports a conflict and keeps the
         // input. Submitting that page creates a new request.
-        let changed = bed.press(&form, "/file", &self::fields("access")).await;
+        let changed = fixture.submit_form(&form, "/file", &self::form_fields("access")).await;
         assert_eq!(changed.status, 409, "{changed:?}");
         assert!(
             changed
@@ -68,28 +68,28 @@ async fn a_form_is_one_request_however_often_it_is_sent() {
             "{}",
             changed.text
         );
-        let other = filed(&bed.press(&changed, "/file", &self::fields("access")).await);
+        let other = submitted_id(&fixture.submit_form(&changed, "/file", &self::form_fields("access")).await);
         assert_ne!(other, id);
 
         for page in [receipt, request] {
             assert!(!page.text.contains(CANARY), "{}", page.text);
         }
-        assert!(!logged().contains(CANARY));
+        assert!(!captured_logs().contains(CANARY));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_takes_a_second_person_is_approved_by_another_one() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        let ledger = &bed.ledger;
-        let strict = desk(ledger, &[&ledger.bed.address], lead("ada"));
+async fn second_person_rule_prevents_self_approval() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        let ledger = &fixture.ledger;
+        let strict = new_desk(ledger, &[&ledger.postgres.address], team_lead("ada"));
         let strict = Arc::into_inner(strict).unwrap();
-        bed.show(Arc::new(strict.with_two_person_approval(&[RequestKind::Deletion])));
-        let form = bed.get("/file").await;
-        let id = filed(&bed.press(&form, "/file", &fields("deletion")).await);
-        let receipt = bed.get(&format!("/filed/{id}")).await;
+        fixture.set_desk(Arc::new(strict.with_two_person_approval(&[RequestKind::Deletion])));
+        let form = fixture.get("/file").await;
+        let id = submitted_id(&fixture.submit_form(&form, "/file", &form_fields("deletion")).await);
+        let receipt = fixture.get(&format!("/filed/{id}")).await;
         assert!(
             receipt
                 .text
@@ -97,146 +97,146 @@ async fn what_takes_a_second_person_is_approved_by_another_one() {
             "{}",
             receipt.text
         );
-        let address = format!("/requests/{id}");
-        let approve = format!("{address}/approve");
-        let own = bed.get(&address).await;
+        let path = format!("/requests/{id}");
+        let approve = format!("{path}/approve");
+        let submitter_page = fixture.get(&path).await;
         assert!(
-            own.text
+            submitter_page.text
                 .contains("You submitted this request, so another user"),
             "{}",
-            own.text
+            submitter_page.text
         );
-        assert!(!own.text.contains(&approve), "it isn't offered");
+        assert!(!submitter_page.text.contains(&approve), "it isn't offered");
 
         // Another user may approve the request.
-        bed.visitor(lead("ben"));
-        let page = bed.get(&address).await;
+        fixture.set_user(team_lead("ben"));
+        let page = fixture.get(&path).await;
         assert!(
             page.text.contains("ada@example.com submitted the request"),
             "{}",
             page.text
         );
-        let list = bed.get("/?what=approve").await;
-        bed.visitor(lead("ada"));
-        assert_eq!(bed.press(&page, &approve, "").await.status, 409);
-        let ticked = format!("r={id}&deed=approve");
-        let several = bed.press(&list, "/several", &ticked).await;
+        let list = fixture.get("/?what=approve").await;
+        fixture.set_user(team_lead("ada"));
+        assert_eq!(fixture.submit_form(&page, &approve, "").await.status, 409);
+        let selection = format!("r={id}&deed=approve");
+        let bulk_response = fixture.submit_form(&list, "/several", &selection).await;
         assert!(
-            several
+            bulk_response
                 .text
                 .contains("1 request skipped: you cannot approve"),
             "{}",
-            several.text
+            bulk_response.text
         );
-        let state = async || bed.ledger.state(id.parse().unwrap()).await;
+        let state = async || fixture.ledger.state(id.parse().unwrap()).await;
         assert_eq!(state().await, RequestState::AwaitingApproval);
-        bed.visitor(lead("ben"));
-        assert_eq!(bed.press(&page, &approve, "").await.status, 303);
-        let now = bed.ledger.state(id.parse().unwrap()).await;
-        assert_eq!(now, RequestState::Open);
+        fixture.set_user(team_lead("ben"));
+        assert_eq!(fixture.submit_form(&page, &approve, "").await.status, 303);
+        let final_state = fixture.ledger.state(id.parse().unwrap()).await;
+        assert_eq!(final_state, RequestState::Open);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_wrong_is_said_at_its_field_and_nothing_is_lost() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
-        let form = bed.get("/file").await;
+async fn shows_validation_errors_at_fields_and_keeps_input() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let form = fixture.get("/file").await;
         let sent = format!(
             "kind=correction&channel=operator&received=2020-01-01&message={CANARY}&who.email=ada"
         );
-        let wrong = bed.press(&form, "/file", &sent).await;
-        assert_eq!(wrong.status, 422, "{wrong:?}");
-        for said in [
+        let invalid = fixture.submit_form(&form, "/file", &sent).await;
+        assert_eq!(invalid.status, 422, "{invalid:?}");
+        for expected in [
             "the value is not a valid email address",
             "href=\"#who.email\"",
             ">ada</textarea>",
             CANARY,
         ] {
-            assert!(wrong.text.contains(said), "{said}: {}", wrong.text);
+            assert!(invalid.text.contains(expected), "{expected}: {}", invalid.text);
         }
         // The desk applies the same validation as the gateway.
-        let late = bed
-            .press(
-                &wrong,
+        let too_old = fixture
+            .submit_form(
+                &invalid,
                 "/file",
                 &sent.replace("=ada", "=ada%40mail.example"),
             )
             .await;
-        assert_eq!(late.status, 422, "{late:?}");
+        assert_eq!(too_old.status, 422, "{too_old:?}");
         assert!(
-            late.text
+            too_old.text
                 .contains("the time of receipt is more than 90 days ago"),
             "{}",
-            late.text
+            too_old.text
         );
         assert!(
-            late.headers.get("etag").is_none_or(|tag| tag == "\"\""),
+            too_old.headers.get("etag").is_none_or(|tag| tag == "\"\""),
             "the response must not be cacheable"
         );
 
-        bed.visitor(visitor(true, true));
-        let refused = bed.press(&form, "/file", &fields("deletion")).await;
-        assert_eq!(refused.status, 403);
+        fixture.set_user(read_only_user(true, true));
+        let forbidden = fixture.submit_form(&form, "/file", &form_fields("deletion")).await;
+        assert_eq!(forbidden.status, 403);
         assert!(
-            refused.text.contains("RBAC verb create"),
+            forbidden.text.contains("RBAC verb create"),
             "{}",
-            refused.text
+            forbidden.text
         );
-        let ledger = &bed.ledger;
-        let ending = desk(ledger, &[&ledger.bed.address], lead("ada"));
-        let ending = Arc::into_inner(ending).unwrap().with_new_requests_rejected(true);
-        bed.show(Arc::new(ending));
-        let closed = bed.press(&form, "/file", &fields("deletion")).await;
-        assert_eq!(closed.status, 503);
-        assert!(bed.ledger.counts().await.empty, "nothing was submitted");
+        let ledger = &fixture.ledger;
+        let closing_desk = new_desk(ledger, &[&ledger.postgres.address], team_lead("ada"));
+        let closing_desk = Arc::into_inner(closing_desk).unwrap().with_new_requests_rejected(true);
+        fixture.set_desk(Arc::new(closing_desk));
+        let unavailable = fixture.submit_form(&form, "/file", &form_fields("deletion")).await;
+        assert_eq!(unavailable.status, 503);
+        assert!(fixture.ledger.counts().await.empty, "nothing was submitted");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_without_a_required_identifier_is_recorded_after_confirmation() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
+async fn missing_required_identifier_needs_confirmation() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
         let checkbox = "name=\"incomplete\"";
-        assert!(!bed.get("/file").await.text.contains(checkbox));
+        assert!(!fixture.get("/file").await.text.contains(checkbox));
 
-        bed.show(with_second_identifier(&bed.ledger, lead("ada")));
-        let form = bed.get("/file").await;
+        fixture.set_desk(desk_with_second_identifier(&fixture.ledger, team_lead("ada")));
+        let form = fixture.get("/file").await;
         assert!(form.text.contains(">Customer ID</label>"), "{}", form.text);
         let fields = "kind=deletion&channel=operator&who.customerId=c-1";
-        let refused = bed.press(&form, "/file", fields).await;
+        let refused = fixture.submit_form(&form, "/file", fields).await;
         assert_eq!(refused.status, 422, "{refused:?}");
         for expected in ["without email", "not known yet", checkbox] {
             assert!(refused.text.contains(expected), "{expected}: {refused:?}");
         }
-        assert!(bed.ledger.counts().await.empty);
+        assert!(fixture.ledger.counts().await.empty);
 
         let confirmed = format!("{fields}&incomplete=yes");
-        let id = filed(&bed.press(&refused, "/file", &confirmed).await);
-        let request = bed.get(&format!("/requests/{id}")).await;
+        let id = submitted_id(&fixture.submit_form(&refused, "/file", &confirmed).await);
+        let request = fixture.get(&format!("/requests/{id}")).await;
         assert_eq!(request.status, 200, "{request:?}");
-        assert!(!bed.ledger.counts().await.empty);
+        assert!(!fixture.ledger.counts().await.empty);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn configured_identifier_labels_replace_the_derived_ones() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        let labeled = Arc::into_inner(with_second_identifier(&bed.ledger, lead("ada"))).unwrap();
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        let labeled = Arc::into_inner(desk_with_second_identifier(&fixture.ledger, team_lead("ada"))).unwrap();
         let labels = [("email".to_owned(), "Login <email>".to_owned())];
-        bed.show(Arc::new(labeled.with_identifier_labels(labels.into())));
-        let form = bed.get("/file").await;
+        fixture.set_desk(Arc::new(labeled.with_identifier_labels(labels.into())));
+        let form = fixture.get("/file").await;
         assert!(form.text.contains(">Customer ID</label>"), "{}", form.text);
-        let id = filed(&bed.press(&form, "/file", &fields("deletion")).await);
-        let address = format!("/requests/{id}");
-        let subject = bed.press(&bed.get(&address).await, &address, "").await;
-        for page in [form, subject, bed.get("/find").await] {
+        let id = submitted_id(&fixture.submit_form(&form, "/file", &form_fields("deletion")).await);
+        let path = format!("/requests/{id}");
+        let subject = fixture.submit_form(&fixture.get(&path).await, &path, "").await;
+        for page in [form, subject, fixture.get("/find").await] {
             assert!(page.text.contains(">Login &lt;email&gt;<"), "{}", page.text);
         }
     })
@@ -245,82 +245,82 @@ async fn configured_identifier_labels_replace_the_derived_ones() {
 
 /// The statutory deadline runs from the original request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_filed_again_keeps_the_day_on_which_they_asked() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
+async fn resubmission_keeps_original_date_of_receipt() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
         let day = Zoned::now().date() - 10.days();
-        let fields = fields("access").replace("received=", &format!("received={day}"));
-        let id = filed(&bed.press(&bed.get("/file").await, "/file", &fields).await);
-        let request = bed.get(&format!("/requests/{id}")).await;
+        let fields = form_fields("access").replace("received=", &format!("received={day}"));
+        let id = submitted_id(&fixture.submit_form(&fixture.get("/file").await, "/file", &fields).await);
+        let request = fixture.get(&format!("/requests/{id}")).await;
         let shown = day.strftime("<dt>Received</dt><dd>%-d %b %Y").to_string();
         assert!(request.text.contains(&shown), "{}", request.text);
 
-        let again = bed.get(&format!("/file?again={id}")).await;
-        for said in [
+        let resubmit_form = fixture.get(&format!("/file?again={id}")).await;
+        for expected in [
             &format!("value=\"{day}\""),
             "value=\"access\" required checked",
         ] {
-            assert!(again.text.contains(said), "{said}: {}", again.text);
+            assert!(resubmit_form.text.contains(expected), "{expected}: {}", resubmit_form.text);
         }
-        assert!(!again.text.contains(CANARY), "{}", again.text);
-        assert_eq!(bed.get("/file?again=nothing").await.status, 200);
+        assert!(!resubmit_form.text.contains(CANARY), "{}", resubmit_form.text);
+        assert_eq!(fixture.get("/file?again=nothing").await.status, 200);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_open_request_of_the_same_type_is_pointed_out() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
-        let submit = async |bed: &Bed, fields: &str| {
-            let response = bed.press(&bed.get("/file").await, "/file", fields).await;
-            let receipt = bed
+async fn points_out_duplicate_open_request() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let submit = async |fixture: &DeskFixture, fields: &str| {
+            let response = fixture.submit_form(&fixture.get("/file").await, "/file", fields).await;
+            let receipt = fixture
                 .get(response.headers["location"].to_str().unwrap())
                 .await;
-            (filed(&response), receipt.text)
+            (submitted_id(&response), receipt.text)
         };
-        let (first, receipt) = submit(&bed, &fields("deletion")).await;
+        let (first, receipt) = submit(&fixture, &form_fields("deletion")).await;
         assert!(!receipt.contains("already has"), "{receipt}");
-        let (_, receipt) = submit(&bed, &fields("access")).await;
+        let (_, receipt) = submit(&fixture, &form_fields("access")).await;
         assert!(!receipt.contains("already has"), "{receipt}");
-        let (_, receipt) = submit(&bed, &fields("deletion").replace("zanzibar", "Zanzibar")).await;
+        let (_, receipt) = submit(&fixture, &form_fields("deletion").replace("zanzibar", "Zanzibar")).await;
         let note = format!("already has <a href=\"/requests/{first}\">");
         assert!(receipt.contains(&note), "{receipt}");
 
         // Without the verb `identify`, the note is omitted: it would disclose whose request the
         // other one is.
-        let mut clerk = lead("ben");
+        let mut clerk = team_lead("ben");
         clerk.permissions.identify = false;
-        bed.visitor(clerk);
-        let (_, receipt) = submit(&bed, &fields("deletion")).await;
+        fixture.set_user(clerk);
+        let (_, receipt) = submit(&fixture, &form_fields("deletion")).await;
         assert!(!receipt.contains("already has"), "{receipt}");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_message_over_the_limit_is_reported_and_not_truncated() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
-        let form = bed.get("/file").await;
+async fn rejects_overlong_message_without_truncating_it() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let form = fixture.get("/file").await;
         assert!(
             form.text.contains("At most 4000 characters") && !form.text.contains("maxlength"),
             "{}",
             form.text
         );
         let with_message =
-            |length| format!("{}&message={}", fields("correction"), "x".repeat(length));
-        let rejected = bed.press(&form, "/file", &with_message(4001)).await;
+            |length| format!("{}&message={}", form_fields("correction"), "x".repeat(length));
+        let rejected = fixture.submit_form(&form, "/file", &with_message(4001)).await;
         assert_eq!(rejected.status, 422);
         assert!(
             rejected.text.contains(&"x".repeat(4001)),
             "{}",
             rejected.text
         );
-        filed(&bed.press(&form, "/file", &with_message(4000)).await);
+        submitted_id(&fixture.submit_form(&form, "/file", &with_message(4000)).await);
     })
     .await;
 }

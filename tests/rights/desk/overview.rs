@@ -6,32 +6,32 @@ use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use jiff::SignedDuration;
 use uuid::Uuid;
 
-use super::bed::{Bed, CANARY};
-use super::canary;
-use crate::bounded;
+use super::bed::{DeskFixture, CANARY};
+use super::canary_submission;
+use crate::with_timeout;
 use crate::ledger::bed::now;
 
 /// Submits a request that was received `days` ago and is due 30 days after that.
-async fn submit(bed: &Bed, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
-    let filing = Submission {
+async fn submit(fixture: &DeskFixture, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
+    let submission = Submission {
         received_at: now() - SignedDuration::from_hours(24 * days),
         needs_approval,
-        ..canary(kind)
+        ..canary_submission(kind)
     };
-    bed.ledger.file(&filing, &bed.targets()).await
+    fixture.ledger.submit(&submission, &fixture.targets()).await
 }
 
-async fn query(bed: &Bed, limit: i32) -> Overview {
+async fn query_overview(fixture: &DeskFixture, limit: i32) -> Overview {
     let sql = format!("SELECT desk.overview(8, {limit})");
-    let row = bed.ledger.root.query_one(&sql, &[]).await.unwrap();
+    let row = fixture.ledger.superuser.query_one(&sql, &[]).await.unwrap();
     serde_json::from_value(row.get(0)).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_count_links_to_the_requests_that_it_counts() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let empty = bed.get("/overview").await.text;
+async fn each_count_links_to_matching_requests() {
+    with_timeout(async {
+        let fixture = DeskFixture::new().await;
+        let empty = fixture.get("/overview").await.text;
         assert!(empty.contains("No open requests."), "{empty}");
         for (kind, days, needs_approval) in [
             (PrivacyRequestKind::Deletion, 35, false),
@@ -39,9 +39,9 @@ async fn each_count_links_to_the_requests_that_it_counts() {
             (PrivacyRequestKind::Access, 26, true),
             (PrivacyRequestKind::Correction, 1, false),
         ] {
-            submit(&bed, kind, days, needs_approval).await;
+            submit(&fixture, kind, days, needs_approval).await;
         }
-        let page = bed.get("/overview").await.text;
+        let page = fixture.get("/overview").await.text;
         for (link, label, count) in [
             ("/open", "Open requests", 4),
             ("/open?due=late", "Overdue", 1),
@@ -53,7 +53,7 @@ async fn each_count_links_to_the_requests_that_it_counts() {
         ] {
             let expected = format!("href=\"{link}\">{label} <b>{count}</b>");
             assert!(page.contains(&expected), "{expected}: {page}");
-            let list = bed.get(link).await.text;
+            let list = fixture.get(link).await.text;
             assert_eq!(list.matches("<tr id=\"r-").count(), count, "{link}");
         }
         assert!(page.contains("· Domicile</title>"), "{page}");
@@ -63,24 +63,24 @@ async fn each_count_links_to_the_requests_that_it_counts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_trend_counts_by_week_of_receipt_and_stops_at_the_limit() {
-    bounded(async {
-        let bed = Bed::new().await;
+async fn trend_counts_by_week_of_receipt_and_stops_at_limit() {
+    with_timeout(async {
+        let fixture = DeskFixture::new().await;
         for days in [0, 14, 14, 70] {
-            submit(&bed, PrivacyRequestKind::Deletion, days, false).await;
+            submit(&fixture, PrivacyRequestKind::Deletion, days, false).await;
         }
-        let withdrawn = submit(&bed, PrivacyRequestKind::Access, 14, false).await;
-        let closed = bed.ledger.gateway.apply_action(withdrawn, "ben", &RequestAction::Withdraw);
+        let withdrawn = submit(&fixture, PrivacyRequestKind::Access, 14, false).await;
+        let closed = fixture.ledger.gateway.apply_action(withdrawn, "ben", &RequestAction::Withdraw);
         closed.await.unwrap();
 
-        let exact = query(&bed, 100).await;
+        let exact = query_overview(&fixture, 100).await;
         let received: Vec<u32> = exact.weeks.iter().map(|week| week.received).collect();
         assert_eq!(received, [0, 0, 0, 0, 0, 3, 0, 1]);
         let closed: Vec<u32> = exact.weeks.iter().map(|week| week.closed).collect();
         assert_eq!(closed, [0, 0, 0, 0, 0, 0, 0, 1]);
         assert_eq!((exact.open, exact.truncated), (4, false));
 
-        let capped = query(&bed, 2).await;
+        let capped = query_overview(&fixture, 2).await;
         assert_eq!((capped.open, capped.truncated), (2, true));
         assert_eq!(capped.open_by_kind[&PrivacyRequestKind::Deletion], 2);
     })

@@ -5,37 +5,37 @@ use domicile::ledger::acts::{Refusal, RefusalReason};
 use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use uuid::Uuid;
 
-use super::bed::{Bed, lead};
-use super::canary;
-use crate::bounded;
+use super::bed::{DeskFixture, team_lead};
+use super::canary_submission;
+use crate::with_timeout;
 
-async fn submit_for_approval(bed: &Bed, kind: PrivacyRequestKind) -> Uuid {
-    let filing = Submission {
+async fn submit_for_approval(fixture: &DeskFixture, kind: PrivacyRequestKind) -> Uuid {
+    let submission = Submission {
         needs_approval: true,
-        ..canary(kind)
+        ..canary_submission(kind)
     };
-    bed.ledger.file(&filing, &bed.targets()).await
+    fixture.ledger.submit(&submission, &fixture.targets()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_invalid_section_keeps_the_form_and_a_refusal_ends_the_steps() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        bed.visitor(lead("ada"));
-        let address = format!(
+async fn refusal_validates_legal_provision_and_cancels_steps() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        fixture.set_user(team_lead("ada"));
+        let path = format!(
             "/requests/{}",
-            submit_for_approval(&bed, PrivacyRequestKind::Deletion).await
+            submit_for_approval(&fixture, PrivacyRequestKind::Deletion).await
         );
-        let refuse = format!("{address}/refuse");
-        let page = bed.get(&address).await;
+        let refuse = format!("{path}/refuse");
+        let page = fixture.get(&path).await;
         assert_eq!(
             page.text.matches("Waiting for approval").count(),
             2,
             "{}",
             page.text
         );
-        let invalid = bed
-            .press(&page, &refuse, "reason=exempt&section=tax+law")
+        let invalid = fixture
+            .submit_form(&page, &refuse, "reason=exempt&section=tax+law")
             .await;
         assert_eq!(invalid.status, 400);
         for text in [
@@ -46,11 +46,11 @@ async fn an_invalid_section_keeps_the_form_and_a_refusal_ends_the_steps() {
         ] {
             assert!(invalid.text.contains(text), "{text}: {}", invalid.text);
         }
-        let corrected = bed
-            .press(&invalid, &refuse, "reason=exempt&section=17(3)")
+        let corrected = fixture
+            .submit_form(&invalid, &refuse, "reason=exempt&section=17(3)")
             .await;
         assert_eq!(corrected.status, 303);
-        let refused = bed.get(&address).await.text;
+        let refused = fixture.get(&path).await.text;
         assert_eq!(refused.matches(">Not processed<").count(), 2, "{refused}");
     })
     .await;
@@ -58,20 +58,20 @@ async fn an_invalid_section_keeps_the_form_and_a_refusal_ends_the_steps() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closed_requests_can_be_filtered_by_refusal() {
-    bounded(async {
-        let bed = Bed::new().await;
+    with_timeout(async {
+        let fixture = DeskFixture::new().await;
         let refuse = RequestAction::Refuse(Refusal {
             reason: RefusalReason::Other,
             section: None,
         });
         let mut ids = Vec::new();
-        for (kind, act) in [
+        for (kind, action) in [
             (PrivacyRequestKind::Deletion, &refuse),
             (PrivacyRequestKind::Correction, &refuse),
             (PrivacyRequestKind::Deletion, &RequestAction::Withdraw),
         ] {
-            let id = submit_for_approval(&bed, kind).await;
-            bed.ledger.gateway.apply_action(id, "user/ben", act).await.unwrap();
+            let id = submit_for_approval(&fixture, kind).await;
+            fixture.ledger.gateway.apply_action(id, "user/ben", action).await.unwrap();
             ids.push(id);
         }
         for (query, expected) in [
@@ -81,7 +81,7 @@ async fn closed_requests_can_be_filtered_by_refusal() {
             ("state=withdrawn", [false, false, true]),
             ("state=closed", [false, false, false]),
         ] {
-            let page = bed.get(&format!("/ended?{query}")).await.text;
+            let page = fixture.get(&format!("/ended?{query}")).await.text;
             assert!(page.contains("<option value=\"refused\""), "{page}");
             let listed: Vec<bool> = ids
                 .iter()

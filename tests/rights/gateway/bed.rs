@@ -16,8 +16,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{client, kube};
-use crate::postgres_server::{PORT, Server, connect};
-use crate::servers::{Authority, folder, until};
+use crate::postgres_server::{PORT, PostgresServer, connect};
+use crate::servers::{TestCa, temp_dir, wait_until};
 
 pub const WORKFLOW: &str = "consumers";
 /// Marker in the identifiers of test subjects. It must not appear in a log or anywhere else outside
@@ -25,71 +25,71 @@ pub const WORKFLOW: &str = "consumers";
 pub const CANARY: &str = "zanzibar.canary";
 
 /// A ledger, with the certificates, keys and configuration that a gateway needs.
-pub struct Bed {
-    pub postgres: Server,
-    pub authority: Authority,
-    pub kube: Arc<kube::Fake>,
+pub struct GatewayFixture {
+    pub postgres: PostgresServer,
+    pub ca: TestCa,
+    pub kube: Arc<kube::FakeApiServer>,
     pub dir: TempDir,
 }
 
-impl Bed {
+impl GatewayFixture {
     pub async fn new() -> Self {
-        let authority = Authority::new();
+        let ca = TestCa::new();
         // Log every statement and parameter, so that tests can search the server log for leaks.
         let settings = "shared_buffers = 16MB\nmax_connections = 60\nfsync = off\n\
             log_min_duration_statement = 0\nlog_parameter_max_length = -1\nlog_parameter_max_length_on_error = -1\n";
         let hba = "local all postgres trust\nhostssl all +domicile_rights all cert\n";
-        let postgres = Server::start(&authority, settings, hba).await;
-        let client = connect(&postgres.as_superuser("postgres")).await.unwrap();
+        let postgres = PostgresServer::start(&ca, settings, hba).await;
+        let client = connect(&postgres.superuser_config("postgres")).await.unwrap();
         roles::ensure_roles_and_database(&client, WORKFLOW).await.unwrap();
 
-        let bed = Self {
+        let fixture = Self {
             postgres,
-            authority,
+            ca,
             kube: Arc::default(),
-            dir: folder(),
+            dir: temp_dir(),
         };
-        migrate(&mut bed.superuser().await, WORKFLOW).await.unwrap();
-        for who in [Role::Gateway, Role::Worker] {
-            bed.authority.issue(&bed.tls(who), &role(WORKFLOW, who));
+        migrate(&mut fixture.superuser().await, WORKFLOW).await.unwrap();
+        for component in [Role::Gateway, Role::Worker] {
+            fixture.ca.write_tls_secret(&fixture.tls_dir(component), &role(WORKFLOW, component));
         }
-        bed.authority.issue(&bed.path("serving"), "localhost");
-        bed.write_keys();
+        fixture.ca.write_tls_secret(&fixture.path("serving"), "localhost");
+        fixture.write_keys();
         std::fs::write(
-            bed.path("workflow.json"),
-            serde_json::to_vec(&bed.workflow()).unwrap(),
+            fixture.path("workflow.json"),
+            serde_json::to_vec(&fixture.workflow()).unwrap(),
         )
         .unwrap();
-        bed
+        fixture
     }
 
     /// Connects to the ledger's database as the superuser.
     pub async fn superuser(&self) -> tokio_postgres::Client {
-        let config = self.postgres.as_superuser(&database(WORKFLOW));
+        let config = self.postgres.superuser_config(&database(WORKFLOW));
         connect(&config).await.unwrap()
     }
 
-    fn path(&self, what: &str) -> PathBuf {
-        self.dir.path().join(what)
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
     }
 
-    fn tls(&self, who: Role) -> PathBuf {
-        self.path(&role(WORKFLOW, who))
+    fn tls_dir(&self, component: Role) -> PathBuf {
+        self.path(&role(WORKFLOW, component))
     }
 
-    pub fn keys(&self) -> PathBuf {
+    pub fn keys_dir(&self) -> PathBuf {
         self.path("keys")
     }
 
     fn write_keys(&self) {
-        std::fs::create_dir_all(self.keys()).unwrap();
-        std::fs::write(self.keys().join("hash"), [7; 32]).unwrap();
+        std::fs::create_dir_all(self.keys_dir()).unwrap();
+        std::fs::write(self.keys_dir().join("hash"), [7; 32]).unwrap();
         // Write tomorrow's key too, because a test may run across midnight.
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         for (n, days) in [0, 1].into_iter().enumerate() {
             let day = today.checked_add(days.days()).unwrap();
             let key = [u8::try_from(n).unwrap() + 1; 32];
-            std::fs::write(self.keys().join(format!("epoch-{day}")), key).unwrap();
+            std::fs::write(self.keys_dir().join(format!("epoch-{day}")), key).unwrap();
         }
     }
 
@@ -109,36 +109,36 @@ impl Bed {
     pub fn worker(&self) -> Ledger {
         let database: StoreDatabase = self.workflow().ledger;
         let name = role(WORKFLOW, Role::Worker);
-        Ledger::new(&database, &name, &self.tls(Role::Worker), 2, "test").unwrap()
+        Ledger::new(&database, &name, &self.tls_dir(Role::Worker), 2, "test").unwrap()
     }
 
     /// Returns a gateway's arguments, with ephemeral ports and the `extra_args` appended.
-    pub fn args(&self, more: &[&str]) -> gateway::Args {
+    pub fn args(&self, extra_args: &[&str]) -> gateway::Args {
         #[derive(clap::Parser)]
-        struct Line {
+        struct Cli {
             #[command(flatten)]
             args: gateway::Args,
         }
-        let own = [
+        let base_args = [
             "gateway".to_owned(),
             format!("--config={}", self.path("workflow.json").display()),
-            format!("--tls={}", self.tls(Role::Gateway).display()),
-            format!("--keys={}", self.keys().display()),
+            format!("--tls={}", self.tls_dir(Role::Gateway).display()),
+            format!("--keys={}", self.keys_dir().display()),
             format!("--serving={}", self.path("serving").display()),
             "--https=127.0.0.1:0".to_owned(),
             "--http=127.0.0.1:0".to_owned(),
             "--leave-seconds=0".to_owned(),
         ];
-        let more = more.iter().map(|s| (*s).to_owned());
-        <Line as clap::Parser>::parse_from(own.into_iter().chain(more)).args
+        let extra_args = extra_args.iter().map(|s| (*s).to_owned());
+        <Cli as clap::Parser>::parse_from(base_args.into_iter().chain(extra_args)).args
     }
 
     /// Starts a gateway, and waits until it is ready.
-    pub async fn gateway(&self, more: &[&str]) -> Gateway {
+    pub async fn start_gateway(&self, extra_args: &[&str]) -> RunningGateway {
         let (tx, rx) = tokio::sync::oneshot::channel();
         let stop = CancellationToken::new();
         let task = tokio::spawn(gateway::run_with(
-            self.args(more),
+            self.args(extra_args),
             self.kube.client(),
             stop.clone(),
             move |addresses| {
@@ -146,13 +146,13 @@ impl Bed {
             },
         ));
         let addresses = rx.await.expect("the gateway listens");
-        let gateway = Gateway {
+        let gateway = RunningGateway {
             addresses,
-            authority: self.authority.pem.clone(),
+            ca_pem: self.ca.pem.clone(),
             stop,
             task,
         };
-        until("the gateway is ready", async || {
+        wait_until("the gateway is ready", async || {
             gateway.probe("/readyz").await.0 == 200
         })
         .await;
@@ -161,36 +161,36 @@ impl Bed {
 }
 
 /// A gateway task, which is aborted on drop.
-pub struct Gateway {
+pub struct RunningGateway {
     pub addresses: ListenAddresses,
-    pub authority: String,
+    pub ca_pem: String,
     pub stop: CancellationToken,
     pub task: JoinHandle<anyhow::Result<()>>,
 }
 
-impl Drop for Gateway {
+impl Drop for RunningGateway {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Gateway {
+impl RunningGateway {
     /// Returns a client that authenticates with this bearer token.
-    pub fn client(&self, token: &str) -> client::Client {
-        client::Client::new(self.addresses.https, &self.authority, Some(token), None)
+    pub fn client(&self, token: &str) -> client::GatewayClient {
+        client::GatewayClient::new(self.addresses.https, &self.ca_pem, Some(token), None)
     }
 
     /// Returns the status and body of a GET on the plain HTTP port. Status 0 means that there was
     /// no response.
     pub async fn probe(&self, path: &str) -> (u16, String) {
-        client::plain(self.addresses.http, path).await
+        client::plain_http_get(self.addresses.http, path).await
     }
 
     /// Returns the value of the first metric line that starts with `prefix`.
-    pub async fn metric(&self, line: &str) -> Option<f64> {
+    pub async fn metric(&self, prefix: &str) -> Option<f64> {
         let text = self.probe("/metrics").await.1;
-        let found = text.lines().find_map(|l| l.strip_prefix(line))?;
-        found.trim().parse().ok()
+        let value = text.lines().find_map(|l| l.strip_prefix(prefix))?;
+        value.trim().parse().ok()
     }
 }
 

@@ -18,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// Keeps one HTTP/1.1 connection and reconnects when it has been closed.
-pub struct Client {
+pub struct GatewayClient {
     address: SocketAddr,
     tls: TlsConnector,
     token: Option<String>,
@@ -27,7 +27,7 @@ pub struct Client {
 
 /// A buffered response. `body` is null unless the response is JSON.
 #[derive(Debug)]
-pub struct Answer {
+pub struct GatewayResponse {
     pub status: u16,
     pub headers: HeaderMap,
     pub body: Value,
@@ -35,9 +35,9 @@ pub struct Answer {
     pub bytes: Bytes,
 }
 
-impl Answer {
+impl GatewayResponse {
     /// Asserts that the response is a problem document and returns the last segment of its type.
-    pub fn problem(&self) -> &str {
+    pub fn problem_type(&self) -> &str {
         assert_eq!(
             self.headers["content-type"], "application/problem+json",
             "{self:?}"
@@ -56,16 +56,16 @@ impl Answer {
     }
 }
 
-impl Client {
+impl GatewayClient {
     pub fn new(
         address: SocketAddr,
-        authority: &str,
+        ca_pem: &str,
         token: Option<&str>,
         certificate: Option<(String, String)>,
     ) -> Self {
         let mut roots = RootCertStore::empty();
         roots
-            .add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap())
+            .add(CertificateDer::from_pem_slice(ca_pem.as_bytes()).unwrap())
             .unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)
@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Opens a TLS connection for sending raw bytes.
-    pub async fn raw(&self) -> std::io::Result<TlsStream<TcpStream>> {
+    pub async fn connect_raw(&self) -> std::io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(self.address).await?;
         let name = ServerName::try_from("localhost").unwrap();
         self.tls.connect(name, stream).await
@@ -98,7 +98,7 @@ impl Client {
 
     /// Sends a request. Returns an error if the connection fails or no response arrives within 40
     /// seconds.
-    pub async fn try_ask(&mut self, mut request: Request<Body>) -> Result<Answer, String> {
+    pub async fn try_send(&mut self, mut request: Request<Body>) -> Result<GatewayResponse, String> {
         let headers = request.headers_mut();
         headers.insert("host", "localhost".parse().unwrap());
         if let Some(token) = &self.token {
@@ -110,7 +110,7 @@ impl Client {
             None => false,
         };
         if !alive {
-            let stream = self.raw().await.map_err(|e| e.to_string())?;
+            let stream = self.connect_raw().await.map_err(|e| e.to_string())?;
             let (sender, connection) = handshake(TokioIo::new(stream))
                 .await
                 .map_err(|e| e.to_string())?;
@@ -118,17 +118,17 @@ impl Client {
             self.sender = Some(sender);
         }
         let sender = self.sender.as_mut().unwrap();
-        let answer = async {
+        let exchange = async {
             let response = sender.send_request(request).await?;
             let (parts, body) = response.into_parts();
             let body: Bytes = http_body_util::BodyExt::collect(body).await?.to_bytes();
             Ok::<_, hyper::Error>((parts, body))
         };
-        let (parts, body) = tokio::time::timeout(Duration::from_secs(40), answer)
+        let (parts, body) = tokio::time::timeout(Duration::from_secs(40), exchange)
             .await
             .map_err(|_| "no answer in time".to_owned())?
             .map_err(|e| e.to_string())?;
-        Ok(Answer {
+        Ok(GatewayResponse {
             status: parts.status.as_u16(),
             headers: parts.headers,
             body: serde_json::from_slice(&body).unwrap_or(Value::Null),
@@ -137,38 +137,38 @@ impl Client {
         })
     }
 
-    pub async fn ask(&mut self, request: Request<Body>) -> Answer {
-        self.try_ask(request).await.expect("a response")
+    pub async fn send(&mut self, request: Request<Body>) -> GatewayResponse {
+        self.try_send(request).await.expect("a response")
     }
 
-    pub async fn get(&mut self, path: &str) -> Answer {
-        self.ask(Request::get(path).body(Body::empty()).unwrap())
+    pub async fn get(&mut self, path: &str) -> GatewayResponse {
+        self.send(Request::get(path).body(Body::empty()).unwrap())
             .await
     }
 
     /// Posts a JSON body.
-    pub async fn post(&mut self, path: &str, body: &Value) -> Answer {
-        self.ask(post(path, None, body)).await
+    pub async fn post(&mut self, path: &str, body: &Value) -> GatewayResponse {
+        self.send(post_request(path, None, body)).await
     }
 
     /// Submits a data subject request, with an optional idempotency key.
-    pub async fn file(&mut self, key: Option<&str>, body: &Value) -> Answer {
-        self.ask(post("/v1/requests", key, body)).await
+    pub async fn submit(&mut self, idempotency_key: Option<&str>, body: &Value) -> GatewayResponse {
+        self.send(post_request("/v1/requests", idempotency_key, body)).await
     }
 }
 
-pub fn post(path: &str, key: Option<&str>, body: &Value) -> Request<Body> {
+pub fn post_request(path: &str, idempotency_key: Option<&str>, body: &Value) -> Request<Body> {
     let mut request = Request::post(path).header("content-type", "application/json");
-    if let Some(key) = key {
-        request = request.header("idempotency-key", key);
+    if let Some(idempotency_key) = idempotency_key {
+        request = request.header("idempotency-key", idempotency_key);
     }
     request.body(Body::from(body.to_string())).unwrap()
 }
 
 /// Sends a GET over plain HTTP and returns the status and body. Status 0 means that there was no
 /// response.
-pub async fn plain(address: SocketAddr, path: &str) -> (u16, String) {
-    let ask = async {
+pub async fn plain_http_get(address: SocketAddr, path: &str) -> (u16, String) {
+    let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
@@ -176,7 +176,7 @@ pub async fn plain(address: SocketAddr, path: &str) -> (u16, String) {
         stream.read_to_string(&mut text).await?;
         Ok::<_, std::io::Error>(text)
     };
-    let text = ask.await.unwrap_or_default();
+    let text = exchange.await.unwrap_or_default();
     let status = text.split(' ').nth(1).and_then(|s| s.parse().ok());
     let body = text.split_once("\r\n\r\n").map(|(_, b)| b.to_owned());
     (status.unwrap_or(0), body.unwrap_or_default())

@@ -11,19 +11,19 @@ use domicile::rights::pieces::{self, CHUNK_BYTES, FrameTag};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::bed::{Bed, Gateway, targets};
+use super::bed::{GatewayFixture, RunningGateway, targets};
 use super::{CANARY, assert_no_leak};
-use crate::bounded;
-use crate::servers::until;
+use crate::with_timeout;
+use crate::servers::wait_until;
 
-fn asks(kind: &str) -> Value {
+fn request_of_kind(kind: &str) -> Value {
     json!({"kind": kind, "identifiers": {"customerId": CANARY}, "regimes": ["eu-gdpr"]})
 }
 
 /// Acts as a worker that exports the next data subject from each target: a row that contains HTML
 /// markup, and `photo` as a file.
-pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
-    let keyring = Keyring::load(&bed.keys()).unwrap();
+pub(super) async fn run_export(fixture: &GatewayFixture, worker: &Ledger, photo: &[u8]) {
+    let keyring = Keyring::load(&fixture.keys_dir()).unwrap();
     for target in targets() {
         let lease = Duration::from_secs(60);
         let claimed = worker.claim_export(&target.name, "here", "w", lease).await;
@@ -39,10 +39,10 @@ pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
             pieces::write_frame(&mut stream, FrameTag::Bytes, bytes);
         }
         let mut n = 0;
-        for piece in stream.chunks(CHUNK_BYTES) {
-            let sealed = key.encrypt(step.step.queue, n, piece).unwrap();
+        for chunk in stream.chunks(CHUNK_BYTES) {
+            let ciphertext = key.encrypt(step.step.queue, n, chunk).unwrap();
             worker
-                .store_chunk(step.step, step.lease, n, &sealed)
+                .store_chunk(step.step, step.lease, n, &ciphertext)
                 .await
                 .unwrap();
             n += 1;
@@ -50,89 +50,89 @@ pub(super) async fn export(bed: &Bed, worker: &Ledger, photo: &[u8]) {
         let evidence = json!({Evidence::FOUND: true, "rows": {"public.customer": 1}});
         let evidence = Evidence(evidence.as_object().unwrap().clone());
         let rules = target.rules_digest();
-        let told = worker.complete_export(step.step, step.lease, n, &evidence, &rules);
-        assert_eq!(told.await, Ok(true));
+        let completed = worker.complete_export(step.step, step.lease, n, &evidence, &rules);
+        assert_eq!(completed.await, Ok(true));
     }
 }
 
 /// Reads the first `byte_count` bytes of a download response and then disconnects.
-async fn break_off(gateway: &Gateway, path: &str, after: usize) {
-    let mut wire = gateway.client("officer-token").raw().await.unwrap();
+async fn abort_download(gateway: &RunningGateway, path: &str, byte_count: usize) {
+    let mut stream = gateway.client("officer-token").connect_raw().await.unwrap();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer officer-token\r\n\r\n"
     );
-    wire.write_all(request.as_bytes()).await.unwrap();
-    let mut some = vec![0; after];
-    wire.read_exact(&mut some).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut received = vec![0; byte_count];
+    stream.read_exact(&mut received).await.unwrap();
     assert!(
-        some.starts_with(b"HTTP/1.1 200"),
+        received.starts_with(b"HTTP/1.1 200"),
         "{}",
-        String::from_utf8_lossy(&some[..60])
+        String::from_utf8_lossy(&received[..60])
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_is_fetched_once_by_who_may_and_a_broken_download_costs_nothing() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = bed.gateway(&[]).await;
-        let worker = bed.worker();
-        worker.publish_targets(1, &bed.workflow().targets).await.unwrap();
+async fn export_is_downloaded_once_and_survives_aborted_downloads() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
+        let worker = fixture.worker();
+        worker.publish_targets(1, &fixture.workflow().targets).await.unwrap();
         let (mut forms, mut officer) = (
             gateway.client("forms-token"),
             gateway.client("officer-token"),
         );
-        let filed = forms.file(Some("copy-1"), &asks("access")).await;
+        let submitted = forms.submit(Some("copy-1"), &request_of_kind("access")).await;
         assert_eq!(
-            (filed.status, &filed.body["state"]),
+            (submitted.status, &submitted.body["state"]),
             (201, &json!("open")),
-            "{filed:?}"
+            "{submitted:?}"
         );
-        let path = format!("/v1/requests/{}", filed.id());
-        let archive = format!("{path}/archive");
-        let early = officer.get(&archive).await;
-        assert_eq!((early.status, early.problem()), (409, "wrong-state"));
+        let path = format!("/v1/requests/{}", submitted.id());
+        let archive_path = format!("{path}/archive");
+        let early = officer.get(&archive_path).await;
+        assert_eq!((early.status, early.problem_type()), (409, "wrong-state"));
 
         // Random bytes do not compress, so the archive keeps its size.
         let photo: Vec<u8> = (0..1_000_000).map(|_| rand::random()).collect();
-        export(&bed, &worker, &photo).await;
+        run_export(&fixture, &worker, &photo).await;
         let ready = forms.get(&path).await;
         assert_eq!(ready.body["state"], "ready", "{ready:?}");
         assert!(ready.body["fetchBy"].is_string());
         assert_eq!(ready.body["steps"][0]["outcome"], "exported");
         // The verbs to submit, read and update requests do not grant access to the exported data.
-        let refused = forms.get(&archive).await;
-        assert_eq!((refused.status, refused.problem()), (403, "forbidden"));
+        let rejected = forms.get(&archive_path).await;
+        assert_eq!((rejected.status, rejected.problem_type()), (403, "forbidden"));
 
         // Abort near the start, in the middle and just before the end.
-        for after in [100, 1_000_000, 1_990_000] {
-            break_off(&gateway, &archive, after).await;
+        for byte_count in [100, 1_000_000, 1_990_000] {
+            abort_download(&gateway, &archive_path, byte_count).await;
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert_eq!(forms.get(&path).await.body["state"], "ready");
 
-        let fetched = officer.get(&archive).await;
+        let fetched = officer.get(&archive_path).await;
         assert_eq!(
             (fetched.status, &fetched.headers["content-type"]),
             (200, &"application/zip".parse().unwrap())
         );
         let mut zip = zip::ZipArchive::new(Cursor::new(&fetched.bytes)).unwrap();
-        let mut read = |name: &str| {
+        let mut read_entry = |name: &str| {
             let mut bytes = Vec::new();
             zip.by_name(name).unwrap().read_to_end(&mut bytes).unwrap();
             bytes
         };
-        assert_eq!(read("accounts/files/_.._photo.jpg"), photo);
-        let page = String::from_utf8(read("sessions/sessions.html")).unwrap();
+        assert_eq!(read_entry("accounts/files/_.._photo.jpg"), photo);
+        let page = String::from_utf8(read_entry("sessions/sessions.html")).unwrap();
         assert!(
             page.contains("&lt;script&gt;") && !page.contains("<script"),
             "{page}"
         );
-        let manifest: Value = serde_json::from_slice(&read("manifest.json")).unwrap();
-        assert_eq!(manifest["request"], filed.id());
+        let manifest: Value = serde_json::from_slice(&read_entry("manifest.json")).unwrap();
+        assert_eq!(manifest["request"], submitted.id());
         assert_eq!(manifest["files"].as_array().unwrap().len(), 7);
 
-        until("the request is closed", async || {
+        wait_until("the request is closed", async || {
             forms.get(&path).await.body["state"] == "closed"
         })
         .await;
@@ -143,43 +143,43 @@ async fn a_copy_is_fetched_once_by_who_may_and_a_broken_download_costs_nothing()
                 .unwrap()
                 .contains("officer")
         );
-        let again = officer.get(&archive).await;
-        assert_eq!((again.status, again.problem()), (410, "archive-gone"));
-        let left = "SELECT count(*) FROM ledger.piece";
-        let left: i64 = bed
+        let second_download = officer.get(&archive_path).await;
+        assert_eq!((second_download.status, second_download.problem_type()), (410, "archive-gone"));
+        let chunk_count = "SELECT count(*) FROM ledger.piece";
+        let chunk_count: i64 = fixture
             .superuser()
             .await
-            .query_one(left, &[])
+            .query_one(chunk_count, &[])
             .await
             .unwrap()
             .get(0);
-        assert_eq!(left, 0);
+        assert_eq!(chunk_count, 0);
         // Submitting again with the same idempotency key returns the closed request.
         assert_eq!(
-            forms.file(Some("copy-1"), &asks("access")).await.status,
+            forms.submit(Some("copy-1"), &request_of_kind("access")).await.status,
             200
         );
-        assert_no_leak(&bed);
+        assert_no_leak(&fixture);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corrections_and_opt_outs_wait_in_the_list_until_a_person_closes_them() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = bed.gateway(&[]).await;
+async fn corrections_and_opt_outs_stay_in_review_until_closed_manually() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
         let mut client = gateway.client("forms-token");
         // A correction does not need the identifiers that the targets require.
-        let mut correction = asks("correction");
+        let mut correction = request_of_kind("correction");
         correction["identifiers"] = json!({"email": CANARY});
-        let correction = client.file(None, &correction).await;
+        let correction = client.submit(None, &correction).await;
         assert_eq!(
             (correction.status, &correction.body["state"]),
             (201, &json!("in-review"))
         );
         assert!(correction.body["answerBy"].is_string());
-        let opt_out = client.file(None, &asks("opt-out")).await;
+        let opt_out = client.submit(None, &request_of_kind("opt-out")).await;
         let listed = client.get("/v1/requests?state=in-review").await;
         let kinds: Vec<_> = listed.body["items"]
             .as_array()
@@ -189,7 +189,7 @@ async fn corrections_and_opt_outs_wait_in_the_list_until_a_person_closes_them() 
             .collect();
         assert_eq!(kinds.len(), 2, "{listed:?}");
 
-        let close = format!("/v1/requests/{}/close", correction.id());
+        let close_path = format!("/v1/requests/{}/close", correction.id());
         for (body, problem) in [
             (json!({}), "missing-field"),
             (
@@ -198,15 +198,15 @@ async fn corrections_and_opt_outs_wait_in_the_list_until_a_person_closes_them() 
             ),
             (json!({"outcome": "done", "why": "x"}), "unknown-field"),
         ] {
-            let refused = client.post(&close, &body).await;
+            let rejected = client.post(&close_path, &body).await;
             assert_eq!(
-                (refused.status, refused.problem()),
+                (rejected.status, rejected.problem_type()),
                 (422, problem),
                 "{body}"
             );
         }
         for _ in 0..2 {
-            let closed = client.post(&close, &json!({"outcome": "done"})).await;
+            let closed = client.post(&close_path, &json!({"outcome": "done"})).await;
             assert_eq!(
                 (closed.status, &closed.body["state"]),
                 (200, &json!("closed")),
@@ -214,15 +214,15 @@ async fn corrections_and_opt_outs_wait_in_the_list_until_a_person_closes_them() 
             );
             assert_eq!(closed.body["decision"]["outcome"], "done");
         }
-        let archive = format!("/v1/requests/{}/archive", opt_out.id());
-        let none = gateway.client("officer-token").get(&archive).await;
-        assert_eq!((none.status, none.problem()), (409, "wrong-state"));
-        until("the opt-out appears in the metrics", async || {
+        let archive_path = format!("/v1/requests/{}/archive", opt_out.id());
+        let no_export = gateway.client("officer-token").get(&archive_path).await;
+        assert_eq!((no_export.status, no_export.problem_type()), (409, "wrong-state"));
+        wait_until("the opt-out appears in the metrics", async || {
             let metric = r#"rights_other_requests{type="opt-out",state="in-review"} "#;
             gateway.metric(metric).await == Some(1.0)
         })
         .await;
-        assert_no_leak(&bed);
+        assert_no_leak(&fixture);
     })
     .await;
 }

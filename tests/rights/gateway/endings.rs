@@ -10,93 +10,93 @@ use domicile::ledger::{FinishedStep, AttemptResult, Ledger};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::bed::{Bed, Gateway};
-use super::client::Client;
-use super::deletion;
-use crate::bounded;
-use crate::servers::until;
+use super::bed::{GatewayFixture, RunningGateway};
+use super::client::GatewayClient;
+use super::deletion_request;
+use crate::with_timeout;
+use crate::servers::wait_until;
 
 /// Starts a ledger and a gateway. Also returns a worker that has published the workflow's targets,
 /// and a client that may submit, read and update requests.
-async fn start() -> (Bed, Gateway, Ledger, Client) {
-    let bed = Bed::new().await;
-    let gateway = bed.gateway(&[]).await;
-    let worker = bed.worker();
-    worker.publish_targets(1, &bed.workflow().targets).await.unwrap();
+async fn start() -> (GatewayFixture, RunningGateway, Ledger, GatewayClient) {
+    let fixture = GatewayFixture::new().await;
+    let gateway = fixture.start_gateway(&[]).await;
+    let worker = fixture.worker();
+    worker.publish_targets(1, &fixture.workflow().targets).await.unwrap();
     let client = gateway.client("forms-token");
-    (bed, gateway, worker, client)
+    (fixture, gateway, worker, client)
 }
 
 /// Acts as a worker that claims the steps of `target` and reports `result` for each. Returns the
 /// number of steps.
-async fn finish(worker: &Ledger, target: &str, how: impl Fn() -> AttemptResult) -> usize {
+async fn finish_steps(worker: &Ledger, target: &str, result: impl Fn() -> AttemptResult) -> usize {
     let lease = Duration::from_secs(60);
     let claimed = worker.claim_erasures(target, "here", "w", 100, lease).await.unwrap();
-    let by = super::bed::targets().into_iter().find(|t| t.name == target);
-    let rules = by.unwrap().rules_digest();
+    let target_config = super::bed::targets().into_iter().find(|t| t.name == target);
+    let rules = target_config.unwrap().rules_digest();
     let finished = claimed.iter().map(|c| FinishedStep {
         step: c.step,
         lease: c.lease,
-        result: how(),
+        result: result(),
         unverified_evidence: None,
         rules_digest: Some(rules.as_str().into()),
     });
     let finished: Vec<FinishedStep> = finished.collect();
-    let counted = worker.finish_steps(&finished).await.unwrap();
-    assert!(counted.iter().all(|c| *c));
-    counted.len()
+    let accepted = worker.finish_steps(&finished).await.unwrap();
+    assert!(accepted.iter().all(|c| *c));
+    accepted.len()
 }
 
 /// Returns a successful result whose evidence records whether the target had data of the subject.
-fn done(found: bool) -> AttemptResult {
+fn done_result(found: bool) -> AttemptResult {
     let evidence = json!({Evidence::FOUND: found, "rows": {"customer": u8::from(found)}});
     let evidence = evidence.as_object().unwrap().clone();
     AttemptResult::Done(FinalOutcome::Absent, Evidence(evidence))
 }
 
-async fn state(client: &mut Client, id: &str) -> String {
-    let read = client.get(&format!("/v1/requests/{id}")).await;
-    read.body["state"].as_str().unwrap().to_owned()
+async fn request_state(client: &mut GatewayClient, id: &str) -> String {
+    let view = client.get(&format!("/v1/requests/{id}")).await;
+    view.body["state"].as_str().unwrap().to_owned()
 }
 
 /// Posts an action with a null body. Returns the response's status and body.
-async fn decide(client: &mut Client, id: &str, what: &str) -> (u16, Value) {
-    let path = format!("/v1/requests/{id}/{what}");
-    let answer = client.post(&path, &Value::Null).await;
-    (answer.status, answer.body)
+async fn post_action(client: &mut GatewayClient, id: &str, action: &str) -> (u16, Value) {
+    let path = format!("/v1/requests/{id}/{action}");
+    let response = client.post(&path, &Value::Null).await;
+    (response.status, response.body)
 }
 
-async fn ids(client: &mut Client, state: &str) -> Vec<String> {
+async fn ids_in_state(client: &mut GatewayClient, state: &str) -> Vec<String> {
     let page = client.get(&format!("/v1/requests?state={state}")).await;
     let items = page.body["items"].as_array().unwrap();
-    let each = items.iter().map(|i| i["id"].as_str().unwrap().to_owned());
-    each.collect()
+    let ids = items.iter().map(|i| i["id"].as_str().unwrap().to_owned());
+    ids.collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_found_nowhere_is_looked_for_by_a_person() {
-    bounded(async {
-        let (_bed, gateway, worker, mut client) = start().await;
-        let stranger = client.file(None, &deletion("nobody")).await.id();
-        let misspelt = client.file(None, &deletion("Ada ")).await.id();
-        let listed = json!({"requests": [{"request": deletion("stranger")}]});
-        let listed = client.post("/v1/requests/bulk", &listed).await;
-        let listed = listed.body["results"][0]["id"].as_str().unwrap().to_owned();
+async fn request_without_match_needs_review_unless_submitted_in_bulk() {
+    with_timeout(async {
+        let (_fixture, gateway, worker, mut client) = start().await;
+        let unmatched = client.submit(None, &deletion_request("nobody")).await.id();
+        let misspelled = client.submit(None, &deletion_request("Ada ")).await.id();
+        let bulk = json!({"requests": [{"request": deletion_request("stranger")}]});
+        let bulk = client.post("/v1/requests/bulk", &bulk).await;
+        let bulk = bulk.body["results"][0]["id"].as_str().unwrap().to_owned();
 
         assert_eq!(
-            decide(&mut client, &stranger, "close").await.0,
+            post_action(&mut client, &unmatched, "close").await.0,
             409,
             "an open request cannot be closed"
         );
         for target in ["accounts", "sessions"] {
-            assert_eq!(finish(&worker, target, || done(false)).await, 3);
+            assert_eq!(finish_steps(&worker, target, || done_result(false)).await, 3);
         }
-        assert_eq!(state(&mut client, &listed).await, "nobody-found");
-        assert_eq!(ids(&mut client, "nobody-found").await, [listed]);
-        let mut waiting = ids(&mut client, "in-review").await;
-        waiting.sort();
-        assert_eq!(waiting, [stranger.clone(), misspelt.clone()]);
-        until("the metrics count both states", async || {
+        assert_eq!(request_state(&mut client, &bulk).await, "nobody-found");
+        assert_eq!(ids_in_state(&mut client, "nobody-found").await, [bulk]);
+        let mut in_review = ids_in_state(&mut client, "in-review").await;
+        in_review.sort();
+        assert_eq!(in_review, [unmatched.clone(), misspelled.clone()]);
+        wait_until("the metrics count both states", async || {
             gateway
                 .metric(r#"rights_open_requests{state="in-review"} "#)
                 .await
@@ -110,7 +110,7 @@ async fn who_is_found_nowhere_is_looked_for_by_a_person() {
 
         // Closing confirms that there is no match. It is idempotent, and a later retry is rejected.
         for _ in 0..2 {
-            let (status, body) = decide(&mut client, &stranger, "close").await;
+            let (status, body) = post_action(&mut client, &unmatched, "close").await;
             assert_eq!(
                 (status, &body["state"]),
                 (200, &json!("nobody-found")),
@@ -122,76 +122,76 @@ async fn who_is_found_nowhere_is_looked_for_by_a_person() {
                 "{body}"
             );
         }
-        assert_eq!(decide(&mut client, &stranger, "retry").await.0, 409);
+        assert_eq!(post_action(&mut client, &unmatched, "retry").await.0, 409);
 
         // After the rule is corrected, a retry finds the data subject.
-        let (status, body) = decide(&mut client, &misspelt, "retry").await;
+        let (status, body) = post_action(&mut client, &misspelled, "retry").await;
         assert_eq!((status, &body["state"]), (200, &json!("open")), "{body}");
-        assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
-        assert_eq!(finish(&worker, "sessions", || done(false)).await, 1);
-        assert_eq!(state(&mut client, &misspelt).await, "closed");
-        assert_eq!(decide(&mut client, &misspelt, "close").await.0, 409);
+        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
+        assert_eq!(finish_steps(&worker, "sessions", || done_result(false)).await, 1);
+        assert_eq!(request_state(&mut client, &misspelled).await, "closed");
+        assert_eq!(post_action(&mut client, &misspelled, "close").await.0, 409);
 
         let counts = client.get("/v1/counts").await.body;
-        let ended = counts["ended"].as_array().unwrap();
-        let mut ended: Vec<String> = ended
+        let closed_counts = counts["ended"].as_array().unwrap();
+        let mut closed_counts: Vec<String> = closed_counts
             .iter()
             .map(|e| format!("{} {}", e["count"], e["state"]))
             .collect();
-        ended.sort();
-        assert_eq!(ended, [r#"1 "closed""#, r#"2 "nobody-found""#]);
+        closed_counts.sort();
+        assert_eq!(closed_counts, [r#"1 "closed""#, r#"2 "nobody-found""#]);
         let mut reader = gateway.client("reader-token");
-        for what in ["close", "retry"] {
-            assert_eq!(decide(&mut reader, &misspelt, what).await.0, 403, "{what}");
+        for action in ["close", "retry"] {
+            assert_eq!(post_action(&mut reader, &misspelled, action).await.0, 403, "{action}");
         }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
-    bounded(async {
-        let (_bed, gateway, worker, mut client) = start().await;
-        let why = "loan refers to patron: list loan in erase, too";
+async fn failing_request_reports_cause_and_next_retry() {
+    with_timeout(async {
+        let (_fixture, gateway, worker, mut client) = start().await;
+        let detail = "loan refers to patron: list loan in erase, too";
         let finding = Finding::new(Severity::Omission, "letters shows patron and isn't listed");
-        let told = worker.report_findings("accounts", "here", None, &[finding]).await;
-        assert_eq!(told, Ok(true));
-        let gone = Some(("missing", "there is no table reader"));
-        let lasts = Duration::from_secs(60);
-        worker.report_target_health("sessions", "here", gone, lasts).await.unwrap();
+        let reported = worker.report_findings("accounts", "here", None, &[finding]).await;
+        assert_eq!(reported, Ok(true));
+        let failure = Some(("missing", "there is no table reader"));
+        let ttl = Duration::from_secs(60);
+        worker.report_target_health("sessions", "here", failure, ttl).await.unwrap();
 
-        let id = client.file(None, &deletion("c-1")).await.id();
-        let fails = || AttemptResult::Retry {
+        let id = client.submit(None, &deletion_request("c-1")).await.id();
+        let retry_later = || AttemptResult::Retry {
             after: Duration::from_secs(200),
             reason: "refused",
-            detail: why.to_owned(),
+            detail: detail.to_owned(),
         };
-        assert_eq!(finish(&worker, "accounts", fails).await, 1);
+        assert_eq!(finish_steps(&worker, "accounts", retry_later).await, 1);
 
         let path = format!("/v1/requests/{id}");
-        let read = client.get(&path).await.body;
-        let [accounts, sessions] = read["steps"].as_array().unwrap().as_slice() else {
-            panic!("{read}");
+        let view = client.get(&path).await.body;
+        let [accounts, sessions] = view["steps"].as_array().unwrap().as_slice() else {
+            panic!("{view}");
         };
         assert_eq!(accounts["state"], "waiting");
         assert_eq!(accounts["lastFailure"], "refused");
-        assert_eq!(accounts["detail"], why);
-        let next: Timestamp = accounts["nextTry"].as_str().unwrap().parse().unwrap();
-        assert!(next > Timestamp::now(), "{read}");
+        assert_eq!(accounts["detail"], detail);
+        let next_try: Timestamp = accounts["nextTry"].as_str().unwrap().parse().unwrap();
+        assert!(next_try > Timestamp::now(), "{view}");
         assert_eq!(sessions["heldUp"]["detail"], "there is no table reader");
 
         // The API and the CLI's probe endpoint report the same details, aggregated over all
         // requests.
-        let of_all = client.get("/v1/counts").await.body;
-        until("the probe endpoint has the same counts", async || {
-            let counted = gateway.probe("/counts").await.1;
-            let counted: Value = serde_json::from_str(&counted).unwrap();
-            counted["targets"] == of_all["targets"]
+        let api_counts = client.get("/v1/counts").await.body;
+        wait_until("the probe endpoint has the same counts", async || {
+            let probe_counts = gateway.probe("/counts").await.1;
+            let probe_counts: Value = serde_json::from_str(&probe_counts).unwrap();
+            probe_counts["targets"] == api_counts["targets"]
         })
         .await;
-        assert_eq!(of_all["targets"][0]["lastFailure"]["detail"], why);
-        assert_eq!(of_all["targets"][0]["nextTry"], accounts["nextTry"]);
-        assert_eq!(of_all["findings"][0]["weight"], "leaves-out");
+        assert_eq!(api_counts["targets"][0]["lastFailure"]["detail"], detail);
+        assert_eq!(api_counts["targets"][0]["nextTry"], accounts["nextTry"]);
+        assert_eq!(api_counts["findings"][0]["weight"], "leaves-out");
         assert_eq!(
             gateway
                 .metric(r#"rights_failing_steps{sink="accounts"} "#)
@@ -207,7 +207,7 @@ async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
 
         // After a fix, a manual retry skips the backoff.
         for _ in 0..2 {
-            let (status, body) = decide(&mut client, &id, "retry").await;
+            let (status, body) = post_action(&mut client, &id, "retry").await;
             assert_eq!(
                 (status, &body["steps"][0]["state"]),
                 (200, &json!("ready")),
@@ -215,64 +215,64 @@ async fn a_request_that_does_not_end_says_why_and_when_it_is_tried_next() {
             );
             assert!(body["steps"][0]["nextTry"].is_null(), "{body}");
         }
-        assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
+        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
     })
     .await;
 }
 
 /// Rewrites `workflow.json` without `target`, as the operator would.
-fn take_out(bed: &Bed, target: &str) -> Workflow {
-    let mut workflow = bed.workflow();
+fn remove_target(fixture: &GatewayFixture, target: &str) -> Workflow {
+    let mut workflow = fixture.workflow();
     workflow.targets.retain(|t| t.name != target);
     let text = serde_json::to_vec(&workflow).unwrap();
-    std::fs::write(bed.dir.path().join("workflow.json"), text).unwrap();
+    std::fs::write(fixture.dir.path().join("workflow.json"), text).unwrap();
     workflow
 }
 
-async fn retire(gateway: &Gateway, token: &str, target: &str, reason: &str) -> (u16, Value) {
+async fn retire_target(gateway: &RunningGateway, token: &str, target: &str, reason: &str) -> (u16, Value) {
     let path = format!("/v1/targets/{target}/retire");
     let body = json!({"reason": reason});
-    let answer = gateway.client(token).post(&path, &body).await;
-    (answer.status, answer.body)
+    let response = gateway.client(token).post(&path, &body).await;
+    (response.status, response.body)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
-    bounded(async {
-        let (bed, gateway, worker, mut client) = start().await;
-        let id = client.file(None, &deletion("c-1")).await.id();
-        let mut waiting = deletion("c-2");
-        waiting["needsApproval"] = json!(true);
-        let waiting = client.file(None, &waiting).await.id();
-        assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
+async fn retiring_removed_target_completes_its_steps() {
+    with_timeout(async {
+        let (fixture, gateway, worker, mut client) = start().await;
+        let id = client.submit(None, &deletion_request("c-1")).await.id();
+        let mut pending = deletion_request("c-2");
+        pending["needsApproval"] = json!(true);
+        let pending = client.submit(None, &pending).await.id();
+        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
 
         // A target that is still in the workflow cannot be retired.
-        let forms = "forms-token";
-        let (status, body) = retire(&gateway, forms, "sessions", "switched-off").await;
+        let token = "forms-token";
+        let (status, body) = retire_target(&gateway, token, "sessions", "switched-off").await;
         assert_eq!(status, 409, "{body}");
         assert!(body["type"].as_str().unwrap().ends_with("/target-in-use"));
-        let now = take_out(&bed, "sessions");
-        until(
+        let updated = remove_target(&fixture, "sessions");
+        wait_until(
             "the gateway has reloaded the workflow ahead of the workers",
             async || {
-                let (_, body) = retire(&gateway, forms, "sessions", "switched-off").await;
+                let (_, body) = retire_target(&gateway, token, "sessions", "switched-off").await;
                 body["detail"]
                     .as_str()
                     .is_some_and(|d| d.contains("have not yet registered the removal"))
             },
         )
         .await;
-        worker.publish_targets(2, &now.targets).await.unwrap();
+        worker.publish_targets(2, &updated.targets).await.unwrap();
 
-        let read = client.get(&format!("/v1/requests/{id}")).await.body;
-        let step = &read["steps"][1];
+        let view = client.get(&format!("/v1/requests/{id}")).await.body;
+        let step = &view["steps"][1];
         assert_eq!(
             (&step["target"], &step["retired"]),
             (&json!("sessions"), &json!(true))
         );
-        let what = step["heldUp"]["detail"].as_str().unwrap();
-        assert!(what.contains("POST /v1/targets/sessions/retire"), "{what}");
-        until("the metrics count the retired steps", async || {
+        let detail = step["heldUp"]["detail"].as_str().unwrap();
+        assert!(detail.contains("POST /v1/targets/sessions/retire"), "{detail}");
+        wait_until("the metrics count the retired steps", async || {
             gateway
                 .metric(r#"rights_retired_steps{sink="sessions"} "#)
                 .await
@@ -281,32 +281,32 @@ async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
         .await;
 
         assert_eq!(
-            retire(&gateway, "reader-token", "sessions", "renamed")
+            retire_target(&gateway, "reader-token", "sessions", "renamed")
                 .await
                 .0,
             403
         );
         assert_eq!(
-            retire(&gateway, forms, "sessions", "because of Ann")
+            retire_target(&gateway, token, "sessions", "because of Ann")
                 .await
                 .0,
             422
         );
-        assert_eq!(retire(&gateway, forms, "a%00b", "renamed").await.0, 404);
-        for waited in [2, 0] {
-            let ended = retire(&gateway, forms, "sessions", "switched-off").await;
-            assert_eq!(ended, (200, json!({"requests": waited, "complete": true})));
+        assert_eq!(retire_target(&gateway, token, "a%00b", "renamed").await.0, 404);
+        for affected in [2, 0] {
+            let response = retire_target(&gateway, token, "sessions", "switched-off").await;
+            assert_eq!(response, (200, json!({"requests": affected, "complete": true})));
         }
-        let read = client.get(&format!("/v1/requests/{id}")).await.body;
-        assert_eq!(read["state"], "closed", "{read}");
-        let step = &read["steps"][1];
+        let view = client.get(&format!("/v1/requests/{id}")).await.body;
+        assert_eq!(view["state"], "closed", "{view}");
+        let step = &view["steps"][1];
         assert_eq!(step["outcome"], "retired");
         assert_eq!(step["evidence"]["reason"], "switched-off");
         assert!(
             step["evidence"]["by"].as_str().unwrap().contains("forms"),
             "{step}"
         );
-        assert_eq!(state(&mut client, &waiting).await, "awaiting-approval");
+        assert_eq!(request_state(&mut client, &pending).await, "awaiting-approval");
     })
     .await;
 }
@@ -314,29 +314,29 @@ async fn a_target_that_is_gone_is_ended_by_a_persons_word() {
 /// A target now requires an email address that the request lacks, so the subject's request is
 /// resubmitted with one.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_can_never_be_carried_out_ends_once_the_person_was_filed_anew() {
-    bounded(async {
-        let (_bed, _gateway, worker, mut client) = start().await;
-        let id = client.file(None, &deletion("ada")).await.id();
-        let (status, body) = decide(&mut client, &id, "supersede").await;
+async fn supersede_closes_request_that_lacks_an_identifier() {
+    with_timeout(async {
+        let (_fixture, _gateway, worker, mut client) = start().await;
+        let id = client.submit(None, &deletion_request("ada")).await.id();
+        let (status, body) = post_action(&mut client, &id, "supersede").await;
         assert_eq!(status, 409, "{body}");
-        assert_eq!(finish(&worker, "accounts", || done(true)).await, 1);
-        let lacking = || AttemptResult::Retry {
+        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
+        let missing_identifier = || AttemptResult::Retry {
             after: Duration::from_secs(300),
             reason: "identifier",
             detail: "the request carries no email".to_owned(),
         };
-        assert_eq!(finish(&worker, "sessions", lacking).await, 1);
-        assert_eq!(state(&mut client, &id).await, "open");
+        assert_eq!(finish_steps(&worker, "sessions", missing_identifier).await, 1);
+        assert_eq!(request_state(&mut client, &id).await, "open");
         for _ in 0..2 {
-            let (status, body) = decide(&mut client, &id, "supersede").await;
+            let (status, body) = post_action(&mut client, &id, "supersede").await;
             assert_eq!((status, &body["state"]), (200, &json!("closed")), "{body}");
             let step = &body["steps"][1];
             assert_eq!(step["outcome"], "retired", "{body}");
             assert_eq!(step["evidence"]["reason"], "filed-anew", "{body}");
         }
-        let nobody = uuid::Uuid::nil().to_string();
-        assert_eq!(decide(&mut client, &nobody, "supersede").await.0, 404);
+        let unknown_id = uuid::Uuid::nil().to_string();
+        assert_eq!(post_action(&mut client, &unknown_id, "supersede").await.0, 404);
     })
     .await;
 }
@@ -344,35 +344,35 @@ async fn what_can_never_be_carried_out_ends_once_the_person_was_filed_anew() {
 /// An omission is recorded in the request's evidence, and the request cannot be closed until the
 /// workflow accepts the omission.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proof() {
-    bounded(async {
-        let (bed, gateway, worker, mut client) = start().await;
+async fn omission_holds_request_and_is_reported_with_its_remedy() {
+    with_timeout(async {
+        let (fixture, gateway, worker, mut client) = start().await;
         let history = Finding::new(Severity::Omission, "trigger note fills it: list it");
         let history = history.with_object("audit.history");
-        let rules = bed.workflow().targets[0].rules_digest();
-        let told = worker
+        let rules = fixture.workflow().targets[0].rules_digest();
+        let reported = worker
             .report_findings("accounts", "here", Some(&rules), &[history])
             .await;
-        assert_eq!(told, Ok(true));
-        let id = client.file(None, &deletion("c-1")).await.id();
+        assert_eq!(reported, Ok(true));
+        let id = client.submit(None, &deletion_request("c-1")).await.id();
         for target in ["accounts", "sessions"] {
-            assert_eq!(finish(&worker, target, || done(true)).await, 1);
+            assert_eq!(finish_steps(&worker, target, || done_result(true)).await, 1);
         }
 
-        let read = client.get(&format!("/v1/requests/{id}")).await.body;
-        assert_eq!(read["state"], "in-review", "{read}");
-        assert_eq!(read["heldUp"]["reason"], "rules-leave-out");
-        let why = read["heldUp"]["detail"].as_str().unwrap();
+        let view = client.get(&format!("/v1/requests/{id}")).await.body;
+        assert_eq!(view["state"], "in-review", "{view}");
+        assert_eq!(view["heldUp"]["reason"], "rules-leave-out");
+        let detail = view["heldUp"]["detail"].as_str().unwrap();
         assert!(
-            why.contains("audit.history in target accounts")
-                && why.contains("spec.acceptedOmissions"),
-            "{why}"
+            detail.contains("audit.history in target accounts")
+                && detail.contains("spec.acceptedOmissions"),
+            "{detail}"
         );
-        assert_eq!(read["steps"][0]["omissions"][0]["about"], "audit.history");
-        let (status, body) = decide(&mut client, &id, "close").await;
+        assert_eq!(view["steps"][0]["omissions"][0]["about"], "audit.history");
+        let (status, body) = post_action(&mut client, &id, "close").await;
         assert_eq!(status, 409, "{body}");
-        assert!(body["detail"].as_str().unwrap().ends_with(why), "{body}");
-        until("the metrics count the held request", async || {
+        assert!(body["detail"].as_str().unwrap().ends_with(detail), "{body}");
+        wait_until("the metrics count the held request", async || {
             gateway.metric("rights_held_requests ").await == Some(1.0)
         })
         .await;
@@ -382,14 +382,14 @@ async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proo
         let accepted: Vec<AcceptedOmission> = serde_json::from_value(accepted).unwrap();
         worker.publish_accepted_omissions(1, &accepted).await.unwrap();
         assert_eq!(worker.resume_held_requests().await, Ok(1));
-        let read = client.get(&format!("/v1/requests/{id}")).await.body;
+        let view = client.get(&format!("/v1/requests/{id}")).await.body;
         assert_eq!(
-            (&read["state"], &read["heldUp"]),
+            (&view["state"], &view["heldUp"]),
             (&json!("closed"), &Value::Null)
         );
-        let named = json!([{"about": "audit.history", "accepted": {"reason": "NobodyInIt"}}]);
-        assert_eq!(read["steps"][0]["omissions"], named);
-        until("the metrics show no finding and no held request", async || {
+        let expected = json!([{"about": "audit.history", "accepted": {"reason": "NobodyInIt"}}]);
+        assert_eq!(view["steps"][0]["omissions"], expected);
+        wait_until("the metrics show no finding and no held request", async || {
             let findings = gateway.metric(r#"rights_rule_findings{sink="accounts"} "#);
             findings.await == Some(0.0)
                 && gateway.metric("rights_held_requests ").await == Some(0.0)
@@ -400,21 +400,21 @@ async fn what_the_rules_leave_out_is_told_with_what_to_do_and_stands_in_the_proo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workflow_that_is_being_deleted_lets_requests_end_and_takes_no_others() {
-    bounded(async {
-        let (bed, _gateway, _worker, mut client) = start().await;
-        let mut correction = deletion("c-1");
+async fn deleting_workflow_allows_closing_requests_but_rejects_new_ones() {
+    with_timeout(async {
+        let (fixture, _gateway, _worker, mut client) = start().await;
+        let mut correction = deletion_request("c-1");
         correction["kind"] = json!("correction");
-        let id = client.file(None, &correction).await.id();
+        let id = client.submit(None, &correction).await.id();
 
-        let closing = bed.gateway(&["--no-new-requests"]).await;
-        let mut client = closing.client("forms-token");
-        let one = client.post("/v1/requests", &deletion("c-2")).await;
-        let many = json!({"requests": [{"request": deletion("c-3")}]});
-        let many = client.post("/v1/requests/bulk", &many).await;
-        for refused in [one, many] {
-            assert_eq!(refused.status, 503, "{}", refused.body);
-            let kind = refused.body["type"].as_str().unwrap();
+        let draining = fixture.start_gateway(&["--no-new-requests"]).await;
+        let mut client = draining.client("forms-token");
+        let single = client.post("/v1/requests", &deletion_request("c-2")).await;
+        let bulk = json!({"requests": [{"request": deletion_request("c-3")}]});
+        let bulk = client.post("/v1/requests/bulk", &bulk).await;
+        for rejected in [single, bulk] {
+            assert_eq!(rejected.status, 503, "{}", rejected.body);
+            let kind = rejected.body["type"].as_str().unwrap();
             assert!(kind.ends_with("/workflow-deleted"), "{kind}");
         }
         let path = format!("/v1/requests/{id}/close");
@@ -430,16 +430,16 @@ async fn a_workflow_that_is_being_deleted_lets_requests_end_and_takes_no_others(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn somebody_who_cannot_be_verified_is_refused_with_the_reason() {
-    bounded(async {
-        let (_bed, _gateway, _worker, mut client) = start().await;
-        let mut unproven = deletion("c-1");
-        unproven["needsApproval"] = json!(true);
-        let id = client.file(None, &unproven).await.id();
+async fn refusal_of_unverifiable_subject_records_the_reason() {
+    with_timeout(async {
+        let (_fixture, _gateway, _worker, mut client) = start().await;
+        let mut unverified = deletion_request("c-1");
+        unverified["needsApproval"] = json!(true);
+        let id = client.submit(None, &unverified).await.id();
         let path = format!("/v1/requests/{id}/refuse");
-        let unclear = client.post(&path, &json!({"reason": "exempt"})).await;
+        let incomplete = client.post(&path, &json!({"reason": "exempt"})).await;
         assert_eq!(
-            (unclear.status, unclear.problem()),
+            (incomplete.status, incomplete.problem_type()),
             (422, "invalid-request")
         );
         for _ in 0..2 {
@@ -455,7 +455,7 @@ async fn somebody_who_cannot_be_verified_is_refused_with_the_reason() {
             assert_eq!(decision["outcome"], "refused");
             assert_eq!(decision["reason"], "not-verifiable");
         }
-        assert_eq!(decide(&mut client, &id, "approve").await.0, 409);
+        assert_eq!(post_action(&mut client, &id, "approve").await.0, 409);
     })
     .await;
 }

@@ -11,17 +11,17 @@ use serde_json::{Value, json};
 
 /// How the fake API server responds.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Answers {
+pub enum ApiServerMode {
     #[default]
-    Truly,
+    Healthy,
     /// Responds with status 500.
-    Refusing,
+    Failing,
     /// Never responds.
-    Silent,
+    Unresponsive,
 }
 
 #[derive(Default)]
-pub struct Fake {
+pub struct FakeApiServer {
     state: Mutex<State>,
 }
 
@@ -29,60 +29,60 @@ struct State {
     /// The user and audience of each token.
     tokens: BTreeMap<String, (String, String)>,
     /// The RBAC grants, as (user, namespace, workflow name, verb).
-    roles: BTreeSet<(String, String, String, String)>,
-    answers: Answers,
-    asked: usize,
+    grants: BTreeSet<(String, String, String, String)>,
+    mode: ApiServerMode,
+    request_count: usize,
 }
 
 impl Default for State {
     fn default() -> Self {
         let mut state = Self {
             tokens: BTreeMap::new(),
-            roles: BTreeSet::new(),
-            answers: Answers::default(),
-            asked: 0,
+            grants: BTreeSet::new(),
+            mode: ApiServerMode::default(),
+            request_count: 0,
         };
         for (token, user) in [("forms-token", "forms"), ("portal-token", "portal")] {
-            let of = (user.to_owned(), "domicile".to_owned());
-            state.tokens.insert(token.to_owned(), of);
+            let identity = (user.to_owned(), "domicile".to_owned());
+            state.tokens.insert(token.to_owned(), identity);
             for verb in ["create", "get", "list", "update"] {
-                let role = ["records", super::bed::WORKFLOW, verb].map(str::to_owned);
-                let [namespace, name, verb] = role;
-                state.roles.insert((user.to_owned(), namespace, name, verb));
+                let grant = ["records", super::bed::WORKFLOW, verb].map(str::to_owned);
+                let [namespace, name, verb] = grant;
+                state.grants.insert((user.to_owned(), namespace, name, verb));
             }
         }
         // A user with the same verbs, but in another namespace.
-        let of = ("stranger".to_owned(), "domicile".to_owned());
-        state.tokens.insert("stranger-token".to_owned(), of);
+        let identity = ("stranger".to_owned(), "domicile".to_owned());
+        state.tokens.insert("stranger-token".to_owned(), identity);
         for verb in ["create", "get", "list", "update"] {
-            let role = ["stranger", "elsewhere", super::bed::WORKFLOW, verb].map(str::to_owned);
-            let [user, namespace, name, verb] = role;
-            state.roles.insert((user, namespace, name, verb));
+            let grant = ["stranger", "elsewhere", super::bed::WORKFLOW, verb].map(str::to_owned);
+            let [user, namespace, name, verb] = grant;
+            state.grants.insert((user, namespace, name, verb));
         }
         // A read-only user.
-        let of = ("reader".to_owned(), "domicile".to_owned());
-        state.tokens.insert("reader-token".to_owned(), of);
-        let role = ["reader", "records", super::bed::WORKFLOW, "get"].map(str::to_owned);
-        let [user, namespace, name, verb] = role;
-        state.roles.insert((user, namespace, name, verb));
+        let identity = ("reader".to_owned(), "domicile".to_owned());
+        state.tokens.insert("reader-token".to_owned(), identity);
+        let grant = ["reader", "records", super::bed::WORKFLOW, "get"].map(str::to_owned);
+        let [user, namespace, name, verb] = grant;
+        state.grants.insert((user, namespace, name, verb));
         // A user who may read requests and download exports.
-        let of = ("officer".to_owned(), "domicile".to_owned());
-        state.tokens.insert("officer-token".to_owned(), of);
+        let identity = ("officer".to_owned(), "domicile".to_owned());
+        state.tokens.insert("officer-token".to_owned(), identity);
         for verb in ["get", "fetch"] {
-            let role = ["officer", "records", super::bed::WORKFLOW, verb].map(str::to_owned);
-            let [user, namespace, name, verb] = role;
-            state.roles.insert((user, namespace, name, verb));
+            let grant = ["officer", "records", super::bed::WORKFLOW, verb].map(str::to_owned);
+            let [user, namespace, name, verb] = grant;
+            state.grants.insert((user, namespace, name, verb));
         }
         // A token whose audience is the API server instead of the gateway.
-        let of = ("forms".to_owned(), "kubernetes".to_owned());
-        state.tokens.insert("api-server-token".to_owned(), of);
+        let identity = ("forms".to_owned(), "kubernetes".to_owned());
+        state.tokens.insert("api-server-token".to_owned(), identity);
         state
     }
 }
 
-impl Fake {
-    pub fn answers(&self, answers: Answers) {
-        self.state.lock().unwrap().answers = answers;
+impl FakeApiServer {
+    pub fn set_mode(&self, mode: ApiServerMode) {
+        self.state.lock().unwrap().mode = mode;
     }
 
     /// Grants verbs on the workflow's requests to a user whose token is `USER-token`.
@@ -93,7 +93,7 @@ impl Fake {
             (user.to_owned(), "domicile".to_owned()),
         );
         for verb in verbs {
-            state.roles.insert(
+            state.grants.insert(
                 [user, "records", super::bed::WORKFLOW, verb]
                     .map(str::to_owned)
                     .into(),
@@ -101,8 +101,8 @@ impl Fake {
         }
     }
 
-    pub fn asked(&self) -> usize {
-        self.state.lock().unwrap().asked
+    pub fn request_count(&self) -> usize {
+        self.state.lock().unwrap().request_count
     }
 
     pub fn client(self: &Arc<Self>) -> kube::Client {
@@ -110,7 +110,7 @@ impl Fake {
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let fake = shared.clone();
             async move {
-                if fake.state.lock().unwrap().answers == Answers::Silent {
+                if fake.state.lock().unwrap().mode == ApiServerMode::Unresponsive {
                     std::future::pending::<()>().await;
                 }
                 let (parts, body) = request.into_parts();
@@ -118,51 +118,51 @@ impl Fake {
                     .await
                     .unwrap();
                 let body = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
-                Ok::<_, std::convert::Infallible>(fake.answer(parts.uri.path(), body))
+                Ok::<_, std::convert::Infallible>(fake.handle_request(parts.uri.path(), body))
             }
         });
         kube::Client::new(service, "records")
     }
 
-    fn answer(&self, path: &str, mut body: Value) -> Response {
+    fn handle_request(&self, path: &str, mut body: Value) -> Response {
         let mut state = self.state.lock().unwrap();
-        state.asked += 1;
-        let refuse = |code: u16| {
+        state.request_count += 1;
+        let error_response = |code: u16| {
             let status = json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code,
                 "reason": "InternalError", "message": "no"});
             (StatusCode::from_u16(code).unwrap(), axum::Json(status)).into_response()
         };
-        if state.answers == Answers::Refusing {
-            return refuse(500);
+        if state.mode == ApiServerMode::Failing {
+            return error_response(500);
         }
         let spec = body["spec"].clone();
         let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
         body["status"] = match path {
             "/apis/authentication.k8s.io/v1/tokenreviews" => {
-                let wanted: Vec<String> = spec["audiences"]
+                let requested: Vec<String> = spec["audiences"]
                     .as_array()
                     .map(|a| a.iter().map(text).collect())
                     .unwrap_or_default();
                 match state.tokens.get(&text(&spec["token"])) {
-                    Some((user, audience)) if wanted.contains(audience) => json!({
+                    Some((user, audience)) if requested.contains(audience) => json!({
                         "authenticated": true, "audiences": [audience],
                         "user": {"username": user, "groups": ["system:authenticated"]}}),
                     _ => json!({"authenticated": false, "error": "unknown"}),
                 }
             }
             "/apis/authorization.k8s.io/v1/subjectaccessreviews" => {
-                let of = &spec["resourceAttributes"];
-                let what = [&of["group"], &of["resource"], &of["subresource"]].map(text);
-                assert_eq!(what, ["domicile.dev", "rightsworkflows", "requests"]);
-                let wanted = (
+                let attributes = &spec["resourceAttributes"];
+                let resource = [&attributes["group"], &attributes["resource"], &attributes["subresource"]].map(text);
+                assert_eq!(resource, ["domicile.dev", "rightsworkflows", "requests"]);
+                let requested = (
                     text(&spec["user"]),
-                    text(&of["namespace"]),
-                    text(&of["name"]),
-                    text(&of["verb"]),
+                    text(&attributes["namespace"]),
+                    text(&attributes["name"]),
+                    text(&attributes["verb"]),
                 );
-                json!({"allowed": state.roles.contains(&wanted)})
+                json!({"allowed": state.grants.contains(&requested)})
             }
-            _ => return refuse(404),
+            _ => return error_response(404),
         };
         (StatusCode::CREATED, axum::Json(body)).into_response()
     }

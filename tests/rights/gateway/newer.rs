@@ -3,21 +3,21 @@
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::bed::Bed;
-use super::canary;
-use crate::bounded;
+use super::bed::GatewayFixture;
+use super::canary_request;
+use crate::with_timeout;
 
 /// The request can be read, listed and withdrawn. Only an extension fails, because the regime's
 /// rules for it are unknown.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_under_a_law_of_tomorrow() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = bed.gateway(&[]).await;
+async fn serves_request_with_unknown_regime() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
         let mut client = gateway.client("forms-token");
-        let path = format!("/v1/requests/{}", client.file(None, &canary(1)).await.id());
-        let newer = "UPDATE ledger.request SET regimes = '{xx-new,eu-gdpr}'";
-        let changed = bed.superuser().await.execute(newer, &[]).await.unwrap();
+        let path = format!("/v1/requests/{}", client.submit(None, &canary_request(1)).await.id());
+        let sql = "UPDATE ledger.request SET regimes = '{xx-new,eu-gdpr}'";
+        let changed = fixture.superuser().await.execute(sql, &[]).await.unwrap();
         assert_eq!(changed, 1);
         let regimes = json!(["xx-new", "eu-gdpr"]);
         assert_eq!(client.get(&path).await.body["regimes"], regimes);
@@ -25,7 +25,7 @@ async fn a_request_under_a_law_of_tomorrow() {
         assert_eq!(list.body["items"][0]["regimes"], regimes, "{list:?}");
         let notice = json!({"noticeSentAt": Timestamp::now(), "reason": "complexity"});
         let extended = client.post(&format!("{path}/extend"), &notice).await;
-        assert_eq!(extended.problem(), "no-extension");
+        assert_eq!(extended.problem_type(), "no-extension");
         assert!(extended.text.contains("xx-new"), "{extended:?}");
         let withdrawn = client.post(&format!("{path}/withdraw"), &json!(null)).await;
         assert_eq!(withdrawn.body["state"], "withdrawn", "{withdrawn:?}");

@@ -7,71 +7,71 @@ use domicile::cli::file::filing::AWAITING_APPROVAL;
 use domicile::table::settings::{WorkflowContext, ImportSettings};
 use domicile::table::parse_spreadsheet;
 
-use super::bed::Gateway;
+use super::bed::RunningGateway;
 use super::*;
 
 const CLERK_VERBS: [&str; 5] = ["list", "get", "create", "update", "identify"];
 
 /// Starts a gateway that requires two-person approval for the kinds in `second_person`, with the
 /// users `clerk`, `ada` and `ben`. The last two are leads.
-async fn start_gateway(bed: &Bed, second_person: &[RequestKind]) -> Gateway {
+async fn start_gateway(fixture: &GatewayFixture, second_person: &[RequestKind]) -> RunningGateway {
     for user in ["clerk", "ada", "ben"] {
-        bed.kube.grant(user, &CLERK_VERBS);
+        fixture.kube.grant(user, &CLERK_VERBS);
     }
     for lead in ["ada", "ben"] {
-        bed.kube.grant(lead, &["approve", "fetch"]);
+        fixture.kube.grant(lead, &["approve", "fetch"]);
     }
-    let mut workflow = bed.workflow();
+    let mut workflow = fixture.workflow();
     workflow.second_person = second_person.to_vec();
     workflow.has_desk = true;
     let config = serde_json::to_vec(&workflow).unwrap();
-    std::fs::write(bed.dir.path().join("workflow.json"), config).unwrap();
-    bed.gateway(&[]).await
+    std::fs::write(fixture.dir.path().join("workflow.json"), config).unwrap();
+    fixture.start_gateway(&[]).await
 }
 
-async fn submit(gateway: &Gateway, user: &str, body: &Value) -> Answer {
+async fn submit(gateway: &RunningGateway, user: &str, body: &Value) -> GatewayResponse {
     let response = gateway
         .client(&format!("{user}-token"))
-        .file(None, body)
+        .submit(None, body)
         .await;
     assert_eq!(response.status, 201, "{response:?}");
     response
 }
 
 /// Posts an action. `Value::Null` sends no body.
-async fn act(gateway: &Gateway, user: &str, id: &str, action: &str, body: &Value) -> Answer {
+async fn post_action(gateway: &RunningGateway, user: &str, id: &str, action: &str, body: &Value) -> GatewayResponse {
     let mut client = gateway.client(&format!("{user}-token"));
     let path = format!("/v1/requests/{id}/{action}");
     if body.is_null() {
         return client
-            .ask(Request::post(path).body(Body::empty()).unwrap())
+            .send(Request::post(path).body(Body::empty()).unwrap())
             .await;
     }
     client.post(&path, body).await
 }
 
 /// The audit entries of a request, as `ACTION USER`.
-async fn audit_log(bed: &Bed, id: &str) -> Vec<String> {
+async fn audit_log(fixture: &GatewayFixture, id: &str) -> Vec<String> {
     let query = "SELECT concat_ws(' ', entry::jsonb ->> 'act', entry::jsonb ->> 'by') FROM ledger.record \
                  WHERE request::text = $1 ORDER BY id";
-    let rows = bed.superuser().await.query(query, &[&id]).await.unwrap();
+    let rows = fixture.superuser().await.query(query, &[&id]).await.unwrap();
     rows.iter().map(|row| row.get(0)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = start_gateway(&bed, &[RequestKind::Deletion]).await;
-        let workflow = bed.workflow();
-        let needs = workflow
+async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = start_gateway(&fixture, &[RequestKind::Deletion]).await;
+        let workflow = fixture.workflow();
+        let requirements = workflow
             .targets
             .iter()
             .map(|t| (t.name.clone(), t.system.requirements()));
         let facts = WorkflowContext {
             identifiers: workflow.identifiers.clone(),
             regimes: workflow.regimes.clone(),
-            requirements: needs.collect(),
+            requirements: requirements.collect(),
             max_age_days: 90,
             now: Timestamp::now(),
         };
@@ -80,40 +80,40 @@ async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
             "Customer ID,Email,Request,Received\nc-30,person30@example.com,deletion,{received}\n"
         );
         let sheet = parse_spreadsheet(csv.as_bytes(), &ImportSettings::default(), &facts).unwrap();
-        let first = table::file(&sheet, gateway.client("clerk-token"), &facts, false).await;
+        let first = table::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
         let outcome = first.outcomes.values().next().unwrap();
         assert_eq!(
             (&*outcome.result, &*outcome.reason),
             ("filed", AWAITING_APPROVAL)
         );
-        let again = table::file(&sheet, gateway.client("clerk-token"), &facts, false).await;
+        let repeated = table::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
         assert_eq!(
-            again.outcomes.values().next().unwrap().result,
+            repeated.outcomes.values().next().unwrap().result,
             "filed before"
         );
         let id = &outcome.reference;
 
-        let denied = act(&gateway, "clerk", id, "approve", &Value::Null).await;
-        assert_eq!((denied.status, denied.problem()), (403, "forbidden"));
+        let denied = post_action(&gateway, "clerk", id, "approve", &Value::Null).await;
+        assert_eq!((denied.status, denied.problem_type()), (403, "forbidden"));
         assert!(
             denied.text.contains("needs the RBAC verb `approve`"),
             "{denied:?}"
         );
-        let (worker, lease) = (bed.worker(), Duration::from_secs(60));
-        let claim = async || {
+        let (worker, lease) = (fixture.worker(), Duration::from_secs(60));
+        let claim_count = async || {
             worker
                 .claim_erasures("accounts", "here", "w", 9, lease)
                 .await
                 .unwrap()
                 .len()
         };
-        assert_eq!(claim().await, 0);
+        assert_eq!(claim_count().await, 0);
 
-        let approved = act(&gateway, "ada", id, "approve", &Value::Null).await;
+        let approved = post_action(&gateway, "ada", id, "approve", &Value::Null).await;
         assert_eq!(approved.body["state"], "open", "{approved:?}");
-        assert_eq!(claim().await, 1);
+        assert_eq!(claim_count().await, 1);
         assert_eq!(
-            audit_log(&bed, id).await,
+            audit_log(&fixture, id).await,
             ["file user/clerk", "approve user/ada"]
         );
     })
@@ -121,34 +121,34 @@ async fn a_clerks_spreadsheet_is_audited_and_waits_for_a_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_two_person_rule_binds_staff_and_not_service_integrations() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let before_rule = start_gateway(&bed, &[]).await;
+async fn two_person_rule_applies_to_staff_but_not_to_integrations() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let before_rule = start_gateway(&fixture, &[]).await;
         let earlier = before_rule
             .client("ada-token")
-            .file(Some("k"), &deletion("c-0"))
+            .submit(Some("k"), &deletion_request("c-0"))
             .await;
         assert_eq!(earlier.body["state"], "open");
-        let gateway = start_gateway(&bed, &[RequestKind::Deletion, RequestKind::OptOut]).await;
+        let gateway = start_gateway(&fixture, &[RequestKind::Deletion, RequestKind::OptOut]).await;
         let retried = gateway
             .client("ada-token")
-            .file(Some("k"), &deletion("c-0"))
+            .submit(Some("k"), &deletion_request("c-0"))
             .await;
         assert_eq!((retried.status, retried.id()), (200, earlier.id()));
 
         for needs_approval in [false, true] {
-            let mut body = deletion("c-1");
+            let mut body = deletion_request("c-1");
             body["needsApproval"] = json!(needs_approval);
             let submitted = submit(&gateway, "ada", &body).await;
             assert_eq!(submitted.body["state"], "awaiting-approval");
             let id = submitted.id();
-            let own = act(&gateway, "ada", &id, "approve", &Value::Null).await;
-            assert_eq!((own.status, own.problem()), (409, "wrong-state"));
-            let other = act(&gateway, "ben", &id, "approve", &Value::Null).await;
-            assert_eq!(other.body["state"], "open");
+            let self_approval = post_action(&gateway, "ada", &id, "approve", &Value::Null).await;
+            assert_eq!((self_approval.status, self_approval.problem_type()), (409, "wrong-state"));
+            let second_approval = post_action(&gateway, "ben", &id, "approve", &Value::Null).await;
+            assert_eq!(second_approval.body["state"], "open");
             assert_eq!(
-                audit_log(&bed, &id).await,
+                audit_log(&fixture, &id).await,
                 ["file user/ada", "approve user/ben"]
             );
         }
@@ -157,31 +157,31 @@ async fn the_two_person_rule_binds_staff_and_not_service_integrations() {
         let opt_out = json!({"kind": "opt-out", "identifiers": {"customerId": "c-2"}});
         let opt_out = submit(&gateway, "clerk", &opt_out).await;
         assert_eq!(opt_out.body["state"], "in-review");
-        assert_eq!(audit_log(&bed, &opt_out.id()).await, ["file user/clerk"]);
+        assert_eq!(audit_log(&fixture, &opt_out.id()).await, ["file user/clerk"]);
 
         // The rule does not list access requests, so the submitter may approve after verifying the identity.
         let access =
             json!({"kind": "access", "identifiers": {"customerId": "c-3"}, "needsApproval": true});
         for user in ["ada", "forms"] {
             let id = submit(&gateway, user, &access).await.id();
-            let own = act(&gateway, user, &id, "approve", &Value::Null).await;
-            assert_eq!(own.body["state"], "open", "{own:?}");
+            let self_approval = post_action(&gateway, user, &id, "approve", &Value::Null).await;
+            assert_eq!(self_approval.body["state"], "open", "{self_approval:?}");
         }
 
-        let service = submit(&gateway, "forms", &deletion("c-4")).await;
+        let service = submit(&gateway, "forms", &deletion_request("c-4")).await;
         assert_eq!(service.body["state"], "open");
-        assert_eq!(audit_log(&bed, &service.id()).await, [""; 0]);
+        assert_eq!(audit_log(&fixture, &service.id()).await, [""; 0]);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn staff_need_the_desks_verbs_to_refuse_and_to_deliver() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = start_gateway(&bed, &[]).await;
-        let worker = bed.worker();
-        worker.publish_targets(1, &bed.workflow().targets).await.unwrap();
+async fn staff_need_desk_verbs_to_refuse_and_to_deliver() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = start_gateway(&fixture, &[]).await;
+        let worker = fixture.worker();
+        worker.publish_targets(1, &fixture.workflow().targets).await.unwrap();
         for (kind, action, body, verb) in [
             ("deletion", "refuse", json!({"reason": "other"}), "approve"),
             (
@@ -196,9 +196,9 @@ async fn staff_need_the_desks_verbs_to_refuse_and_to_deliver() {
                 let request = json!({"kind": kind, "identifiers": {"customerId": "c-1"}});
                 let id = submit(&gateway, "forms", &request).await.id();
                 if kind == "access" {
-                    copies::export(&bed, &worker, b"photo").await;
+                    copies::run_export(&fixture, &worker, b"photo").await;
                 }
-                let denied = act(&gateway, "clerk", &id, action, &body).await;
+                let denied = post_action(&gateway, "clerk", &id, action, &body).await;
                 assert_eq!(denied.status, 403, "{kind}: {denied:?}");
                 assert!(
                     denied
@@ -206,10 +206,10 @@ async fn staff_need_the_desks_verbs_to_refuse_and_to_deliver() {
                         .contains(&format!("needs the RBAC verb `{verb}`")),
                     "{denied:?}"
                 );
-                let done = act(&gateway, permitted, &id, action, &body).await;
-                assert_eq!(done.status, 200, "{kind}: {done:?}");
+                let allowed = post_action(&gateway, permitted, &id, action, &body).await;
+                assert_eq!(allowed.status, 200, "{kind}: {allowed:?}");
                 assert_eq!(
-                    audit_log(&bed, &id).await,
+                    audit_log(&fixture, &id).await,
                     [format!("{action} user/{permitted}")]
                 );
             }
@@ -220,21 +220,21 @@ async fn staff_need_the_desks_verbs_to_refuse_and_to_deliver() {
 
 /// No worker runs here, so only the gateway can enable response tracking.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_contact_is_kept_until_an_integration_records_the_response() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = start_gateway(&bed, &[]).await;
-        let root = bed.superuser().await;
+async fn contact_is_kept_until_integration_records_response() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = start_gateway(&fixture, &[]).await;
+        let superuser = fixture.superuser().await;
         let contacts_and_responses = async || -> (i64, i64) {
             let sql = "SELECT (SELECT count(*) FROM ledger.contact), count(responded_at) FROM ledger.closed";
-            let row = root.query_one(sql, &[]).await.unwrap();
+            let row = superuser.query_one(sql, &[]).await.unwrap();
             (row.get(0), row.get(1))
         };
-        let id = submit(&gateway, "forms", &deletion("c-1")).await.id();
-        let respond = async || act(&gateway, "forms", &id, "responded", &json!(null)).await;
+        let id = submit(&gateway, "forms", &deletion_request("c-1")).await.id();
+        let respond = async || post_action(&gateway, "forms", &id, "responded", &json!(null)).await;
         assert_eq!(respond().await.status, 409);
 
-        let refused = act(&gateway, "forms", &id, "refuse", &json!({"reason": "other"})).await;
+        let refused = post_action(&gateway, "forms", &id, "refuse", &json!({"reason": "other"})).await;
         assert_eq!(refused.status, 200, "{refused:?}");
         assert_eq!(contacts_and_responses().await, (1, 0));
         for _ in 0..2 {

@@ -13,75 +13,75 @@ use super::*;
 
 /// Submits a spreadsheet as the CLI does, but through the test client. With `drop_first_response`,
 /// the first response is lost after the gateway has processed the call.
-pub(super) async fn file(
-    table: &ParsedSpreadsheet,
-    client: client::Client,
+pub(super) async fn submit_spreadsheet(
+    sheet: &ParsedSpreadsheet,
+    client: client::GatewayClient,
     facts: &WorkflowContext,
-    answers_get_lost: bool,
+    drop_first_response: bool,
 ) -> filing::SubmissionReport {
     let client = Mutex::new(client);
-    let lost = AtomicBool::new(!answers_get_lost);
+    let deliver_response = AtomicBool::new(!drop_first_response);
     let send = async |body: &Value| {
-        let answer = client.lock().await.post("/v1/requests/bulk", body).await;
-        anyhow::ensure!(lost.swap(true, Ordering::Relaxed), "the connection broke");
+        let response = client.lock().await.post("/v1/requests/bulk", body).await;
+        anyhow::ensure!(deliver_response.swap(true, Ordering::Relaxed), "the connection broke");
         Ok(GatewayResponse {
-            status: answer.status,
+            status: response.status,
             retry_after: None,
-            body: answer.body,
+            body: response.body,
         })
     };
-    let terms = SubmitOptions {
+    let options = SubmitOptions {
         channel: "operator",
         laws: &facts.regimes,
     };
-    filing::submit_all(&table.requests(), &terms, send, &CancellationToken::new()).await
+    filing::submit_all(&sheet.requests(), &options, send, &CancellationToken::new()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_table_is_filed_once_however_often_it_is_sent() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let gateway = bed.gateway(&[]).await;
-        let workflow = bed.workflow();
+async fn repeated_spreadsheet_import_creates_no_duplicates() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let gateway = fixture.start_gateway(&[]).await;
+        let workflow = fixture.workflow();
         let now = Timestamp::now();
-        let needs = workflow.targets.iter().map(|t| (t.name.clone(), t.system.requirements()));
+        let requirements = workflow.targets.iter().map(|t| (t.name.clone(), t.system.requirements()));
         let facts = WorkflowContext {
             identifiers: workflow.identifiers.clone(),
             regimes: workflow.regimes.clone(),
-            requirements: needs.collect(),
+            requirements: requirements.collect(),
             max_age_days: 90,
             now,
         };
         let today = now.strftime("%d.%m.%Y");
         // More rows than one bulk call accepts, with one data subject listed twice.
-        let people = (0..1200).map(|n| format!("{CANARY}-{n};{n}@{CANARY}.example;Löschung;{today}\n"));
-        let text = format!("Liste\n\nKundennummer;E-Mail;Art;Eingang\n{}{CANARY}-0;0@{CANARY}.example;löschen;{today}\n;nobody;;\n", people.collect::<String>());
-        let read = |text: &str| parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &facts).unwrap();
-        let table = read(&text);
-        assert!(table.ambiguities.is_empty(), "{:?}", table.ambiguities);
+        let rows = (0..1200).map(|n| format!("{CANARY}-{n};{n}@{CANARY}.example;Löschung;{today}\n"));
+        let text = format!("Liste\n\nKundennummer;E-Mail;Art;Eingang\n{}{CANARY}-0;0@{CANARY}.example;löschen;{today}\n;nobody;;\n", rows.collect::<String>());
+        let parse = |text: &str| parse_spreadsheet(text.as_bytes(), &ImportSettings::default(), &facts).unwrap();
+        let sheet = parse(&text);
+        assert!(sheet.ambiguities.is_empty(), "{:?}", sheet.ambiguities);
 
-        let first = file(&table, gateway.client("forms-token"), &facts, true).await;
+        let first = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, true).await;
         assert_eq!(first.stopped, None);
-        assert_eq!(count(&bed).await, 1200);
-        let outcomes = results::outcomes_by_row(&table, &first.outcomes, "");
+        assert_eq!(count_open_requests(&fixture).await, 1200);
+        let outcomes = results::outcomes_by_row(&sheet, &first.outcomes, "");
         assert_eq!(outcomes[&1204].result, "same as row 4");
         assert_eq!(outcomes[&1204].reference, outcomes[&4].reference);
         assert_eq!(outcomes[&1205].result, "not filed");
 
         // A second spreadsheet with the columns in another order, one known data subject and one
         // new one.
-        let more = format!("E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n");
-        let table = read(&more);
-        let again = file(&table, gateway.client("forms-token"), &facts, false).await;
-        let results: Vec<&str> = again.outcomes.values().map(|o| o.result.as_str()).collect();
+        let second_text = format!("E-Mail;Kundennummer;Art;Eingang\nx@{CANARY}.example;{CANARY}-x;Löschung;{today}\n5@{CANARY}.example;{CANARY}-5;Löschung;{today}\n");
+        let sheet = parse(&second_text);
+        let second = submit_spreadsheet(&sheet, gateway.client("forms-token"), &facts, false).await;
+        let results: Vec<&str> = second.outcomes.values().map(|o| o.result.as_str()).collect();
         assert_eq!(results, ["filed", "filed before"]);
-        assert_eq!(again.outcomes[&(3, PrivacyRequestKind::Deletion)].reference, outcomes[&9].reference);
-        assert_eq!(count(&bed).await, 1201);
+        assert_eq!(second.outcomes[&(3, PrivacyRequestKind::Deletion)].reference, outcomes[&9].reference);
+        assert_eq!(count_open_requests(&fixture).await, 1201);
 
-        let id = &again.outcomes[&(2, PrivacyRequestKind::Deletion)].reference;
+        let id = &second.outcomes[&(2, PrivacyRequestKind::Deletion)].reference;
         let request = gateway.client("forms-token").get(&format!("/v1/requests/{id}")).await;
         assert_eq!((&request.body["kind"], &request.body["channel"]), (&json!("deletion"), &json!("operator")));
-        assert_no_leak(&bed);
+        assert_no_leak(&fixture);
     })
     .await;
 }

@@ -10,26 +10,26 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::bed::*;
-use super::desk::{Desk, both};
-use crate::bounded;
+use super::desk::{LedgerFixture, two_targets};
+use crate::with_timeout;
 
 /// Returns a request's audit entries in the order in which they were written.
-async fn record(desk: &Desk, about: Uuid) -> Vec<Value> {
+async fn audit_entries(fixture: &LedgerFixture, request_id: Uuid) -> Vec<Value> {
     let sql = "SELECT entry FROM ledger.record WHERE request = $1 ORDER BY id";
-    let rows = desk.root.query(sql, &[&about]).await.unwrap();
+    let rows = fixture.superuser.query(sql, &[&request_id]).await.unwrap();
     rows.iter()
         .map(|row| serde_json::from_str(row.get(0)).unwrap())
         .collect()
 }
 
-fn unproven() -> Submission {
+fn unverified_deletion() -> Submission {
     Submission {
         needs_approval: true,
-        ..filing("zanzibar.canary@mail.example")
+        ..new_deletion("zanzibar.canary@mail.example")
     }
 }
 
-fn refused(reason: RefusalReason) -> RequestAction {
+fn refuse_action(reason: RefusalReason) -> RequestAction {
     RequestAction::Refuse(Refusal {
         reason,
         section: None,
@@ -37,37 +37,37 @@ fn refused(reason: RefusalReason) -> RequestAction {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_done_is_in_the_record_once_and_what_failed_is_not() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let id = desk.file(&unproven(), &both()).await;
+async fn audits_each_applied_action_once_and_no_failed_action() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
         let to = now() + std::time::Duration::from_secs(90 * 86_400);
         let extend = |reason: &str| RequestAction::Extend {
             to,
             reason: reason.to_owned(),
         };
-        let act = async |act| desk.gateway.apply_action(id, "user/ben", &act).await;
+        let action = async |action| fixture.gateway.apply_action(id, "user/ben", &action).await;
         assert_eq!(
-            act(extend("Mrs. Miller asked")).await,
+            action(extend("Mrs. Miller asked")).await,
             Err(LedgerError::Rejected("23514".to_owned()))
         );
-        for changed in [ActionOutcome::Applied, ActionOutcome::AlreadyApplied] {
-            assert_eq!(act(RequestAction::Approve).await, Ok(changed));
-            assert_eq!(act(extend("complexity")).await, Ok(changed));
+        for outcome in [ActionOutcome::Applied, ActionOutcome::AlreadyApplied] {
+            assert_eq!(action(RequestAction::Approve).await, Ok(outcome));
+            assert_eq!(action(extend("complexity")).await, Ok(outcome));
         }
         // A gateway of an earlier release does not pass the user.
-        let old = format!("SELECT gateway.withdraw('{id}')");
-        desk.root.batch_execute(&old).await.unwrap();
-        assert_eq!(act(RequestAction::Retry).await, Ok(ActionOutcome::TooLate));
+        let legacy_call = format!("SELECT gateway.withdraw('{id}')");
+        fixture.superuser.batch_execute(&legacy_call).await.unwrap();
+        assert_eq!(action(RequestAction::Retry).await, Ok(ActionOutcome::TooLate));
 
-        let entries = record(&desk, id).await;
-        let acts: Vec<_> = entries.iter().map(|e| (&e["act"], &e["by"])).collect();
+        let entries = audit_entries(&fixture, id).await;
+        let actions: Vec<_> = entries.iter().map(|e| (&e["act"], &e["by"])).collect();
         let expected = [
             (json!("approve"), json!("user/ben")),
             (json!("extend"), json!("user/ben")),
             (json!("withdraw"), Value::Null),
         ];
-        assert_eq!(acts, expected.each_ref().map(|(act, by)| (act, by)));
+        assert_eq!(actions, expected.each_ref().map(|(action, by)| (action, by)));
         assert_eq!(entries[1]["details"]["reason"], "complexity");
         assert_eq!(entries[0]["request"], id.to_string());
         assert!(!format!("{entries:?}").contains("canary"));
@@ -76,73 +76,73 @@ async fn what_was_done_is_in_the_record_once_and_what_failed_is_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_who_act_at_once_one_is_told_of_the_other() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let console = desk.bed.ledger("w", Role::Desk);
-        let shown = RequestVersion {
+async fn concurrent_action_conflicts_and_names_the_other_user() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let console = fixture.postgres.ledger("w", Role::Desk);
+        let version = RequestVersion {
             state: RequestState::AwaitingApproval,
             last_entry_id: 0,
         };
         for _ in 0..20 {
-            let id = desk.file(&unproven(), &both()).await;
-            let refuse = refused(RefusalReason::NotThePerson);
+            let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
+            let refuse = refuse_action(RefusalReason::NotThePerson);
             let (ada, ben) = tokio::join!(
-                console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, shown),
-                console.apply_action_if_unchanged(id, "ben", &refuse, shown),
+                console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version),
+                console.apply_action_if_unchanged(id, "ben", &refuse, version),
             );
-            let (first, second) = match (ada.unwrap(), ben.unwrap()) {
+            let (winner, conflict) = match (ada.unwrap(), ben.unwrap()) {
                 (ConditionalOutcome::Attempted(ActionOutcome::Applied), ConditionalOutcome::Conflict(Some(by))) => ("ada", by),
                 (ConditionalOutcome::Conflict(Some(by)), ConditionalOutcome::Attempted(ActionOutcome::Applied)) => ("ben", by),
                 other => panic!("{other:?}"),
             };
-            assert_eq!(second.by.as_deref(), Some(first));
-            assert_eq!(record(&desk, id).await.len(), 1);
+            assert_eq!(conflict.by.as_deref(), Some(winner));
+            assert_eq!(audit_entries(&fixture, id).await.len(), 1);
         }
         // A double click, or a retry after a lost response, is applied once.
-        let id = desk.file(&unproven(), &both()).await;
-        let press = || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, shown);
-        let pressed = tokio::join!(press(), press(), press());
-        let yes = || Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied));
-        assert_eq!(pressed, (yes(), yes(), yes()));
-        assert_eq!(record(&desk, id).await.len(), 1);
+        let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
+        let approve = || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version);
+        let outcomes = tokio::join!(approve(), approve(), approve());
+        let applied = || Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied));
+        assert_eq!(outcomes, (applied(), applied(), applied()));
+        assert_eq!(audit_entries(&fixture, id).await.len(), 1);
         // If workers changed the state in the meantime, the conflict names no user.
-        let shown = RequestVersion {
+        let version = RequestVersion {
             state: RequestState::Open,
             last_entry_id: i64::MAX,
         };
-        desk.finish("a", Some(false)).await;
-        desk.finish("b", Some(false)).await;
-        let late = console.apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, shown).await;
+        fixture.finish_steps("a", Some(false)).await;
+        fixture.finish_steps("b", Some(false)).await;
+        let late = console.apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, version).await;
         assert_eq!(late, Ok(ConditionalOutcome::Conflict(None)));
-        let nobody = console
-            .apply_action_if_unchanged(Uuid::nil(), "ada", &RequestAction::Retry, shown)
+        let unknown = console
+            .apply_action_if_unchanged(Uuid::nil(), "ada", &RequestAction::Retry, version)
             .await;
-        assert_eq!(nobody, Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)));
+        assert_eq!(unknown, Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
+async fn refusal_closes_request_with_reason_unless_data_was_erased() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
         let refuse = async |id| {
-            let act = RequestAction::Refuse(Refusal {
+            let action = RequestAction::Refuse(Refusal {
                 reason: RefusalReason::Exempt,
                 section: Some("Art. 17(3)(b)".to_owned()),
             });
-            desk.gateway.apply_action(id, "ben", &act).await
+            fixture.gateway.apply_action(id, "ben", &action).await
         };
         for (kind, state) in [
             (PrivacyRequestKind::Deletion, RequestState::Withdrawn),
             (PrivacyRequestKind::Correction, RequestState::Closed),
         ] {
-            let filing = Submission { kind, ..unproven() };
-            let id = desk.file(&filing, &both()).await;
+            let submission = Submission { kind, ..unverified_deletion() };
+            let id = fixture.submit(&submission, &two_targets()).await;
             assert_eq!(refuse(id).await, Ok(ActionOutcome::Applied));
             assert_eq!(refuse(id).await, Ok(ActionOutcome::AlreadyApplied));
-            let view = desk.read(id).await;
+            let view = fixture.get_request(id).await;
             let decision = view.decision.unwrap();
             assert_eq!(view.state, state);
             assert_eq!(
@@ -151,15 +151,15 @@ async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
             );
             // A refusal is not a withdrawal by the data subject, even where both lead to the same
             // state.
-            let withdrawn = desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await;
+            let withdrawn = fixture.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await;
             assert_eq!(withdrawn, Ok(ActionOutcome::TooLate));
         }
-        let begun = desk.file(&filing("a@mail.example"), &both()).await;
-        desk.finish("a", Some(true)).await;
-        assert_eq!(refuse(begun).await, Ok(ActionOutcome::TooLate));
-        assert_eq!(record(&desk, begun).await, Vec::<Value>::new());
-        let row = desk
-            .root
+        let partly_erased = fixture.submit(&new_deletion("a@mail.example"), &two_targets()).await;
+        fixture.finish_steps("a", Some(true)).await;
+        assert_eq!(refuse(partly_erased).await, Ok(ActionOutcome::TooLate));
+        assert_eq!(audit_entries(&fixture, partly_erased).await, Vec::<Value>::new());
+        let row = fixture
+            .superuser
             .query_one("SELECT count(*) FROM ledger.erased", &[]);
         assert_eq!(row.await.unwrap().get::<_, i64>(0), 0);
     })
@@ -167,33 +167,33 @@ async fn a_refused_request_ends_with_its_reason_unless_somebody_was_erased() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_record_is_kept_as_long_as_requests_are() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let (open, ended) = (unproven(), unproven());
-        let open = desk.file(&open, &both()).await;
-        let ended = desk.file(&ended, &both()).await;
-        desk.gateway.apply_action(open, "ben", &RequestAction::Approve).await.unwrap();
-        desk.gateway
-            .apply_action(ended, "ben", &RequestAction::Withdraw)
+async fn audit_entries_are_retained_as_long_as_their_request() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let (open, closed) = (unverified_deletion(), unverified_deletion());
+        let open = fixture.submit(&open, &two_targets()).await;
+        let closed = fixture.submit(&closed, &two_targets()).await;
+        fixture.gateway.apply_action(open, "ben", &RequestAction::Approve).await.unwrap();
+        fixture.gateway
+            .apply_action(closed, "ben", &RequestAction::Withdraw)
             .await
             .unwrap();
-        assert_eq!(desk.worker.purge_closed_requests(1).await, Ok(0));
-        assert_eq!(record(&desk, ended).await.len(), 1);
-        desk.root
+        assert_eq!(fixture.worker.purge_closed_requests(1).await, Ok(0));
+        assert_eq!(audit_entries(&fixture, closed).await.len(), 1);
+        fixture.superuser
             .batch_execute(
                 "UPDATE ledger.record SET at = at - interval '2 months'; \
                  UPDATE ledger.closed SET closed_at = closed_at - interval '2 months'",
             )
             .await
             .unwrap();
-        assert_eq!(desk.worker.purge_closed_requests(1).await, Ok(1));
-        assert_eq!(record(&desk, ended).await.len(), 0);
-        let mentions = "SELECT DISTINCT request FROM ledger.mention";
-        let left = desk.root.query_one(mentions, &[]).await.unwrap();
-        assert_eq!(left.get::<_, Uuid>(0), open);
+        assert_eq!(fixture.worker.purge_closed_requests(1).await, Ok(1));
+        assert_eq!(audit_entries(&fixture, closed).await.len(), 0);
+        let search_hashes_sql = "SELECT DISTINCT request FROM ledger.mention";
+        let remaining = fixture.superuser.query_one(search_hashes_sql, &[]).await.unwrap();
+        assert_eq!(remaining.get::<_, Uuid>(0), open);
         assert_eq!(
-            record(&desk, open).await.len(),
+            audit_entries(&fixture, open).await.len(),
             1,
             "the entries of an open request are retained"
         );
@@ -202,48 +202,48 @@ async fn the_record_is_kept_as_long_as_requests_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_sees_who_asked_before_the_look_is_certain() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let console = desk.bed.ledger("w", Role::Desk);
-        let id = desk.file(&unproven(), &both()).await;
-        let SubjectAccess::Granted(sealed) = console.access_subject(id, "ada").await.unwrap() else {
+async fn subject_access_requires_committed_audit_entry_and_is_limited() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let console = fixture.postgres.ledger("w", Role::Desk);
+        let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
+        let SubjectAccess::Granted(encrypted) = console.access_subject(id, "ada").await.unwrap() else {
             panic!("access was not granted");
         };
-        let opened = desk.keyring.decrypt_identifiers(id, sealed.key_epoch, &sealed.wrapped_key, &sealed.ciphertext);
-        assert_eq!(opened.unwrap().values("email"), ["zanzibar.canary@mail.example"]);
-        assert_eq!(record(&desk, id).await.len(), 1);
+        let decrypted = fixture.keyring.decrypt_identifiers(id, encrypted.key_epoch, &encrypted.wrapped_key, &encrypted.ciphertext);
+        assert_eq!(decrypted.unwrap().values("email"), ["zanzibar.canary@mail.example"]);
+        assert_eq!(audit_entries(&fixture, id).await.len(), 1);
 
         // A transaction that could still roll back its audit entry cannot read the identifiers.
-        let person = "SELECT count(*) FROM desk.person((SELECT max(id) FROM ledger.record))";
-        let seen = async || -> i64 { desk.root.query_one(person, &[]).await.unwrap().get(0) };
-        assert_eq!(seen().await, 1);
-        let look = format!("BEGIN; SELECT desk.look('{id}', 'ben')");
-        desk.root.batch_execute(&look).await.unwrap();
-        assert_eq!(seen().await, 0);
-        desk.root.batch_execute("SAVEPOINT s").await.unwrap();
-        assert_eq!(seen().await, 0);
-        desk.root.batch_execute("ROLLBACK").await.unwrap();
+        let read_subject_sql = "SELECT count(*) FROM desk.person((SELECT max(id) FROM ledger.record))";
+        let readable_rows = async || -> i64 { fixture.superuser.query_one(read_subject_sql, &[]).await.unwrap().get(0) };
+        assert_eq!(readable_rows().await, 1);
+        let log_access_sql = format!("BEGIN; SELECT desk.look('{id}', 'ben')");
+        fixture.superuser.batch_execute(&log_access_sql).await.unwrap();
+        assert_eq!(readable_rows().await, 0);
+        fixture.superuser.batch_execute("SAVEPOINT s").await.unwrap();
+        assert_eq!(readable_rows().await, 0);
+        fixture.superuser.batch_execute("ROLLBACK").await.unwrap();
         // A ticket expires after one minute.
-        let age = "UPDATE ledger.record SET at = at - interval '2 minutes'";
-        desk.root.batch_execute(age).await.unwrap();
-        assert_eq!(seen().await, 0);
+        let backdate = "UPDATE ledger.record SET at = at - interval '2 minutes'";
+        fixture.superuser.batch_execute(backdate).await.unwrap();
+        assert_eq!(readable_rows().await, 0);
 
-        let many = "INSERT INTO ledger.record (request, entry) \
+        let exhaust_limit = "INSERT INTO ledger.record (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"ada\"}' FROM generate_series(1, 500)";
-        desk.root.batch_execute(many).await.unwrap();
+        fixture.superuser.batch_execute(exhaust_limit).await.unwrap();
         assert_eq!(console.access_subject(id, "ada").await, Ok(SubjectAccess::RateLimited));
         assert!(matches!(console.access_subject(id, "ben").await, Ok(SubjectAccess::Granted(_))));
         // A lead can reset another user's access limit, but not their own.
         assert_eq!(console.rate_limited_users().await, Ok(vec!["ada".to_owned()]));
-        for (user, who, permitted) in [("ada", "ada", false), ("ben", "ada", false), ("ada", "ben", true), ("ada", "ben", false)] {
-            assert_eq!(console.reset_access_limit(user, who).await, Ok(permitted), "{who} resets the limit of {user}");
+        for (user, actor, permitted) in [("ada", "ada", false), ("ben", "ada", false), ("ada", "ben", true), ("ada", "ben", false)] {
+            assert_eq!(console.reset_access_limit(user, actor).await, Ok(permitted), "{actor} resets the limit of {user}");
         }
         assert!(matches!(console.access_subject(id, "ada").await, Ok(SubjectAccess::Granted(_))));
         assert_eq!(console.rate_limited_users().await, Ok(Vec::new()));
-        desk.root.batch_execute(many).await.unwrap();
+        fixture.superuser.batch_execute(exhaust_limit).await.unwrap();
         assert_eq!(console.access_subject(id, "ada").await, Ok(SubjectAccess::RateLimited));
-        desk.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await.unwrap();
+        fixture.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await.unwrap();
         assert_eq!(console.access_subject(id, "ben").await, Ok(SubjectAccess::NotFound));
     })
     .await;

@@ -8,95 +8,95 @@ use domicile::ledger::{LedgerCounts, FinishedStep, AttemptResult, Ledger, Reques
 use uuid::Uuid;
 
 use super::bed::*;
-use super::{HERE, claim, finished};
+use super::{REGION, claim_steps, step_result};
 
 /// One workflow's ledger, with a superuser session and clients for the gateway, worker and observer
 /// roles.
-pub struct Desk {
-    pub bed: Bed,
-    pub root: Session,
+pub struct LedgerFixture {
+    pub postgres: PostgresFixture,
+    pub superuser: Session,
     pub gateway: Ledger,
     pub worker: Ledger,
     pub observer: Ledger,
     pub keyring: Keyring,
-    pub keys: tempfile::TempDir,
+    pub key_dir: tempfile::TempDir,
 }
 
-impl Desk {
+impl LedgerFixture {
     pub async fn new() -> Self {
         Self::named("w").await
     }
 
     /// Creates the ledger of the named workflow.
     pub async fn named(workflow: &str) -> Self {
-        let bed = Bed::start(&[]).await;
-        let root = bed.workflow(workflow).await;
-        Self::at(bed, root, workflow)
+        let postgres = PostgresFixture::start(&[]).await;
+        let superuser = postgres.create_ledger(workflow).await;
+        Self::from_parts(postgres, superuser, workflow)
     }
 
     /// Creates a ledger with the schema of an earlier release. The current clients cannot use it
     /// until it is upgraded.
-    pub async fn of_schema(version: usize) -> Self {
-        let bed = Bed::start(&[]).await;
-        let root = bed.workflow_of_schema("w", version).await;
-        Self::at(bed, root, "w")
+    pub async fn at_version(version: usize) -> Self {
+        let postgres = PostgresFixture::start(&[]).await;
+        let superuser = postgres.create_ledger_at_version("w", version).await;
+        Self::from_parts(postgres, superuser, "w")
     }
 
-    fn at(bed: Bed, root: Session, workflow: &str) -> Self {
-        let (keys, keyring) = keys();
+    fn from_parts(postgres: PostgresFixture, superuser: Session, workflow: &str) -> Self {
+        let (key_dir, keyring) = test_keyring();
         Self {
-            gateway: bed.ledger(workflow, Role::Gateway),
-            worker: bed.ledger(workflow, Role::Worker),
-            observer: bed.ledger(workflow, Role::Observer),
-            root,
-            bed,
+            gateway: postgres.ledger(workflow, Role::Gateway),
+            worker: postgres.ledger(workflow, Role::Worker),
+            observer: postgres.ledger(workflow, Role::Observer),
+            superuser,
+            postgres,
             keyring,
-            keys,
+            key_dir,
         }
     }
 
     /// Creates a ledger whose workers have published `targets`.
-    pub async fn with(targets: &[Target]) -> Self {
-        let desk = Self::new().await;
-        desk.worker.publish_targets(1, targets).await.unwrap();
-        desk
+    pub async fn with_targets(targets: &[Target]) -> Self {
+        let fixture = Self::new().await;
+        fixture.worker.publish_targets(1, targets).await.unwrap();
+        fixture
     }
 
-    pub async fn file(&self, filing: &Submission, targets: &[Target]) -> Uuid {
-        let it = sealed(&self.keyring, filing, 30);
-        let filed = self.gateway.submit(&[it], targets).await;
-        filed.unwrap();
-        filing.id
+    pub async fn submit(&self, submission: &Submission, targets: &[Target]) -> Uuid {
+        let encrypted = encrypt_submission(&self.keyring, submission, 30);
+        let result = self.gateway.submit(&[encrypted], targets).await;
+        result.unwrap();
+        submission.id
     }
 
     /// Finishes up to 100 claimable steps of `target`, with `found` in their evidence. Returns the
     /// number of steps.
-    pub async fn finish(&self, target: &str, found: Option<bool>) -> usize {
-        let claimed = claim(&self.worker, target, 100).await;
-        let done = || AttemptResult::Done(FinalOutcome::Absent, said(found));
-        let results: Vec<_> = claimed.iter().map(|c| finished(c, done())).collect();
-        let taken = self.worker.finish_steps(&results).await.unwrap();
-        assert!(taken.iter().all(|taken| *taken));
+    pub async fn finish_steps(&self, target: &str, found: Option<bool>) -> usize {
+        let claimed = claim_steps(&self.worker, target, 100).await;
+        let done = || AttemptResult::Done(FinalOutcome::Absent, found_evidence(found));
+        let results: Vec<_> = claimed.iter().map(|c| step_result(c, done())).collect();
+        let accepted = self.worker.finish_steps(&results).await.unwrap();
+        assert!(accepted.iter().all(|accepted| *accepted));
         results.len()
     }
 
     /// Claims the next step of `target` and reports `result` for it.
-    pub async fn end_first(&self, target: &str, how: AttemptResult) {
-        let claimed = claim(&self.worker, target, 1).await;
-        self.end(finished(&claimed[0], how)).await;
+    pub async fn finish_next_step(&self, target: &str, result: AttemptResult) {
+        let claimed = claim_steps(&self.worker, target, 1).await;
+        self.report_result(step_result(&claimed[0], result)).await;
     }
 
     /// Reports the result of a claimed step, and asserts that the ledger accepts it.
-    pub async fn end(&self, step: FinishedStep) {
+    pub async fn report_result(&self, step: FinishedStep) {
         assert_eq!(self.worker.finish_steps(&[step]).await, Ok(vec![true]));
     }
 
-    pub async fn read(&self, id: Uuid) -> RequestView {
+    pub async fn get_request(&self, id: Uuid) -> RequestView {
         self.gateway.get_request(id).await.unwrap().unwrap()
     }
 
     pub async fn state(&self, id: Uuid) -> RequestState {
-        self.read(id).await.state
+        self.get_request(id).await.state
     }
 
     pub async fn counts(&self) -> LedgerCounts {
@@ -106,7 +106,7 @@ impl Desk {
 
 /// Returns evidence that records whether the target had data of the subject. `None` leaves that
 /// unknown.
-pub fn said(found: Option<bool>) -> Evidence {
+pub fn found_evidence(found: Option<bool>) -> Evidence {
     let mut evidence = Evidence::default();
     evidence.0.insert("rows".to_owned(), 0.into());
     if let Some(found) = found {
@@ -116,19 +116,19 @@ pub fn said(found: Option<bool>) -> Evidence {
 }
 
 /// Returns a deletion request for a new data subject.
-pub fn reviewed(reviewed: bool) -> Submission {
+pub fn unique_deletion(review_if_no_match: bool) -> Submission {
     Submission {
-        review_if_no_match: reviewed,
-        ..filing(&format!("{}@example.org", Uuid::now_v7()))
+        review_if_no_match,
+        ..new_deletion(&format!("{}@example.org", Uuid::now_v7()))
     }
 }
 
-pub fn ended(counts: &LedgerCounts, state: RequestState) -> u64 {
-    let of = counts.recently_closed.iter().find(|ended| ended.state == state);
-    of.map_or(0, |ended| ended.count)
+pub fn closed_count(counts: &LedgerCounts, state: RequestState) -> u64 {
+    let entry = counts.recently_closed.iter().find(|closed| closed.state == state);
+    entry.map_or(0, |closed| closed.count)
 }
 
 /// Returns the targets `a` and `b` in the test region.
-pub fn both() -> [Target; 2] {
-    [target("a", &[HERE]), target("b", &[HERE])]
+pub fn two_targets() -> [Target; 2] {
+    [target("a", &[REGION]), target("b", &[REGION])]
 }

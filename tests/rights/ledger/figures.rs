@@ -6,40 +6,40 @@ use domicile::api::rights_workflow::Regime;
 use domicile::ledger::figures::{Disposition, ReportingYear, current_year};
 use jiff::Timestamp;
 
-use super::bed::filing;
-use super::desk::{Desk, both, reviewed};
-use crate::bounded;
+use super::bed::new_deletion;
+use super::desk::{LedgerFixture, two_targets, unique_deletion};
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_ends_meanwhile_is_in_the_register_once() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let ended = desk.file(&reviewed(false), &both()).await;
-        desk.finish("a", Some(true)).await;
-        desk.finish("b", Some(true)).await;
-        let mut filed = vec![ended];
+async fn request_closed_between_pages_appears_once() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let closed = fixture.submit(&unique_deletion(false), &two_targets()).await;
+        fixture.finish_steps("a", Some(true)).await;
+        fixture.finish_steps("b", Some(true)).await;
+        let mut submitted = vec![closed];
         for _ in 0..4 {
-            filed.push(desk.file(&filing("a@mail.example"), &both()).await);
+            submitted.push(fixture.submit(&new_deletion("a@mail.example"), &two_targets()).await);
         }
-        let reader = desk.bed.ledger("w", Role::Desk);
+        let reader = fixture.postgres.ledger("w", Role::Desk);
         let laws = [Regime::EuGdpr];
         let year = ReportingYear::new(current_year(&laws, Timestamp::now()), &laws).unwrap();
         let first = reader.register_page(&year, None, 2).await.unwrap();
-        assert_eq!(first.next, Some(filed[1]));
+        assert_eq!(first.next, Some(submitted[1]));
         // Close the open request on the first page and those on later pages.
-        desk.finish("a", Some(true)).await;
-        desk.finish("b", Some(true)).await;
-        let (mut all, mut next) = (first.entries, first.next);
+        fixture.finish_steps("a", Some(true)).await;
+        fixture.finish_steps("b", Some(true)).await;
+        let (mut entries, mut next) = (first.entries, first.next);
         while let Some(after) = next {
-            let part = reader.register_page(&year, Some(after), 2).await.unwrap();
-            all.extend(part.entries);
-            next = part.next;
+            let page = reader.register_page(&year, Some(after), 2).await.unwrap();
+            entries.extend(page.entries);
+            next = page.next;
         }
-        let ids: Vec<_> = all.iter().map(|entry| entry.id).collect();
-        assert_eq!(ids, filed);
-        assert_eq!(all[1].disposition, Disposition::Open);
-        assert_eq!(all[2].disposition, Disposition::Complied);
-        assert_eq!(all[2].systems, ["a", "b"]);
+        let ids: Vec<_> = entries.iter().map(|entry| entry.id).collect();
+        assert_eq!(ids, submitted);
+        assert_eq!(entries[1].disposition, Disposition::Open);
+        assert_eq!(entries[2].disposition, Disposition::Complied);
+        assert_eq!(entries[2].systems, ["a", "b"]);
         let sample = reader.sample_register(&year, 7, 3).await.unwrap();
         assert_eq!(sample.len(), 3);
         assert_eq!(reader.sample_register(&year, 7, 3).await.unwrap(), sample);

@@ -30,11 +30,11 @@ use std::time::Duration;
 use domicile::ledger::model::{Evidence, FinalOutcome};
 use domicile::ledger::{ClaimedStep, FinishedStep, AttemptResult, Ledger};
 
-const LEASE: Duration = Duration::from_secs(30);
+const LEASE_DURATION: Duration = Duration::from_secs(30);
 /// The region of the test targets and workers.
-pub const HERE: &str = "here";
+pub const REGION: &str = "here";
 
-fn evidence() -> Evidence {
+fn sample_evidence() -> Evidence {
     let mut evidence = Evidence::default();
     evidence.0.insert("rows".to_owned(), 3.into());
     evidence
@@ -43,23 +43,23 @@ fn evidence() -> Evidence {
     evidence
 }
 
-fn finished(claimed: &ClaimedStep, how: AttemptResult) -> FinishedStep {
+fn step_result(claimed: &ClaimedStep, result: AttemptResult) -> FinishedStep {
     FinishedStep {
         step: claimed.step,
         lease: claimed.lease,
-        result: how,
+        result,
         unverified_evidence: None,
-        rules_digest: Some(bed::target("any", &[HERE]).rules_digest().into()),
+        rules_digest: Some(bed::target("any", &[REGION]).rules_digest().into()),
     }
 }
 
-pub fn absent(claimed: &ClaimedStep) -> FinishedStep {
-    finished(claimed, AttemptResult::Done(FinalOutcome::Absent, evidence()))
+pub fn absent_result(claimed: &ClaimedStep) -> FinishedStep {
+    step_result(claimed, AttemptResult::Done(FinalOutcome::Absent, sample_evidence()))
 }
 
-async fn claim(worker: &Ledger, target: &str, most: u32) -> Vec<ClaimedStep> {
+async fn claim_steps(worker: &Ledger, target: &str, limit: u32) -> Vec<ClaimedStep> {
     worker
-        .claim_erasures(target, HERE, "worker-1", most, LEASE)
+        .claim_erasures(target, REGION, "worker-1", limit, LEASE_DURATION)
         .await
         .unwrap()
 }

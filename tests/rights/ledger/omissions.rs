@@ -8,14 +8,14 @@ use domicile::ledger::{RequestAction, ActionOutcome, FinishedStep, AttemptResult
 use uuid::Uuid;
 
 use super::desk::*;
-use super::{HERE, claim, finished};
-use crate::bounded;
+use super::{REGION, claim_steps, step_result};
+use crate::with_timeout;
 
-fn history() -> Finding {
+fn history_omission() -> Finding {
     Finding::new(Severity::Omission, "trigger note fills it: list it").with_object("audit.history")
 }
 
-fn accepted(target: &str, omission: &str) -> AcceptedOmission {
+fn accepted_omission(target: &str, omission: &str) -> AcceptedOmission {
     AcceptedOmission {
         target: target.to_owned(),
         omission: omission.to_owned(),
@@ -24,18 +24,18 @@ fn accepted(target: &str, omission: &str) -> AcceptedOmission {
     }
 }
 
-impl Desk {
+impl LedgerFixture {
     /// Acts as a worker that reports `findings` for the rules of `target`. Returns whether the
     /// ledger accepted the report.
-    async fn look(&self, target: &Target, found: &[Finding]) -> bool {
+    async fn report_findings(&self, target: &Target, findings: &[Finding]) -> bool {
         let rules = target.rules_digest();
-        let told = self.worker.report_findings(&target.name, HERE, Some(&rules), found);
-        told.await.unwrap()
+        let accepted = self.worker.report_findings(&target.name, REGION, Some(&rules), findings);
+        accepted.await.unwrap()
     }
 
     /// Returns whether the request is held in review because of an omission.
     async fn is_held(&self, id: Uuid) -> bool {
-        let view = self.read(id).await;
+        let view = self.get_request(id).await;
         assert!(!view.held || view.state == RequestState::InReview);
         view.held
     }
@@ -50,90 +50,90 @@ impl Desk {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobodys_request_ends_over_what_the_rules_leave_out_before_somebody_has_accepted_it() {
-    bounded(async {
-        let targets = both();
-        let desk = Desk::with(&targets).await;
+async fn omission_holds_requests_until_it_is_accepted() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
         let advice = Finding::new(Severity::Advice, "an index would help");
-        assert!(desk.look(&targets[0], std::slice::from_ref(&advice)).await);
-        let first = desk.file(&reviewed(true), &targets).await;
+        assert!(fixture.report_findings(&targets[0], std::slice::from_ref(&advice)).await);
+        let first = fixture.submit(&unique_deletion(true), &targets).await;
         for target in ["a", "b"] {
-            desk.finish(target, Some(true)).await;
+            fixture.finish_steps(target, Some(true)).await;
         }
         assert_eq!(
-            desk.state(first).await,
+            fixture.state(first).await,
             RequestState::Closed,
             "advice does not hold a request"
         );
-        assert_eq!(desk.read(first).await.steps[0].omissions, []);
+        assert_eq!(fixture.get_request(first).await.steps[0].omissions, []);
 
-        assert!(desk.look(&targets[0], &[history(), advice]).await);
-        let erased = desk.file(&reviewed(true), &targets).await;
-        desk.finish("a", Some(true)).await;
-        let nobody = [
-            desk.file(&reviewed(true), &targets).await,
-            desk.file(&reviewed(false), &targets).await,
+        assert!(fixture.report_findings(&targets[0], &[history_omission(), advice]).await);
+        let erased = fixture.submit(&unique_deletion(true), &targets).await;
+        fixture.finish_steps("a", Some(true)).await;
+        let unmatched = [
+            fixture.submit(&unique_deletion(true), &targets).await,
+            fixture.submit(&unique_deletion(false), &targets).await,
         ];
         for target in ["a", "b"] {
-            desk.finish(target, Some(false)).await;
+            fixture.finish_steps(target, Some(false)).await;
         }
-        let all = [erased, nobody[0], nobody[1]];
-        for id in all {
-            assert!(desk.is_held(id).await);
-            let view = desk.read(id).await;
-            let left_out = Omission {
+        let ids = [erased, unmatched[0], unmatched[1]];
+        for id in ids {
+            assert!(fixture.is_held(id).await);
+            let view = fixture.get_request(id).await;
+            let omission = Omission {
                 about: "audit.history".to_owned(),
-                detail: Some(history().detail),
+                detail: Some(history_omission().detail),
                 accepted: None,
             };
-            assert_eq!(view.steps[0].omissions, [left_out]);
+            assert_eq!(view.steps[0].omissions, [omission]);
             assert_eq!(view.steps[1].omissions, []);
             // A user cannot close an individual held request either.
-            let closed = desk
+            let closed = fixture
                 .gateway
                 .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                 .await;
             assert_eq!(closed, Ok(ActionOutcome::TooLate));
         }
         assert_eq!(
-            desk.gateway.apply_action(erased, "ben", &RequestAction::Withdraw).await,
+            fixture.gateway.apply_action(erased, "ben", &RequestAction::Withdraw).await,
             Ok(ActionOutcome::TooLate)
         );
-        let counts = desk.counts().await;
+        let counts = fixture.counts().await;
         assert_eq!((counts.held, counts.nobody_found()), (3, 0));
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(0));
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
 
         // Accepting other omissions has no effect, nor has an acceptance from a worker with another
         // revision.
-        let other = [accepted("b", "audit.history"), accepted("a", "audit")];
-        desk.worker.publish_accepted_omissions(1, &other).await.unwrap();
-        let this = [accepted("a", "audit.history")];
-        desk.worker.publish_accepted_omissions(2, &this).await.unwrap();
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(0));
-        desk.worker.publish_accepted_omissions(1, &this).await.unwrap();
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(3));
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(0));
+        let unrelated = [accepted_omission("b", "audit.history"), accepted_omission("a", "audit")];
+        fixture.worker.publish_accepted_omissions(1, &unrelated).await.unwrap();
+        let matching = [accepted_omission("a", "audit.history")];
+        fixture.worker.publish_accepted_omissions(2, &matching).await.unwrap();
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
+        fixture.worker.publish_accepted_omissions(1, &matching).await.unwrap();
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(3));
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
         assert_eq!(
-            desk.states(&all).await,
+            fixture.states(&ids).await,
             [RequestState::Closed, RequestState::InReview, RequestState::NobodyFound]
         );
-        let why = Acceptance {
+        let acceptance = Acceptance {
             reason: "KeptKnowingly".to_owned(),
             because: Some("for the tax office".to_owned()),
         };
-        for id in all {
-            let view = desk.read(id).await;
-            assert_eq!(view.steps[0].omissions[0].accepted, Some(why.clone()));
+        for id in ids {
+            let view = fixture.get_request(id).await;
+            assert_eq!(view.steps[0].omissions[0].accepted, Some(acceptance.clone()));
             assert!(!view.held);
         }
-        let counts = desk.counts().await;
+        let counts = fixture.counts().await;
         assert_eq!((counts.held, counts.nobody_found()), (0, 1));
-        let of_history = counts.findings.iter().find(|f| f.finding == history());
-        assert_eq!(of_history.unwrap().accepted, Some(why));
+        let history_finding = counts.findings.iter().find(|f| f.finding == history_omission());
+        assert_eq!(history_finding.unwrap().accepted, Some(acceptance));
         // A request without a match still needs the usual manual review.
-        let closed = desk
+        let closed = fixture
             .gateway
-            .apply_action(nobody[0], "desk", &RequestAction::Close { outcome: None })
+            .apply_action(unmatched[0], "desk", &RequestAction::Close { outcome: None })
             .await;
         assert_eq!(closed, Ok(ActionOutcome::Applied));
     })
@@ -141,75 +141,75 @@ async fn nobodys_request_ends_over_what_the_rules_leave_out_before_somebody_has_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rule_that_completes_them_is_carried_out_before_a_request_ends() {
-    bounded(async {
-        let [a, b] = both();
-        let desk = Desk::with(&[a.clone(), b.clone()]).await;
-        assert!(desk.look(&a, &[history()]).await);
-        let id = desk.file(&reviewed(false), &[a.clone(), b.clone()]).await;
-        desk.finish("a", Some(true)).await;
-        desk.finish("b", Some(false)).await;
-        assert!(desk.is_held(id).await);
+async fn rule_that_covers_omission_runs_before_request_closes() {
+    with_timeout(async {
+        let [a, b] = two_targets();
+        let fixture = LedgerFixture::with_targets(&[a.clone(), b.clone()]).await;
+        assert!(fixture.report_findings(&a, &[history_omission()]).await);
+        let id = fixture.submit(&unique_deletion(false), &[a.clone(), b.clone()]).await;
+        fixture.finish_steps("a", Some(true)).await;
+        fixture.finish_steps("b", Some(false)).await;
+        assert!(fixture.is_held(id).await);
 
         let keys = vec!["history".to_owned()];
-        let more = Target {
+        let extended = Target {
             system: System::Redis { keys },
             ..a.clone()
         };
-        desk.worker.publish_targets(2, &[more.clone(), b]).await.unwrap();
+        fixture.worker.publish_targets(2, &[extended.clone(), b]).await.unwrap();
         assert!(
-            !desk.look(&a, &[]).await,
+            !fixture.report_findings(&a, &[]).await,
             "a report for the old rules is ignored"
         );
         // A report with a blocking finding does not clear the omission either.
-        let fails = Finding::new(Severity::Blocking, "the target doesn't answer");
-        assert!(desk.look(&more, &[fails]).await);
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(0));
-        assert!(desk.look(&more, &[]).await);
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(1));
-        assert_eq!(desk.state(id).await, RequestState::Open);
+        let blocking = Finding::new(Severity::Blocking, "the target doesn't answer");
+        assert!(fixture.report_findings(&extended, &[blocking]).await);
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
+        assert!(fixture.report_findings(&extended, &[]).await);
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(1));
+        assert_eq!(fixture.state(id).await, RequestState::Open);
         assert_eq!(
-            claim(&desk.worker, "b", 1).await,
+            claim_steps(&fixture.worker, "b", 1).await,
             [],
             "the rules of target b are unchanged"
         );
-        let again = claim(&desk.worker, "a", 1).await;
-        let how = AttemptResult::Done(FinalOutcome::Absent, said(Some(true)));
-        let rules = Some(more.rules_digest().into());
+        let reclaimed = claim_steps(&fixture.worker, "a", 1).await;
+        let result = AttemptResult::Done(FinalOutcome::Absent, found_evidence(Some(true)));
+        let rules = Some(extended.rules_digest().into());
         let done = FinishedStep {
             rules_digest: rules,
-            ..finished(&again[0], how)
+            ..step_result(&reclaimed[0], result)
         };
-        desk.end(done).await;
-        assert_eq!(desk.state(id).await, RequestState::Closed);
-        assert_eq!(desk.read(id).await.steps[0].omissions, []);
+        fixture.report_result(done).await;
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
+        assert_eq!(fixture.get_request(id).await.steps[0].omissions, []);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_erasure_that_would_orphan_omitted_rows_waits_for_new_rules_or_an_acceptance() {
-    bounded(async {
-        let targets = both();
-        let desk = Desk::with(&targets).await;
+async fn erasure_that_would_orphan_rows_waits_for_rules_or_acceptance() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
         let address = Finding {
             blocks_erasure: true,
             ..Finding::new(Severity::Omission, "add a rule").with_object("address")
         };
         let age_rules = "UPDATE ledger.target SET ruled_at = ruled_at - interval '2 minutes'";
-        desk.root.batch_execute(age_rules).await.unwrap();
-        let id = desk.file(&reviewed(true), &targets).await;
+        fixture.superuser.batch_execute(age_rules).await.unwrap();
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
         for target in &targets {
-            assert!(desk.look(target, std::slice::from_ref(&address)).await);
-            assert_eq!(claim(&desk.worker, &target.name, 1).await, []);
+            assert!(fixture.report_findings(target, std::slice::from_ref(&address)).await);
+            assert_eq!(claim_steps(&fixture.worker, &target.name, 1).await, []);
         }
-        let held_up = desk.read(id).await.steps.remove(0).target_failure.unwrap();
-        assert_eq!(held_up.reason, "rules-leave-out");
-        assert!(held_up.detail.contains("address"), "{held_up:?}");
+        let target_failure = fixture.get_request(id).await.steps.remove(0).target_failure.unwrap();
+        assert_eq!(target_failure.reason, "rules-leave-out");
+        assert!(target_failure.detail.contains("address"), "{target_failure:?}");
 
-        let acceptance = [accepted("b", "address")];
-        desk.worker.publish_accepted_omissions(1, &acceptance).await.unwrap();
-        assert_eq!(claim(&desk.worker, "b", 1).await.len(), 1);
+        let acceptance = [accepted_omission("b", "address")];
+        fixture.worker.publish_accepted_omissions(1, &acceptance).await.unwrap();
+        assert_eq!(claim_steps(&fixture.worker, "b", 1).await.len(), 1);
 
         let [a, b] = targets;
         let keys = vec!["address".to_owned()];
@@ -217,85 +217,85 @@ async fn an_erasure_that_would_orphan_omitted_rows_waits_for_new_rules_or_an_acc
             system: System::Redis { keys },
             ..a
         };
-        desk.worker.publish_targets(2, &[complete.clone(), b]).await.unwrap();
-        assert!(desk.look(&complete, &[]).await);
+        fixture.worker.publish_targets(2, &[complete.clone(), b]).await.unwrap();
+        assert!(fixture.report_findings(&complete, &[]).await);
         // Another worker may still have the old rules.
-        assert_eq!(claim(&desk.worker, "a", 1).await, []);
-        desk.root.batch_execute(age_rules).await.unwrap();
-        assert_eq!(claim(&desk.worker, "a", 1).await.len(), 1);
+        assert_eq!(claim_steps(&fixture.worker, "a", 1).await, []);
+        fixture.superuser.batch_execute(age_rules).await.unwrap();
+        assert_eq!(claim_steps(&fixture.worker, "a", 1).await.len(), 1);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgrade_holds_requests_over_what_was_known_to_be_left_out() {
-    bounded(async {
-        let mut desk = Desk::of_schema(11).await;
-        let targets = both();
+async fn omission_reported_before_upgrade_holds_requests() {
+    with_timeout(async {
+        let mut fixture = LedgerFixture::at_version(11).await;
+        let targets = two_targets();
         let sql = "SELECT worker.report('a', 'here', '[{\"weight\": \"leaves-out\", \"detail\": \"list history\"}]')";
-        desk.root.batch_execute(sql).await.unwrap();
-        desk.bed.upgrade(&mut desk.root, "w", 11).await;
-        desk.worker.publish_targets(1, &targets).await.unwrap();
-        let id = desk.file(&reviewed(true), &targets).await;
+        fixture.superuser.batch_execute(sql).await.unwrap();
+        fixture.postgres.upgrade(&mut fixture.superuser, "w", 11).await;
+        fixture.worker.publish_targets(1, &targets).await.unwrap();
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
         for target in ["a", "b"] {
-            desk.finish(target, Some(true)).await;
+            fixture.finish_steps(target, Some(true)).await;
         }
-        assert!(desk.is_held(id).await);
+        assert!(fixture.is_held(id).await);
         // The older release gave the omission no name, so the acceptance quotes its text.
-        desk.worker.publish_accepted_omissions(1, &[accepted("a", "list history")]).await.unwrap();
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(1));
-        assert_eq!(desk.state(id).await, RequestState::Closed);
+        fixture.worker.publish_accepted_omissions(1, &[accepted_omission("a", "list history")]).await.unwrap();
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(1));
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
         // The acceptance still matches after a current worker has named the omission.
         let named = Finding::new(Severity::Omission, "list history").with_object("history");
-        assert!(desk.look(&targets[0], &[named]).await);
-        let id = desk.file(&reviewed(true), &targets).await;
+        assert!(fixture.report_findings(&targets[0], &[named]).await);
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
         for target in ["a", "b"] {
-            desk.finish(target, Some(true)).await;
+            fixture.finish_steps(target, Some(true)).await;
         }
-        assert_eq!(desk.state(id).await, RequestState::Closed);
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_acceptance_that_quotes_the_legacy_text_closes_a_held_request() {
-    bounded(async {
-        let targets = both();
-        let desk = Desk::with(&targets).await;
-        let legacy = history().detail;
+async fn acceptance_quoting_legacy_text_closes_held_request() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let legacy = history_omission().detail;
         let reworded = Finding::new(Severity::Omission, "no rule covers the table")
             .with_object("audit.history")
             .with_legacy_detail(&legacy);
         assert!(
-            desk.look(&targets[0], std::slice::from_ref(&reworded))
+            fixture.report_findings(&targets[0], std::slice::from_ref(&reworded))
                 .await
         );
-        let id = desk.file(&reviewed(true), &targets).await;
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
         for target in ["a", "b"] {
-            desk.finish(target, Some(true)).await;
+            fixture.finish_steps(target, Some(true)).await;
         }
-        assert!(desk.is_held(id).await);
-        let view = desk.read(id).await;
+        assert!(fixture.is_held(id).await);
+        let view = fixture.get_request(id).await;
         assert_eq!(
             view.steps[0].omissions[0].detail.as_ref(),
             Some(&reworded.detail)
         );
 
-        desk.worker
-            .publish_accepted_omissions(1, &[accepted("b", &legacy)])
+        fixture.worker
+            .publish_accepted_omissions(1, &[accepted_omission("b", &legacy)])
             .await
             .unwrap();
         assert_eq!(
-            desk.worker.resume_held_requests().await,
+            fixture.worker.resume_held_requests().await,
             Ok(0),
             "accepted for another target"
         );
-        desk.worker
-            .publish_accepted_omissions(1, &[accepted("a", &legacy)])
+        fixture.worker
+            .publish_accepted_omissions(1, &[accepted_omission("a", &legacy)])
             .await
             .unwrap();
-        assert_eq!(desk.worker.resume_held_requests().await, Ok(1));
-        assert_eq!(desk.state(id).await, RequestState::Closed);
+        assert_eq!(fixture.worker.resume_held_requests().await, Ok(1));
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
         let omission = Omission {
             about: "audit.history".to_owned(),
             detail: None,
@@ -304,9 +304,9 @@ async fn an_acceptance_that_quotes_the_legacy_text_closes_a_held_request() {
                 because: Some("for the tax office".to_owned()),
             }),
         };
-        assert_eq!(desk.read(id).await.steps[0].omissions, [omission]);
+        assert_eq!(fixture.get_request(id).await.steps[0].omissions, [omission]);
         // The operator needs the legacy text to match the same acceptance.
-        let findings = desk.counts().await.findings;
+        let findings = fixture.counts().await.findings;
         assert_eq!(findings[0].finding, reworded);
         assert!(findings[0].accepted.is_some());
     })
@@ -314,43 +314,43 @@ async fn an_acceptance_that_quotes_the_legacy_text_closes_a_held_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_kinds_of_findings_hold_no_request_until_the_rules_change_after_an_upgrade() {
-    bounded(async {
-        let mut targets = both();
-        let mut desk = Desk::of_schema(11).await;
+async fn new_finding_kinds_are_deferred_until_rules_change_after_upgrade() {
+    with_timeout(async {
+        let mut targets = two_targets();
+        let mut fixture = LedgerFixture::at_version(11).await;
         for target in &targets {
-            let adopt = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) \
+            let insert_target = "INSERT INTO ledger.target (name, regions, lane, rules, ruled_at) \
                          VALUES ($1, ARRAY[$2], (ledger.lanes(ARRAY[$1], ARRAY[$2]))[1], $3, now())";
-            desk.root.execute(adopt, &[&target.name, &HERE, &target.rules_digest()]).await.unwrap();
+            fixture.superuser.execute(insert_target, &[&target.name, &REGION, &target.rules_digest()]).await.unwrap();
         }
-        desk.bed.upgrade(&mut desk.root, "w", 11).await;
-        desk.worker.publish_targets(1, &targets).await.unwrap();
+        fixture.postgres.upgrade(&mut fixture.superuser, "w", 11).await;
+        fixture.worker.publish_targets(1, &targets).await.unwrap();
         let comments = Finding::new(Severity::Omission, "its rows remain").with_object("comments").deferrable();
         let erase = async |targets: &[Target], findings: &[Finding]| {
-            assert!(desk.look(&targets[0], findings).await);
-            let id = desk.file(&reviewed(true), targets).await;
+            assert!(fixture.report_findings(&targets[0], findings).await);
+            let id = fixture.submit(&unique_deletion(true), targets).await;
             for target in ["a", "b"] {
-                desk.finish(target, Some(true)).await;
+                fixture.finish_steps(target, Some(true)).await;
             }
             id
         };
 
         let closed = erase(&targets, std::slice::from_ref(&comments)).await;
-        assert_eq!(desk.state(closed).await, RequestState::Closed);
-        let omission = desk.read(closed).await.steps[0].omissions[0].clone();
+        assert_eq!(fixture.state(closed).await, RequestState::Closed);
+        let omission = fixture.get_request(closed).await.steps[0].omissions[0].clone();
         assert_eq!(omission.about, "comments");
         assert_eq!(omission.accepted.unwrap().reason, Acceptance::PENDING_REVIEW);
 
-        let held = erase(&targets, &[comments.clone(), history()]).await;
-        assert!(desk.is_held(held).await, "the earlier kinds still hold requests");
+        let held = erase(&targets, &[comments.clone(), history_omission()]).await;
+        assert!(fixture.is_held(held).await, "the earlier kinds still hold requests");
 
         targets[0].system = System::Redis {
             keys: vec!["changed:{email}".into()],
         };
-        desk.worker.publish_targets(2, &targets).await.unwrap();
-        assert!(desk.look(&targets[0], &[comments]).await);
+        fixture.worker.publish_targets(2, &targets).await.unwrap();
+        assert!(fixture.report_findings(&targets[0], &[comments]).await);
         let holding = "SELECT name FROM ledger.omission WHERE accepted IS NULL";
-        let holding = desk.root.query_one(holding, &[]).await.unwrap();
+        let holding = fixture.superuser.query_one(holding, &[]).await.unwrap();
         assert_eq!(holding.get::<_, &str>(0), "comments");
     })
     .await;

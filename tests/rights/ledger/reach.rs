@@ -8,21 +8,21 @@ use domicile::ledger::{Ledger, LedgerError};
 use uuid::Uuid;
 
 use super::bed::*;
-use crate::bounded;
+use crate::with_timeout;
 use crate::postgres_server::PORT;
-use crate::servers::Authority;
+use crate::servers::TestCa;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn hosts_that_say_nothing_cost_nothing() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let mut database = bed.database("w");
+async fn unresponsive_hosts_do_not_delay_connecting() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let mut database = fixture.database("w");
         // These hosts accept TCP connections but never respond, like frozen servers. The last host
         // before the primary refuses connections.
         let frozen: Vec<_> = (101..104)
             .map(|host| {
-                let address = format!("{}{host}", bed.address.strip_suffix('1').unwrap());
+                let address = format!("{}{host}", fixture.address.strip_suffix('1').unwrap());
                 let listener = std::net::TcpListener::bind((address.as_str(), PORT)).unwrap();
                 database.hosts.insert(0, address);
                 listener
@@ -30,15 +30,15 @@ async fn hosts_that_say_nothing_cost_nothing() {
             .collect();
         database
             .hosts
-            .insert(3, format!("{}99", bed.address.strip_suffix('1').unwrap()));
+            .insert(3, format!("{}99", fixture.address.strip_suffix('1').unwrap()));
         let name = role("w", Role::Gateway);
-        let ledger = Ledger::new(&database, &name, &bed.path(&name), 4, "test").unwrap();
-        let began = Instant::now();
+        let ledger = Ledger::new(&database, &name, &fixture.path(&name), 4, "test").unwrap();
+        let started_at = Instant::now();
         assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
         assert!(
-            began.elapsed() < Duration::from_millis(1_500),
+            started_at.elapsed() < Duration::from_millis(1_500),
             "{:?}",
-            began.elapsed()
+            started_at.elapsed()
         );
         drop(frozen);
     })
@@ -46,119 +46,119 @@ async fn hosts_that_say_nothing_cost_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_is_no_primary_and_nobody_is_waited_for_without_a_limit() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let root = bed.superuser("postgres").await;
-        root.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on")
+async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let superuser = fixture.superuser("postgres").await;
+        superuser.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on")
             .await
             .unwrap();
-        root.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        superuser.batch_execute("SELECT pg_reload_conf()").await.unwrap();
         // The client's startup options override the server's read-only default, so the test has to
         // restart the server as a standby.
-        let ledger = bed.ledger("w", Role::Gateway);
+        let ledger = fixture.ledger("w", Role::Gateway);
         assert!(ledger.get_request(Uuid::nil()).await.is_ok());
-        drop(root);
-        bed.kill();
-        std::fs::write(bed.path("data").join("standby.signal"), "").unwrap();
-        bed.run().await;
-        let began = Instant::now();
-        let refused = ledger.get_request(Uuid::nil()).await;
+        drop(superuser);
+        fixture.kill();
+        std::fs::write(fixture.path("data").join("standby.signal"), "").unwrap();
+        fixture.start_process().await;
+        let started_at = Instant::now();
+        let failure = ledger.get_request(Uuid::nil()).await;
         assert!(
-            matches!(refused, Err(LedgerError::Unavailable(_))),
-            "{refused:?}"
+            matches!(failure, Err(LedgerError::Unavailable(_))),
+            "{failure:?}"
         );
-        let refused = ledger.get_request(Uuid::nil()).await;
+        let failure = ledger.get_request(Uuid::nil()).await;
         assert_eq!(
-            refused,
+            failure,
             Err(LedgerError::Unavailable("no primary was found"))
         );
-        assert!(began.elapsed() < Duration::from_secs(30));
+        assert!(started_at.elapsed() < Duration::from_secs(30));
         // A call made during a failover completes after the promotion.
-        let waiting = {
+        let pending_call = {
             let ledger = ledger.clone();
             tokio::spawn(async move { ledger.get_request(Uuid::nil()).await })
         };
-        let root = bed.superuser("postgres").await;
-        root.batch_execute("SELECT pg_promote()").await.unwrap();
-        assert_eq!(waiting.await.unwrap(), Ok(None));
+        let superuser = fixture.superuser("postgres").await;
+        superuser.batch_execute("SELECT pg_promote()").await.unwrap();
+        assert_eq!(pending_call.await.unwrap(), Ok(None));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_a_restart_at_most_the_calls_under_way_notice() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let ledger = bed.ledger("w", Role::Gateway);
-        let all = async || {
+async fn replaces_idle_connections_after_server_restart() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let ledger = fixture.ledger("w", Role::Gateway);
+        let read_concurrently = async || {
             let reads = (0..8).map(|_| ledger.get_request(Uuid::nil()));
             futures::future::join_all(reads).await
         };
-        assert!(all().await.iter().all(Result::is_ok));
-        bed.kill();
-        bed.run().await;
+        assert!(read_concurrently().await.iter().all(Result::is_ok));
+        fixture.kill();
+        fixture.start_process().await;
         // The pooled connections were closed while idle.
-        assert!(all().await.iter().all(Result::is_ok));
+        assert!(read_concurrently().await.iter().all(Result::is_ok));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_renewed_certificate_is_used_without_a_restart() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
+async fn uses_renewed_certificate_without_restart() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
         let name = role("w", Role::Gateway);
-        let foreign = Authority::new();
-        foreign.issue(&bed.path(&name), &name);
-        let ledger = bed.ledger("w", Role::Gateway);
-        let refused = ledger.get_request(Uuid::nil()).await.unwrap_err();
-        assert!(matches!(refused, LedgerError::Unavailable(_)), "{refused}");
-        std::fs::remove_file(bed.path(&name).join("tls.key")).unwrap();
-        let refused = ledger.get_request(Uuid::nil()).await.unwrap_err();
-        assert!(refused.to_string().contains("certificate"), "{refused}");
-        bed.authority.issue(&bed.path(&name), &name);
+        let other_ca = TestCa::new();
+        other_ca.write_tls_secret(&fixture.path(&name), &name);
+        let ledger = fixture.ledger("w", Role::Gateway);
+        let failure = ledger.get_request(Uuid::nil()).await.unwrap_err();
+        assert!(matches!(failure, LedgerError::Unavailable(_)), "{failure}");
+        std::fs::remove_file(fixture.path(&name).join("tls.key")).unwrap();
+        let failure = ledger.get_request(Uuid::nil()).await.unwrap_err();
+        assert!(failure.to_string().contains("certificate"), "{failure}");
+        fixture.ca.write_tls_secret(&fixture.path(&name), &name);
         assert_eq!(ledger.get_request(Uuid::nil()).await, Ok(None));
         // Connecting through a host name other than the server's fails, and so does an empty host
         // list.
-        let mut database = bed.database("w");
+        let mut database = fixture.database("w");
         database.hosts = vec!["localhost".to_owned()];
         assert!(
-            Ledger::new(&database, &name, &bed.path(&name), 1, "test")
+            Ledger::new(&database, &name, &fixture.path(&name), 1, "test")
                 .unwrap()
                 .get_request(Uuid::nil())
                 .await
                 .is_err()
         );
         database.hosts.clear();
-        assert!(Ledger::new(&database, &name, &bed.path(&name), 1, "test").is_err());
+        assert!(Ledger::new(&database, &name, &fixture.path(&name), 1, "test").is_err());
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_listens_hears_also_after_the_server_was_away() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let listener = bed.ledger("w", Role::Worker).work_listener();
-        let waker = bed.ledger("w", Role::Gateway).work_notifier();
-        let heard = async || {
+async fn listener_receives_notifications_after_server_restart() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let listener = fixture.ledger("w", Role::Worker).work_listener();
+        let notifier = fixture.ledger("w", Role::Gateway).work_notifier();
+        let is_notified = async || {
             tokio::time::timeout(Duration::from_secs(20), listener.notified())
                 .await
                 .is_ok()
         };
-        assert!(heard().await, "the listener signals when it connects");
+        assert!(is_notified().await, "the listener signals when it connects");
         for _ in 0..100 {
-            waker.notify();
+            notifier.notify();
         }
-        assert!(heard().await);
-        let notifications = async || -> i64 {
-            let root = bed.superuser("postgres").await;
-            root.query_one(
+        assert!(is_notified().await);
+        let listening_sessions = async || -> i64 {
+            let superuser = fixture.superuser("postgres").await;
+            superuser.query_one(
                 "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'",
                 &[],
             )
@@ -166,13 +166,13 @@ async fn who_listens_hears_also_after_the_server_was_away() {
             .unwrap()
             .get(0)
         };
-        assert_eq!(notifications().await, 1);
-        bed.kill();
-        assert!(heard().await, "the listener signals when the connection is lost");
-        bed.run().await;
-        assert!(heard().await, "the listener signals when it reconnects");
-        waker.notify();
-        assert!(heard().await);
+        assert_eq!(listening_sessions().await, 1);
+        fixture.kill();
+        assert!(is_notified().await, "the listener signals when the connection is lost");
+        fixture.start_process().await;
+        assert!(is_notified().await, "the listener signals when it reconnects");
+        notifier.notify();
+        assert!(is_notified().await);
     })
     .await;
 }

@@ -27,33 +27,33 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::bed::*;
-use super::desk::{Desk, both};
-use crate::bounded;
-use crate::clusters::run;
+use super::desk::{LedgerFixture, two_targets};
+use crate::with_timeout;
+use crate::clusters::run_checked;
 use crate::postgres_server::PORT;
-use crate::servers::bin;
+use crate::servers::postgres_bin_dir;
 
 /// A fake Kubernetes API server that stores the operator's objects by URL path.
 #[derive(Clone, Default)]
-struct Objects(Arc<Mutex<BTreeMap<String, Value>>>);
+struct FakeApiServer(Arc<Mutex<BTreeMap<String, Value>>>);
 
-impl Objects {
+impl FakeApiServer {
     fn client(&self) -> kube::Client {
-        let objects = self.clone();
+        let server = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let objects = objects.clone();
+            let server = server.clone();
             async move {
                 let (parts, body) = request.into_parts();
                 let body = to_bytes(axum::body::Body::new(body), 1 << 20).await;
                 let body = serde_json::from_slice(&body.unwrap()).unwrap_or_default();
-                let (code, said) = objects.answer(&parts.method, parts.uri.path(), body);
-                Ok::<_, std::convert::Infallible>((code, axum::Json(said)).into_response())
+                let (code, response) = server.handle_request(&parts.method, parts.uri.path(), body);
+                Ok::<_, std::convert::Infallible>((code, axum::Json(response)).into_response())
             }
         });
         kube::Client::new(service, "records")
     }
 
-    fn answer(&self, method: &Method, path: &str, mut body: Value) -> (StatusCode, Value) {
+    fn handle_request(&self, method: &Method, path: &str, mut body: Value) -> (StatusCode, Value) {
         let mut objects = self.0.lock().unwrap();
         if *method == Method::POST {
             let name = body["metadata"]["name"].as_str().unwrap_or("event");
@@ -89,16 +89,16 @@ impl Objects {
 }
 
 /// The part of the operator that signs the audit log of the workflow `w`.
-pub struct Operator {
-    objects: Objects,
+pub struct AuditLogSigner {
+    api_server: FakeApiServer,
     ctx: Context,
     workflow: RightsWorkflow,
 }
 
-impl Operator {
+impl AuditLogSigner {
     pub fn new() -> Self {
-        let objects = Objects::default();
-        let client = objects.client();
+        let api_server = FakeApiServer::default();
+        let client = api_server.client();
         let reporter = Reporter {
             controller: "tests".into(),
             instance: None,
@@ -125,126 +125,126 @@ impl Operator {
                 namespace: "system".into(),
             },
             workflow: serde_json::from_value(workflow).unwrap(),
-            objects,
+            api_server,
         }
     }
 
     /// Signs the ledger's new audit entries.
-    pub async fn sign(&self, bed: &Bed) {
-        let session = bed.reach("w", Role::Observer).await.unwrap();
-        let signed = sign_head(&self.ctx, &self.workflow, &session, Timestamp::now());
-        signed.await.unwrap();
+    pub async fn sign(&self, fixture: &PostgresFixture) {
+        let session = fixture.connect_primary("w", Role::Observer).await.unwrap();
+        let result = sign_head(&self.ctx, &self.workflow, &session, Timestamp::now());
+        result.await.unwrap();
     }
 
     /// Returns the last signed head from its ConfigMap, which access to the ledger alone cannot
     /// change.
-    fn head(&self) -> String {
-        let map = self
-            .objects
+    fn signed_head(&self) -> String {
+        let config_map = self
+            .api_server
             .get("/api/v1/namespaces/records/configmaps/w-record");
-        map["data"]["head"].as_str().unwrap().to_owned()
+        config_map["data"]["head"].as_str().unwrap().to_owned()
     }
 }
 
 /// Reads the audit log in this session, as the desk exports it.
-async fn entries(root: &Session) -> Vec<ExportEntry> {
-    let row = root.query_one("SELECT desk.record(0, 100000)", &[]).await;
+async fn read_entries(superuser: &Session) -> Vec<ExportEntry> {
+    let row = superuser.query_one("SELECT desk.record(0, 100000)", &[]).await;
     serde_json::from_value(row.unwrap().get(0)).unwrap()
 }
 
-fn check(entries: &[ExportEntry], known: &TrustAnchors) -> Result<VerifiedAuditLog, ChainError> {
-    let mut check = AuditLogVerifier::from_header(&to_json_line(&ExportHeader::new("records", "w")).unwrap(), known)?;
-    let mut end = ExportTrailer::default();
+fn verify_entries(entries: &[ExportEntry], trusted: &TrustAnchors) -> Result<VerifiedAuditLog, ChainError> {
+    let mut verifier = AuditLogVerifier::from_header(&to_json_line(&ExportHeader::new("records", "w")).unwrap(), trusted)?;
+    let mut trailer = ExportTrailer::default();
     for entry in entries {
-        end.add_entry(entry);
-        check.push_line(&to_json_line(entry).unwrap())?;
+        trailer.add_entry(entry);
+        verifier.push_line(&to_json_line(entry).unwrap())?;
     }
-    check.push_line(&to_json_line(&end).unwrap())?;
-    check.finish(Timestamp::now())
+    verifier.push_line(&to_json_line(&trailer).unwrap())?;
+    verifier.finish(Timestamp::now())
 }
 
-async fn holds(root: &Session) -> VerifiedAuditLog {
-    check(&entries(root).await, &TrustAnchors::default()).unwrap()
+async fn assert_verifies(superuser: &Session) -> VerifiedAuditLog {
+    verify_entries(&read_entries(superuser).await, &TrustAnchors::default()).unwrap()
 }
 
-async fn refused(root: &Session) -> String {
-    let checked = check(&entries(root).await, &TrustAnchors::default());
-    checked.expect_err("the audit log was tampered with").to_string()
+async fn verification_error(superuser: &Session) -> String {
+    let verified = verify_entries(&read_entries(superuser).await, &TrustAnchors::default());
+    verified.expect_err("the audit log was tampered with").to_string()
 }
 
-fn unproven() -> Submission {
+fn unverified_deletion() -> Submission {
     Submission {
         needs_approval: true,
-        ..filing("zanzibar.canary@mail.example")
+        ..new_deletion("zanzibar.canary@mail.example")
     }
 }
 
 /// Submits `requests` requests and approves or withdraws each, which writes one audit entry per
 /// request.
-async fn act(desk: &Desk, requests: usize) -> Vec<Uuid> {
+async fn write_audit_entries(fixture: &LedgerFixture, requests: usize) -> Vec<Uuid> {
     let mut ids = Vec::new();
     for n in 0..requests {
-        let id = desk.file(&unproven(), &both()).await;
-        let act = if n % 2 == 0 {
+        let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
+        let action = if n % 2 == 0 {
             RequestAction::Approve
         } else {
             RequestAction::Withdraw
         };
-        desk.gateway.apply_action(id, "user/ben", &act).await.unwrap();
+        fixture.gateway.apply_action(id, "user/ben", &action).await.unwrap();
         ids.push(id);
     }
     ids
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_done_is_signed_and_nobody_waits_for_that() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let operator = Operator::new();
-        operator.sign(&desk.bed).await;
-        act(&desk, 3).await;
+async fn signs_entries_without_waiting_for_or_blocking_transactions() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let signer = AuditLogSigner::new();
+        signer.sign(&fixture.postgres).await;
+        write_audit_entries(&fixture, 3).await;
         // An application's long-running transaction must not delay signing.
-        let idle = desk.bed.superuser("postgres").await;
-        let open = "BEGIN; SELECT pg_current_xact_id()";
-        idle.batch_execute(open).await.unwrap();
-        operator.sign(&desk.bed).await;
-        let checked = holds(&desk.root).await;
-        assert_eq!((checked.entries, checked.checkpoint.number), (3, 3));
+        let idle = fixture.postgres.superuser("postgres").await;
+        let begin_sql = "BEGIN; SELECT pg_current_xact_id()";
+        idle.batch_execute(begin_sql).await.unwrap();
+        signer.sign(&fixture.postgres).await;
+        let verified = assert_verifies(&fixture.superuser).await;
+        assert_eq!((verified.entries, verified.checkpoint.number), (3, 3));
 
         // Actions are not blocked while another transaction extends the chain.
-        let held = desk.bed.superuser(&database("w")).await;
-        act(&desk, 1).await;
-        held.batch_execute("BEGIN; SELECT ledger.link()")
+        let linking = fixture.postgres.superuser(&database("w")).await;
+        write_audit_entries(&fixture, 1).await;
+        linking.batch_execute("BEGIN; SELECT ledger.link()")
             .await
             .unwrap();
-        let since = act(&desk, 4).await;
-        held.batch_execute("COMMIT").await.unwrap();
-        let (one, two) = (desk.bed.superuser(&database("w")).await, &desk.root);
-        let (one, two) = tokio::join!(entries(&one), entries(two));
-        assert_eq!(one, two);
-        operator.sign(&desk.bed).await;
-        let checked = holds(&desk.root).await;
-        assert_eq!((checked.entries, checked.checkpoint.previous_signed), (8, Some(3)));
-        let all = entries(&desk.root).await;
-        assert_eq!(operator.head(), all[7].hash);
-        for id in since {
-            let about = all
+        let concurrent_ids = write_audit_entries(&fixture, 4).await;
+        linking.batch_execute("COMMIT").await.unwrap();
+        let (first, second) = (fixture.postgres.superuser(&database("w")).await, &fixture.superuser);
+        let (first, second) = tokio::join!(read_entries(&first), read_entries(second));
+        assert_eq!(first, second);
+        signer.sign(&fixture.postgres).await;
+        let verified = assert_verifies(&fixture.superuser).await;
+        assert_eq!((verified.entries, verified.checkpoint.previous_signed), (8, Some(3)));
+        let entries = read_entries(&fixture.superuser).await;
+        assert_eq!(signer.signed_head(), entries[7].hash);
+        for id in concurrent_ids {
+            let matching = entries
                 .iter()
                 .filter(|e| e.text.as_ref().unwrap().contains(&id.to_string()));
-            assert_eq!(about.count(), 1);
+            assert_eq!(matching.count(), 1);
         }
-        assert!(!format!("{all:?}").contains("canary"));
+        assert!(!format!("{entries:?}").contains("canary"));
         // A gateway may call the observer's functions, but cannot store a signature.
-        let gateway = desk.bed.reach("w", Role::Gateway).await.unwrap();
+        let gateway = fixture.postgres.connect_primary("w", Role::Gateway).await.unwrap();
         let forged = "SELECT observer.sign(8, '{}')";
         gateway.client.batch_execute(forged).await.unwrap();
-        assert_eq!(entries(&desk.root).await, all);
+        assert_eq!(read_entries(&fixture.superuser).await, entries);
     })
     .await;
 }
 
 /// Statements that tamper with the audit entry numbered `$1`. `$2` is the number of another entry.
-const CHANGES: [&str; 10] = [
+const TAMPERING_SQL: [&str; 10] = [
     "UPDATE ledger.record SET entry = replace(entry, 'ben', 'eve') WHERE number = $1",
     "UPDATE ledger.record SET at = at + interval '1 microsecond' WHERE number = $1",
     "UPDATE ledger.record SET number = number + 1000 WHERE number = $1",
@@ -258,108 +258,108 @@ const CHANGES: [&str; 10] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_is_changed_in_the_ledger_is_found() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let operator = Operator::new();
+async fn verification_detects_tampering() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let signer = AuditLogSigner::new();
         for _ in 0..6 {
-            act(&desk, 4).await;
-            operator.sign(&desk.bed).await;
+            write_audit_entries(&fixture, 4).await;
+            signer.sign(&fixture.postgres).await;
         }
-        assert_eq!(holds(&desk.root).await.entries, 24);
-        let mut random = StdRng::seed_from_u64(7);
-        for turn in 0..100 {
+        assert_eq!(assert_verifies(&fixture.superuser).await.entries, 24);
+        let mut rng = StdRng::seed_from_u64(7);
+        for round in 0..100 {
             // Skip the last entry, because only the operator can detect that it was removed.
-            let one = random.random_range(1..24);
-            let other = one % 23 + 1;
-            let change = CHANGES[turn % CHANGES.len()];
+            let number = rng.random_range(1..24);
+            let other = number % 23 + 1;
+            let change = TAMPERING_SQL[round % TAMPERING_SQL.len()];
             let change = change
-                .replace("$1", &one.to_string())
+                .replace("$1", &number.to_string())
                 .replace("$2", &other.to_string());
-            desk.root
+            fixture.superuser
                 .batch_execute(&format!("BEGIN; {change}"))
                 .await
                 .unwrap();
-            let said = refused(&desk.root).await;
-            desk.root.batch_execute("ROLLBACK").await.unwrap();
-            let named = [' ', ','].map(|end| format!("entry {one}{end}"));
-            assert!(named.iter().any(|n| said.contains(n)), "{change}: {said}");
+            let message = verification_error(&fixture.superuser).await;
+            fixture.superuser.batch_execute("ROLLBACK").await.unwrap();
+            let mentions = [' ', ','].map(|end| format!("entry {number}{end}"));
+            assert!(mentions.iter().any(|n| message.contains(n)), "{change}: {message}");
         }
-        holds(&desk.root).await;
+        assert_verifies(&fixture.superuser).await;
 
         // The operator detects a truncated log and records the loss in every later signature.
-        desk.root
+        fixture.superuser
             .batch_execute("DELETE FROM ledger.record WHERE number > 22")
             .await
             .unwrap();
-        operator.sign(&desk.bed).await;
-        act(&desk, 2).await;
-        operator.sign(&desk.bed).await;
-        let said = refused(&desk.root).await;
-        assert!(said.contains("entry 24 with hash"), "{said}");
-        let event = operator
-            .objects
+        signer.sign(&fixture.postgres).await;
+        write_audit_entries(&fixture, 2).await;
+        signer.sign(&fixture.postgres).await;
+        let message = verification_error(&fixture.superuser).await;
+        assert!(message.contains("entry 24 with hash"), "{message}");
+        let has_event = signer
+            .api_server
             .0
             .lock()
             .unwrap()
             .iter()
-            .any(|(path, event)| path.contains("/events/") && event["reason"] == "RecordBroken");
-        assert!(event, "no RecordBroken event was emitted");
-        let known = TrustAnchors {
-            since: Some(operator.head()),
+            .any(|(path, has_event)| path.contains("/events/") && has_event["reason"] == "RecordBroken");
+        assert!(has_event, "no RecordBroken event was emitted");
+        let trusted = TrustAnchors {
+            since: Some(signer.signed_head()),
             ..TrustAnchors::default()
         };
-        let checked = check(&entries(&desk.root).await, &known).unwrap();
-        assert_eq!(checked.entries, 24);
+        let verified = verify_entries(&read_entries(&fixture.superuser).await, &trusted).unwrap();
+        assert_eq!(verified.entries, 24);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn texts_go_after_a_while_and_the_chain_stays() {
-    bounded(async {
-        let desk = Desk::with(&both()).await;
-        let operator = Operator::new();
-        act(&desk, 4).await;
-        let age = "UPDATE ledger.record SET at = at - interval '3 years'; \
+async fn purge_removes_entry_text_and_keeps_chain_valid() {
+    with_timeout(async {
+        let fixture = LedgerFixture::with_targets(&two_targets()).await;
+        let signer = AuditLogSigner::new();
+        write_audit_entries(&fixture, 4).await;
+        let backdate = "UPDATE ledger.record SET at = at - interval '3 years'; \
              UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
-        desk.root.batch_execute(age).await.unwrap();
-        operator.sign(&desk.bed).await;
-        act(&desk, 2).await;
-        operator.sign(&desk.bed).await;
-        assert_eq!(desk.worker.purge_closed_requests(24).await, Ok(2));
+        fixture.superuser.batch_execute(backdate).await.unwrap();
+        signer.sign(&fixture.postgres).await;
+        write_audit_entries(&fixture, 2).await;
+        signer.sign(&fixture.postgres).await;
+        assert_eq!(fixture.worker.purge_closed_requests(24).await, Ok(2));
         // Two of the four old requests are still open.
-        let all = entries(&desk.root).await;
-        let told: Vec<bool> = all.iter().map(|e| e.text.is_some()).collect();
-        assert_eq!(told, [true, false, true, false, true, true]);
-        assert_eq!(holds(&desk.root).await.purged, 2);
+        let entries = read_entries(&fixture.superuser).await;
+        let has_text: Vec<bool> = entries.iter().map(|e| e.text.is_some()).collect();
+        assert_eq!(has_text, [true, false, true, false, true, true]);
+        assert_eq!(assert_verifies(&fixture.superuser).await.purged, 2);
         // Recent entries are kept even if their request is purged.
-        let age = "UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
-        desk.root.batch_execute(age).await.unwrap();
-        assert_eq!(desk.worker.purge_closed_requests(24).await, Ok(1));
-        assert_eq!(holds(&desk.root).await.purged, 2);
+        let backdate = "UPDATE ledger.closed SET closed_at = closed_at - interval '3 years'";
+        fixture.superuser.batch_execute(backdate).await.unwrap();
+        assert_eq!(fixture.worker.purge_closed_requests(24).await, Ok(1));
+        assert_eq!(assert_verifies(&fixture.superuser).await.purged, 2);
     })
     .await;
 }
 
 /// Replaces the ledger on `to` with a dump of the one on `from`, as restoring a store does.
-async fn restore(from: &Bed, to: &Bed) {
+async fn restore_ledger(from: &PostgresFixture, to: &PostgresFixture) {
     let file = to.path("ledger.dump");
     let name = database("w");
-    let program = |program: &str, at: &Bed| {
-        let mut command = Command::new(bin().join(program));
+    let pg_command = |pg_command: &str, server: &PostgresFixture| {
+        let mut command = Command::new(postgres_bin_dir().join(pg_command));
         command.args(["--username=postgres", &format!("--port={PORT}"), "--host"]);
-        command.arg(at.dir.path());
+        command.arg(server.dir.path());
         command
     };
-    run(program("pg_dump", from)
+    run_checked(pg_command("pg_dump", from)
         .args(["--format=custom", &name, "--file"])
         .arg(&file));
-    let root = to.superuser("postgres").await;
-    let drop = format!("DROP DATABASE \"{name}\" WITH (FORCE)");
-    root.batch_execute(&drop).await.unwrap();
-    let mut command = program("pg_restore", to);
-    run(command
+    let superuser = to.superuser("postgres").await;
+    let drop_sql = format!("DROP DATABASE \"{name}\" WITH (FORCE)");
+    superuser.batch_execute(&drop_sql).await.unwrap();
+    let mut command = pg_command("pg_restore", to);
+    run_checked(command
         .args(["--create", "--exit-on-error", "--dbname=postgres"])
         .arg(&file));
     let restored = to.superuser(&name).await;
@@ -368,50 +368,50 @@ async fn restore(from: &Bed, to: &Bed) {
 
 /// Restores the ledger back and forth between two servers with independent XID counters, and checks
 /// that no audit entry is lost.
-async fn restores(rounds: usize) {
-    let mut desk = Desk::with(&both()).await;
-    let mut other = Desk::new().await;
+async fn restore_repeatedly(rounds: usize) {
+    let mut fixture = LedgerFixture::with_targets(&two_targets()).await;
+    let mut other = LedgerFixture::new().await;
     // Advance the first server's XIDs, so that its rows appear to come from the future on the other
     // server.
-    let ahead =
+    let advance_xids =
         "DO $$ BEGIN FOR n IN 1..5000 LOOP PERFORM pg_current_xact_id(); COMMIT; END LOOP; END $$";
-    desk.root.batch_execute(ahead).await.unwrap();
-    let operator = Operator::new();
-    let mut known: BTreeSet<String> = BTreeSet::new();
+    fixture.superuser.batch_execute(advance_xids).await.unwrap();
+    let signer = AuditLogSigner::new();
+    let mut written: BTreeSet<String> = BTreeSet::new();
     for round in 0..rounds {
-        act(&desk, 2).await;
-        operator.sign(&desk.bed).await;
+        write_audit_entries(&fixture, 2).await;
+        signer.sign(&fixture.postgres).await;
         // Entries that are not yet chained must survive the restore too.
-        act(&desk, 1).await;
-        let texts = "SELECT entry FROM ledger.record";
-        let rows = desk.root.query(texts, &[]).await.unwrap();
-        known.extend(rows.iter().map(|row| row.get::<_, String>(0)));
-        restore(&desk.bed, &other.bed).await;
-        other.root = other.bed.superuser(&database("w")).await;
-        other.gateway = other.bed.ledger("w", Role::Gateway);
-        std::mem::swap(&mut desk, &mut other);
-        act(&desk, 1).await;
-        operator.sign(&desk.bed).await;
-        let checked = holds(&desk.root).await;
-        assert!(checked.checkpoint.losses.is_empty());
-        let all = entries(&desk.root).await;
-        let there: BTreeSet<&str> = all.iter().filter_map(|e| e.text.as_deref()).collect();
+        write_audit_entries(&fixture, 1).await;
+        let select_entries = "SELECT entry FROM ledger.record";
+        let rows = fixture.superuser.query(select_entries, &[]).await.unwrap();
+        written.extend(rows.iter().map(|row| row.get::<_, String>(0)));
+        restore_ledger(&fixture.postgres, &other.postgres).await;
+        other.superuser = other.postgres.superuser(&database("w")).await;
+        other.gateway = other.postgres.ledger("w", Role::Gateway);
+        std::mem::swap(&mut fixture, &mut other);
+        write_audit_entries(&fixture, 1).await;
+        signer.sign(&fixture.postgres).await;
+        let verified = assert_verifies(&fixture.superuser).await;
+        assert!(verified.checkpoint.losses.is_empty());
+        let entries = read_entries(&fixture.superuser).await;
+        let present: BTreeSet<&str> = entries.iter().filter_map(|e| e.text.as_deref()).collect();
         assert!(
-            known.iter().all(|text| there.contains(text.as_str())),
+            written.iter().all(|text| present.contains(text.as_str())),
             "round {round}"
         );
-        let restored = there.iter().filter(|text| text.contains("\"restored\""));
+        let restored = present.iter().filter(|text| text.contains("\"restored\""));
         assert_eq!(restored.count(), round + 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_keeps_all_that_was_done_and_says_so() {
-    bounded(restores(2)).await;
+async fn restore_preserves_audit_log_and_is_itself_audited() {
+    with_timeout(restore_repeatedly(2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: a hundred restores"]
-async fn a_hundred_restores_lose_nothing_of_the_record() {
-    restores(100).await;
+async fn audit_log_survives_100_restores() {
+    restore_repeatedly(100).await;
 }

@@ -7,13 +7,13 @@ use domicile::ledger::desk::TaskKind;
 use tokio_postgres::Client;
 
 use super::bed::*;
-use crate::bounded;
+use crate::with_timeout;
 
 /// Inserts open requests whose steps are leased, backing off or ready, and closed requests. Writes
 /// to the tables directly, because only the queries are under test.
-pub async fn fill(root: &Client, leased: u32, waiting: u32, ready: u32, closed: u32) {
+pub async fn seed_requests(superuser: &Client, leased: u32, waiting: u32, ready: u32, closed: u32) {
     let open = leased + waiting + ready;
-    root.batch_execute(&format!(
+    superuser.batch_execute(&format!(
         "SET synchronous_commit = off; \
          INSERT INTO ledger.lane (target, regions) VALUES ('crm', '{{here}}'), ('cache', '{{here}}'); \
          INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, answer_by, subject, idempotency, \
@@ -45,78 +45,78 @@ pub async fn fill(root: &Client, leased: u32, waiting: u32, ready: u32, closed: 
 
 /// Fills the search index. It is separate from `seed_requests`, because ledgers of earlier releases
 /// lack the table.
-const MENTION: &str = "INSERT INTO ledger.mention (request, person) SELECT id, substring(hashes FOR 16) FROM ledger.request";
+const SEED_SEARCH_HASHES_SQL: &str = "INSERT INTO ledger.mention (request, person) SELECT id, substring(hashes FOR 16) FROM ledger.request";
 
 /// Runs `sql` in a transaction that is rolled back. Returns each table's name, sequential scans and
 /// rows read.
-async fn touched(root: &mut Client, sql: &str) -> Vec<(String, i64, i64)> {
-    let so_far = "SELECT relname::text, coalesce(seq_scan, 0), coalesce(seq_tup_read, 0) + coalesce(idx_tup_fetch, 0) \
+async fn measure_table_access(superuser: &mut Client, sql: &str) -> Vec<(String, i64, i64)> {
+    let stats_sql = "SELECT relname::text, coalesce(seq_scan, 0), coalesce(seq_tup_read, 0) + coalesce(idx_tup_fetch, 0) \
          FROM pg_stat_xact_user_tables WHERE schemaname = 'ledger' ORDER BY 1";
-    let transaction = root.transaction().await.unwrap();
+    let transaction = superuser.transaction().await.unwrap();
     // The counters include earlier transactions until their statistics are flushed, so take the
     // difference.
-    let before = transaction.query(so_far, &[]).await.unwrap();
+    let before = transaction.query(stats_sql, &[]).await.unwrap();
     transaction.batch_execute(sql).await.unwrap();
-    let after = transaction.query(so_far, &[]).await.unwrap();
+    let after = transaction.query(stats_sql, &[]).await.unwrap();
     transaction.rollback().await.unwrap();
-    let number = |row: &tokio_postgres::Row, column: usize| row.get::<_, i64>(column);
+    let counter = |row: &tokio_postgres::Row, column: usize| row.get::<_, i64>(column);
     before
         .iter()
         .zip(&after)
         .map(|(b, a)| {
             (
                 a.get(0),
-                number(a, 1) - number(b, 1),
-                number(a, 2) - number(b, 2),
+                counter(a, 1) - counter(b, 1),
+                counter(a, 2) - counter(b, 2),
             )
         })
         .collect()
 }
 
-fn of<'a>(touched: &'a [(String, i64, i64)], table: &str) -> &'a (String, i64, i64) {
-    touched.iter().find(|t| t.0 == table).unwrap()
+fn table_stats<'a>(stats: &'a [(String, i64, i64)], table: &str) -> &'a (String, i64, i64) {
+    stats.iter().find(|t| t.0 == table).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
-    bounded(async {
-        let bed = Bed::start(&[("fsync", "off")]).await;
-        let mut root = bed.workflow("w").await;
-        fill(&root, 20_000, 20_000, 10_000, 50_000).await;
-        root.batch_execute(MENTION).await.unwrap();
-        root.batch_execute("SELECT worker.track_responses(1, true)").await.unwrap();
-        let one = "'00000000-0000-7000-8000-000000000001'";
-        let file = format!(
-            "SELECT * FROM gateway.file(ARRAY['00000000-0000-7000-8000-ffffffffffff', {one}]::uuid[], \
+async fn queries_do_not_scan_closed_leased_or_backed_off_rows() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[("fsync", "off")]).await;
+        let mut superuser = fixture.create_ledger("w").await;
+        seed_requests(&superuser, 20_000, 20_000, 10_000, 50_000).await;
+        superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
+        superuser.batch_execute("SELECT worker.track_responses(1, true)").await.unwrap();
+        let id_literal = "'00000000-0000-7000-8000-000000000001'";
+        let submit_sql = format!(
+            "SELECT * FROM gateway.file(ARRAY['00000000-0000-7000-8000-ffffffffffff', {id_literal}]::uuid[], \
              '{{deletion,deletion}}', '{{eu-gdpr,eu-gdpr}}', '{{api,api}}', '{{f,f}}', ARRAY[now(), now()], \
              ARRAY[NULL, NULL]::timestamptz[], ARRAY[now(), now()], ARRAY[sha256('a'), sha256('a')], \
              ARRAY[sha256('new'), sha256('1')], ARRAY[sha256('x'), sha256('x')], ARRAY[current_date, current_date], \
              ARRAY[repeat('k', 61)::bytea, repeat('k', 61)::bytea], ARRAY[repeat('s', 93)::bytea, repeat('s', 93)::bytea], \
              '{{email,email}}', ARRAY[sha256('a'), sha256('a')], '{{crm,cache}}', '{{here,here}}')"
         );
-        let finish = "SELECT worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), \
+        let finish_sql = "SELECT worker.finish(array_agg(request), array_agg(lane), array_agg(lease), array_agg('done'::text), \
              array_agg(0::float8), array_agg(NULL::text), array_agg('absent'::text), array_agg(NULL::timestamptz), \
              array_agg(NULL::text), array_agg('{\"rows\": 1}'::jsonb)) \
              FROM public.held";
         // Run before and after ANALYZE: a plan that was made for empty tables must not persist.
         for analyzed in [false, true] {
             if analyzed {
-                root.batch_execute("ANALYZE ledger.request, ledger.step, ledger.closed").await.unwrap();
+                superuser.batch_execute("ANALYZE ledger.request, ledger.step, ledger.closed").await.unwrap();
             }
-            root.batch_execute(
+            superuser.batch_execute(
                 "DROP TABLE IF EXISTS public.held; \
                  CREATE TABLE public.held AS SELECT * FROM worker.claim('crm', 'here', 'w', 50, 3600)",
             )
             .await
             .unwrap();
-            for (what, sql, request, step, closed) in [
+            for (case, sql, request, step, closed) in [
                 ("claim", "SELECT * FROM worker.claim('crm', 'here', 'w', 50, 30)", 60, 160, 0),
                 ("empty claim", "SELECT * FROM worker.claim('cache', 'here', 'w', 50, 30)", 0, 0, 0),
                 // With response tracking, each of the 50 requests reads back its own closed row.
-                ("finish", finish, 250, 250, 50),
-                ("submit", &file, 20, 10, 10),
-                ("read", &format!("SELECT gateway.show({one})"), 2, 2, 1),
-                ("withdraw", &format!("SELECT gateway.withdraw({one})"), 5, 10, 1),
+                ("finish", finish_sql, 250, 250, 50),
+                ("submit", &submit_sql, 20, 10, 10),
+                ("read", &format!("SELECT gateway.show({id_literal})"), 2, 2, 1),
+                ("withdraw", &format!("SELECT gateway.withdraw({id_literal})"), 5, 10, 1),
                 (
                     "list",
                     "SELECT * FROM gateway.list_open('{awaiting-approval,open}', 'infinity', '-infinity', \
@@ -189,19 +189,19 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
                 ("purge", "SELECT worker.forget(11, 100)", 0, 0, 400),
                 ("purge, none match", "SELECT worker.forget(24, 100)", 0, 0, 0),
             ] {
-                let touched = touched(&mut root.client, sql).await;
-                for (table, most) in [("request", request), ("step", step), ("closed", closed)] {
-                    let (_, scans, rows) = of(&touched, table);
-                    assert_eq!(*scans, 0, "{what} scans {table} (analyzed: {analyzed})");
-                    assert!(*rows <= most, "{what} touches {rows} rows of {table} (analyzed: {analyzed})");
+                let stats = measure_table_access(&mut superuser.client, sql).await;
+                for (table, max_rows) in [("request", request), ("step", step), ("closed", closed)] {
+                    let (_, scans, rows) = table_stats(&stats, table);
+                    assert_eq!(*scans, 0, "{case} scans {table} (analyzed: {analyzed})");
+                    assert!(*rows <= max_rows, "{case} touches {rows} rows of {table} (analyzed: {analyzed})");
                 }
             }
             // The counts read all open requests and no closed ones.
-            let touched = touched(&mut root.client, "SELECT observer.counts()").await;
-            assert_eq!((of(&touched, "closed").1, of(&touched, "closed").2), (0, 0));
-            assert!(of(&touched, "step").2 <= 110_000);
+            let stats = measure_table_access(&mut superuser.client, "SELECT observer.counts()").await;
+            assert_eq!((table_stats(&stats, "closed").1, table_stats(&stats, "closed").2), (0, 0));
+            assert!(table_stats(&stats, "step").2 <= 110_000);
         }
-        let counts = bed.ledger("w", Role::Observer).counts().await.unwrap();
+        let counts = fixture.ledger("w", Role::Observer).counts().await.unwrap();
         assert_eq!((counts.open(), counts.epochs.len()), (50_000, 3));
         let crm = &counts.steps[0];
         assert_eq!((crm.leased, crm.waiting, crm.ready), (20_100, 20_000, 9_900));
@@ -210,22 +210,22 @@ async fn nothing_walks_over_what_is_closed_leased_or_backing_off() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_census_reads_a_few_contacts_for_each_day() {
-    bounded(async {
-        let bed = Bed::start(&[("fsync", "off")]).await;
-        let mut root = bed.workflow("w").await;
+async fn counts_read_only_a_few_contacts_per_epoch() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[("fsync", "off")]).await;
+        let mut superuser = fixture.create_ledger("w").await;
         // The keys of three days are in use. All contacts of the oldest day have expired.
         let contacts = "INSERT INTO ledger.contact (request, due_at, expires_at, epoch, wrapped_key, sealed, encrypted_at) \
              SELECT gen_random_uuid(), now(), now() + (1.5 - n % 3) * interval '1 day', current_date - n % 3, \
                  repeat('k', 61)::bytea, repeat('s', 93)::bytea, now() \
              FROM generate_series(1, 10000) n";
         for setup in [contacts, "ANALYZE ledger.contact"] {
-            root.batch_execute(setup).await.unwrap();
-            let touched = touched(&mut root.client, "SELECT observer.census()").await;
-            let (_, scans, rows) = of(&touched, "contact");
+            superuser.batch_execute(setup).await.unwrap();
+            let stats = measure_table_access(&mut superuser.client, "SELECT observer.census()").await;
+            let (_, scans, rows) = table_stats(&stats, "contact");
             assert!(*scans == 0 && *rows <= 20, "{scans} scans, {rows} rows");
         }
-        let counts = bed.ledger("w", Role::Observer).counts().await.unwrap();
+        let counts = fixture.ledger("w", Role::Observer).counts().await.unwrap();
         assert_eq!(counts.epochs.len(), 2);
     })
     .await;
@@ -235,87 +235,87 @@ async fn the_census_reads_a_few_contacts_for_each_day() {
 /// closed requests, `TMPDIR` should be on a disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: a million open requests and a million closed ones"]
-async fn a_million_requests() {
-    let number =
+async fn reports_latency_with_a_million_requests() {
+    let env_or =
         |name: &str, default: u32| std::env::var(name).map_or(default, |v| v.parse().unwrap());
-    let closed = number("DOMICILE_LEDGER_CLOSED", 1_000_000);
-    let open = number("DOMICILE_LEDGER_OPEN", 1_000_000);
-    let bed = Bed::start(&[("fsync", "off"), ("shared_buffers", "512MB")]).await;
-    let root = bed.workflow("w").await;
-    fill(&root, 100_000, 100_000, open - 200_000, closed).await;
-    root.batch_execute(MENTION).await.unwrap();
-    root.batch_execute("VACUUM ANALYZE ledger.request, ledger.step, ledger.closed")
+    let closed = env_or("DOMICILE_LEDGER_CLOSED", 1_000_000);
+    let open = env_or("DOMICILE_LEDGER_OPEN", 1_000_000);
+    let fixture = PostgresFixture::start(&[("fsync", "off"), ("shared_buffers", "512MB")]).await;
+    let superuser = fixture.create_ledger("w").await;
+    seed_requests(&superuser, 100_000, 100_000, open - 200_000, closed).await;
+    superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
+    superuser.batch_execute("VACUUM ANALYZE ledger.request, ledger.step, ledger.closed")
         .await
         .unwrap();
     println!("{open} open, of which 100000 leased and 100000 backing off; {closed} closed");
     let (gateway, worker) = (
-        bed.ledger("w", Role::Gateway),
-        bed.ledger("w", Role::Worker),
+        fixture.ledger("w", Role::Gateway),
+        fixture.ledger("w", Role::Worker),
     );
-    let (_dir, keyring) = keys();
+    let (_dir, keyring) = test_keyring();
     let targets = [target("crm", &["here"]), target("cache", &["here"])];
     let mut times: std::collections::BTreeMap<&str, Vec<f64>> = std::collections::BTreeMap::new();
-    let mut note = |what, began: std::time::Instant| {
+    let mut record_time = |operation, started_at: std::time::Instant| {
         times
-            .entry(what)
+            .entry(operation)
             .or_default()
-            .push(began.elapsed().as_secs_f64() * 1e3);
+            .push(started_at.elapsed().as_secs_f64() * 1e3);
     };
     for n in 0..200 {
-        let it = sealed(&keyring, &filing(&format!("{n}@example.org")), 45);
-        let began = std::time::Instant::now();
+        let request = encrypt_submission(&keyring, &new_deletion(&format!("{n}@example.org")), 45);
+        let started_at = std::time::Instant::now();
         gateway
-            .submit(std::slice::from_ref(&it), &targets)
+            .submit(std::slice::from_ref(&request), &targets)
             .await
             .unwrap();
-        note("submit 1", began);
-        let began = std::time::Instant::now();
-        let claimed = super::claim(&worker, "crm", 100).await;
-        note("claim 100", began);
-        let results: Vec<_> = claimed.iter().map(super::absent).collect();
-        let began = std::time::Instant::now();
+        record_time("submit 1", started_at);
+        let started_at = std::time::Instant::now();
+        let claimed = super::claim_steps(&worker, "crm", 100).await;
+        record_time("claim 100", started_at);
+        let results: Vec<_> = claimed.iter().map(super::absent_result).collect();
+        let started_at = std::time::Instant::now();
         assert!(worker.finish_steps(&results).await.unwrap().iter().all(|b| *b));
-        note("finish 100", began);
-        let began = std::time::Instant::now();
-        gateway.get_request(it.id).await.unwrap();
-        note("read", began);
-        let began = std::time::Instant::now();
+        record_time("finish 100", started_at);
+        let started_at = std::time::Instant::now();
+        gateway.get_request(request.id).await.unwrap();
+        record_time("read", started_at);
+        let started_at = std::time::Instant::now();
         gateway
             .list_requests(&domicile::ledger::ListFilter::default(), None, 100)
             .await
             .unwrap();
-        note("list 100", began);
+        record_time("list 100", started_at);
     }
-    let desk = bed.instances("w", &[&bed.address]);
-    let console = bed.ledger("w", Role::Desk);
+    let reader = fixture.reader("w", &[&fixture.address]);
+    let console = fixture.ledger("w", Role::Desk);
     for _ in 0..50 {
-        let began = std::time::Instant::now();
-        desk.list_tasks(&TaskKind::ALL, None, 51).await.unwrap();
-        note("list tasks", began);
-        let began = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
+        reader.list_tasks(&TaskKind::ALL, None, 51).await.unwrap();
+        record_time("list tasks", started_at);
+        let started_at = std::time::Instant::now();
         console.search_subject(&[[7; 32]], "ada").await.unwrap();
-        note("find", began);
+        record_time("find", started_at);
     }
-    let (observer, mut asker) = (bed.ledger("w", Role::Observer), DemandClient::default());
+    let (observer, mut demand_client) = (fixture.ledger("w", Role::Observer), DemandClient::default());
     for _ in 0..5 {
-        let began = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         observer.counts().await.unwrap();
-        note("counts", began);
-        let began = std::time::Instant::now();
-        asker.read(bed.reach("w", Role::Observer)).await.unwrap();
-        note("demand", began);
+        record_time("counts", started_at);
+        let started_at = std::time::Instant::now();
+        demand_client.read(fixture.connect_primary("w", Role::Observer)).await.unwrap();
+        record_time("demand", started_at);
     }
     for n in 0..10 {
-        let some: Vec<_> = (0..1_000)
-            .map(|i| sealed(&keyring, &filing(&format!("{n}-{i}@example.org")), 45))
+        let batch: Vec<_> = (0..1_000)
+            .map(|i| encrypt_submission(&keyring, &new_deletion(&format!("{n}-{i}@example.org")), 45))
             .collect();
-        let began = std::time::Instant::now();
-        gateway.submit(&some, &targets).await.unwrap();
-        note("submit 1000", began);
+        let started_at = std::time::Instant::now();
+        gateway.submit(&batch, &targets).await.unwrap();
+        record_time("submit 1000", started_at);
     }
-    for (what, mut of) in times {
-        of.sort_by(f64::total_cmp);
-        let at = |p: usize| of[(of.len() - 1) * p / 100];
-        println!("{what:12} p50 {:8.2} ms   p99 {:8.2} ms", at(50), at(99));
+    for (operation, mut samples) in times {
+        samples.sort_by(f64::total_cmp);
+        let percentile = |p: usize| samples[(samples.len() - 1) * p / 100];
+        println!("{operation:12} p50 {:8.2} ms   p99 {:8.2} ms", percentile(50), percentile(99));
     }
 }

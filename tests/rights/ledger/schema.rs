@@ -5,32 +5,32 @@ use domicile::ledger::migrate::SCHEMA_VERSION;
 use domicile::ledger::{LedgerError, MigrationOutcome, migrate, roles};
 
 use super::bed::*;
-use super::{HERE, absent, claim};
-use crate::bounded;
+use super::{REGION, absent_result, claim_steps};
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn four_that_migrate_at_once_make_one_schema() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let root = bed.superuser("postgres").await;
-        roles::ensure_roles_and_database(&root, "w").await.unwrap();
+async fn concurrent_migrations_create_one_schema() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.superuser("postgres").await;
+        roles::ensure_roles_and_database(&superuser, "w").await.unwrap();
         let mut tasks = Vec::new();
         for _ in 0..4 {
-            let mut session = bed.superuser(&database("w")).await;
+            let mut session = fixture.superuser(&database("w")).await;
             tasks.push(tokio::spawn(async move {
                 migrate(&mut session.client, "w").await
             }));
         }
-        let mut from_nothing = 0;
+        let mut initialized = 0;
         for task in tasks {
             match task.await.unwrap().unwrap() {
-                MigrationOutcome::UpgradedFrom(0) => from_nothing += 1,
+                MigrationOutcome::UpgradedFrom(0) => initialized += 1,
                 MigrationOutcome::UpgradedFrom(_) | MigrationOutcome::UpToDate => {}
                 other => panic!("{other:?}"),
             }
         }
-        assert!(from_nothing >= 1);
-        let mut session = bed.superuser(&database("w")).await;
+        assert!(initialized >= 1);
+        let mut session = fixture.superuser(&database("w")).await;
         let rows = session
             .query("SELECT version FROM ledger.schema_version ORDER BY 1", &[])
             .await
@@ -46,64 +46,64 @@ async fn four_that_migrate_at_once_make_one_schema() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newer_schema_is_gone_on_with_only_if_it_says_so() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let mut root = bed.workflow("w").await;
+async fn accepts_newer_schema_only_if_marked_compatible() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let mut superuser = fixture.create_ledger("w").await;
         let newer = SCHEMA_VERSION + 3;
-        root.batch_execute(&format!(
+        superuser.batch_execute(&format!(
             "INSERT INTO ledger.schema_version (version, name, compatible_since) VALUES ({newer}, 'later', {SCHEMA_VERSION})"
         ))
         .await
         .unwrap();
         assert_eq!(
-            migrate(&mut root.client, "w").await.unwrap(),
+            migrate(&mut superuser.client, "w").await.unwrap(),
             MigrationOutcome::Newer(newer)
         );
-        let observer = bed.ledger("w", Role::Observer);
+        let observer = fixture.ledger("w", Role::Observer);
         assert!(observer.counts().await.is_ok());
 
-        root.batch_execute(&format!(
+        superuser.batch_execute(&format!(
             "UPDATE ledger.schema_version SET compatible_since = {newer} WHERE version = {newer}"
         ))
         .await
         .unwrap();
-        let words = migrate(&mut root.client, "w").await.unwrap_err().to_string();
-        assert!(words.contains("too old"), "{words}");
-        let refused = bed.ledger("w", Role::Observer).counts().await.unwrap_err();
-        assert!(refused.to_string().contains("newer than this release supports"), "{refused}");
+        let message = migrate(&mut superuser.client, "w").await.unwrap_err().to_string();
+        assert!(message.contains("too old"), "{message}");
+        let too_new = fixture.ledger("w", Role::Observer).counts().await.unwrap_err();
+        assert!(too_new.to_string().contains("newer than this release supports"), "{too_new}");
 
         // A client that is newer than the schema reports the ledger as unavailable until it is
         // migrated.
-        root.batch_execute(&format!(
+        superuser.batch_execute(&format!(
             "DELETE FROM ledger.schema_version WHERE version >= {SCHEMA_VERSION}"
         ))
         .await
         .unwrap();
-        let waits = bed.ledger("w", Role::Observer).counts().await.unwrap_err();
+        let too_old = fixture.ledger("w", Role::Observer).counts().await.unwrap_err();
         assert!(
-            matches!(waits, LedgerError::Unavailable(why) if why.contains("older than this release of Domicile requires")),
-            "{waits}"
+            matches!(too_old, LedgerError::Unavailable(reason) if reason.contains("older than this release of Domicile requires")),
+            "{too_old}"
         );
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ledger_that_is_not_made_yet_is_unavailable_and_not_an_error_for_ever() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
+async fn missing_ledger_is_a_transient_error() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
         // The certificate exists, but the database does not.
         let worker = "rights-w-worker";
-        bed.authority.issue(&bed.path(worker), worker);
-        let ledger = bed.ledger("w", Role::Worker);
-        let early = ledger.claim_erasures("t", HERE, "w", 1, super::LEASE).await;
+        fixture.ca.write_tls_secret(&fixture.path(worker), worker);
+        let ledger = fixture.ledger("w", Role::Worker);
+        let before_creation = ledger.claim_erasures("t", REGION, "w", 1, super::LEASE_DURATION).await;
         assert!(
-            matches!(early, Err(LedgerError::Unavailable(_))),
-            "{early:?}"
+            matches!(before_creation, Err(LedgerError::Unavailable(_))),
+            "{before_creation:?}"
         );
-        bed.workflow("w").await;
-        assert_eq!(claim(&ledger, "t", 1).await, []);
+        fixture.create_ledger("w").await;
+        assert_eq!(claim_steps(&ledger, "t", 1).await, []);
     })
     .await;
 }
@@ -111,38 +111,38 @@ async fn a_ledger_that_is_not_made_yet_is_unavailable_and_not_an_error_for_ever(
 /// Constraints reject these states even for the owner, which guards against bugs in the SQL
 /// functions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn false_states_are_impossible() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let root = bed.workflow("w").await;
-        let (_dir, keyring) = keys();
-        let (gateway, worker) = (bed.ledger("w", Role::Gateway), bed.ledger("w", Role::Worker));
-        let targets = [target("a", &[HERE]), target("b", &[HERE])];
-        let one = sealed(&keyring, &filing("a@example.org"), 30);
-        let two = sealed(&keyring, &filing("b@example.org"), 31);
-        gateway.submit(&[one.clone(), two], &targets).await.unwrap();
+async fn constraints_reject_invalid_states() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.create_ledger("w").await;
+        let (_dir, keyring) = test_keyring();
+        let (gateway, worker) = (fixture.ledger("w", Role::Gateway), fixture.ledger("w", Role::Worker));
+        let targets = [target("a", &[REGION]), target("b", &[REGION])];
+        let first = encrypt_submission(&keyring, &new_deletion("a@example.org"), 30);
+        let second = encrypt_submission(&keyring, &new_deletion("b@example.org"), 31);
+        gateway.submit(&[first.clone(), second], &targets).await.unwrap();
         // The first request has one finished step and one pending step. The second has a leased
         // step.
-        let a = claim(&worker, "a", 2).await;
-        worker.finish_steps(&[absent(&a[0])]).await.unwrap();
-        let impossible = async |what: &str, sql: &str| {
-            let e = root.batch_execute(sql).await.expect_err(what);
+        let claimed = claim_steps(&worker, "a", 2).await;
+        worker.finish_steps(&[absent_result(&claimed[0])]).await.unwrap();
+        let assert_rejected = async |case: &str, sql: &str| {
+            let e = superuser.batch_execute(sql).await.expect_err(case);
             let code = e.code().unwrap().code().to_owned();
-            assert!(["23514", "23503", "23502"].contains(&code.as_str()), "{what}: {code}");
+            assert!(["23514", "23503", "23502"].contains(&code.as_str()), "{case}: {code}");
         };
-        impossible(
+        assert_rejected(
             "a request is deleted while it has steps",
             "DELETE FROM ledger.request",
         )
         .await;
-        impossible(
+        assert_rejected(
             "a step is done without an outcome",
             "UPDATE ledger.step SET state = 'done', lease = NULL, worker = NULL, due_at = NULL, finished_at = now(), \
              evidence = '{\"a\": 1}' WHERE state = 'leased'",
         )
         .await;
         for evidence in ["NULL", "'{}'", "'[1]'"] {
-            impossible(
+            assert_rejected(
                 "a step is done without evidence",
                 &format!(
                     "UPDATE ledger.step SET state = 'done', lease = NULL, worker = NULL, due_at = NULL, \
@@ -151,37 +151,37 @@ async fn false_states_are_impossible() {
             )
             .await;
         }
-        impossible(
+        assert_rejected(
             "a bounded outcome without a time",
             "UPDATE ledger.step SET outcome = 'bounded' WHERE state = 'done'",
         )
         .await;
-        impossible(
+        assert_rejected(
             "an excepted outcome without a legal section",
             "UPDATE ledger.step SET outcome = 'excepted' WHERE state = 'done'",
         )
         .await;
-        impossible(
+        assert_rejected(
             "an unknown outcome",
             "UPDATE ledger.step SET outcome = 'skipped' WHERE state = 'done'",
         )
         .await;
-        impossible(
+        assert_rejected(
             "a leased step without a lease",
             "UPDATE ledger.step SET lease = NULL WHERE state = 'leased'",
         )
         .await;
-        impossible(
+        assert_rejected(
             "an open request without its key",
             "UPDATE ledger.request SET wrapped_key = NULL",
         )
         .await;
-        impossible(
+        assert_rejected(
             "an extension that shortens the deadline",
             "UPDATE ledger.request SET extended_to = answer_by - interval '1 day', extension_reason = 'x'",
         )
         .await;
-        let closed = "INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, answer_by, \
+        let insert_closed = "INSERT INTO ledger.closed (id, kind, regimes, channel, state, received_at, filed_at, answer_by, \
              subject, content, steps) \
              SELECT gen_random_uuid(), kind, regimes, channel, STATE, received_at, filed_at, answer_by, subject, \
              content, STEPS FROM ledger.request LIMIT 1";
@@ -194,22 +194,22 @@ async fn false_states_are_impossible() {
             "'[{\"outcome\": {\"outcome\": \"absent\"}, \"evidence\": {\"a\": 1}}, {\"target\": \"b\"}]'",
         ];
         for steps in steps {
-            impossible(
+            assert_rejected(
                 "closed without evidence for every step",
-                &closed.replace("STATE,", "'closed',").replace("STEPS", steps),
+                &insert_closed.replace("STATE,", "'closed',").replace("STEPS", steps),
             )
             .await;
         }
-        impossible(
+        assert_rejected(
             "withdrawn although a step is done",
-            &closed.replace("STATE,", "'withdrawn',").replace(
+            &insert_closed.replace("STATE,", "'withdrawn',").replace(
                 "STEPS",
                 "'[{\"outcome\": {\"outcome\": \"absent\"}, \"evidence\": {\"a\": 1}}]'",
             ),
         )
         .await;
         // `ledger.closed` has no column that could hold a request's key or identifiers.
-        let columns: i64 = root
+        let columns: i64 = superuser
             .query_one(
                 "SELECT count(*) FROM pg_attribute WHERE attrelid = 'ledger.closed'::regclass \
                  AND attname IN ('wrapped_key', 'sealed', 'names', 'hashes', 'epoch')",

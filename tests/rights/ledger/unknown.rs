@@ -7,32 +7,32 @@ use domicile::rules::scaling::{BacklogError, PoolState, ScalingDecision, Autosca
 use nix::sys::signal::Signal;
 use tokio_postgres::Client;
 
-use super::HERE;
+use super::REGION;
 use super::bed::*;
-use super::desk::Desk;
-use crate::bounded;
+use super::desk::LedgerFixture;
+use crate::with_timeout;
 
 /// More workers than the small backlog needs, so that the autoscaler has a reason to scale down.
-const WORKERS: u32 = 20;
+const INITIAL_WORKERS: u32 = 20;
 /// The interval between samples on the operator's simulated clock.
-const STEP: f64 = 15.0;
+const SAMPLE_INTERVAL_SECS: f64 = 15.0;
 
 /// Scales one worker pool as the operator does.
 #[derive(Default)]
-struct Keeper {
-    asker: DemandClient,
-    memory: Autoscaler,
+struct PoolScaler {
+    client: DemandClient,
+    autoscaler: Autoscaler,
     now: f64,
     workers: Option<u32>,
 }
 
-impl Keeper {
-    async fn look(&mut self, bed: &Bed) -> ScalingDecision {
-        self.now += STEP;
-        let reading = self.asker.read(bed.reach("w", Role::Observer)).await;
-        let workers = self.workers.unwrap_or(WORKERS);
+impl PoolScaler {
+    async fn tick(&mut self, postgres: &PostgresFixture) -> ScalingDecision {
+        self.now += SAMPLE_INTERVAL_SECS;
+        let sample = self.client.read(postgres.connect_primary("w", Role::Observer)).await;
+        let workers = self.workers.unwrap_or(INITIAL_WORKERS);
         let pool = PoolState {
-            region: HERE.to_owned(),
+            region: REGION.to_owned(),
             min: 0,
             max: 50,
             workers,
@@ -44,19 +44,19 @@ impl Keeper {
             promptness: 10.0,
             connections_per_worker: 1,
         };
-        let decision = self.memory.decide(self.now, reading, &[pool], settings);
+        let decision = self.autoscaler.decide(self.now, sample, &[pool], settings);
         self.workers = Some(decision.desired[0].workers);
         decision
     }
 
     /// Returns the number of valid samples after which the pool is scaled down.
-    async fn patience(bed: &Bed) -> usize {
-        let mut keeper = Self::default();
-        for looks in 1..20 {
-            let decision = keeper.look(bed).await;
+    async fn samples_until_scale_down(postgres: &PostgresFixture) -> usize {
+        let mut scaler = Self::default();
+        for samples in 1..20 {
+            let decision = scaler.tick(postgres).await;
             assert_eq!(decision.error, None);
-            if decision.desired[0].workers < WORKERS {
-                return looks;
+            if decision.desired[0].workers < INITIAL_WORKERS {
+                return samples;
             }
         }
         panic!("the pool is never scaled down, so these tests would prove nothing");
@@ -65,8 +65,8 @@ impl Keeper {
 
 /// Replaces `observer.demand()` with a function that runs `body`. The original must have been
 /// renamed to `observer.truth()`.
-async fn replace(root: &Client, body: &str) {
-    root.batch_execute(&format!(
+async fn override_demand(superuser: &Client, body: &str) {
+    superuser.batch_execute(&format!(
         "DROP FUNCTION IF EXISTS observer.demand(); \
          CREATE FUNCTION observer.demand() RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER AS $$ \
          DECLARE d jsonb := observer.truth(); BEGIN {body}; END $$; \
@@ -76,72 +76,72 @@ async fn replace(root: &Client, body: &str) {
     .unwrap();
 }
 
-type Expected = fn(BacklogError) -> bool;
+type ErrorMatcher = fn(BacklogError) -> bool;
 
-const UNREAD: Expected = |doubt| matches!(doubt, BacklogError::Unavailable(_));
-const IMPOSSIBLE: Expected = |doubt| matches!(doubt, BacklogError::Inconsistent(_));
+const IS_UNAVAILABLE: ErrorMatcher = |doubt| matches!(doubt, BacklogError::Unavailable(_));
+const IS_INCONSISTENT: ErrorMatcher = |doubt| matches!(doubt, BacklogError::Inconsistent(_));
 
 /// Faulty responses as (description, PL/pgSQL body, expected error). In the body, `d` is the
 /// correct response.
-const WRONG: [(&str, &str, Expected); 23] = [
-    ("an error", "RAISE EXCEPTION 'no'", UNREAD),
-    ("a timeout", "PERFORM pg_sleep(60)", UNREAD),
+const FAULTY_RESPONSES: [(&str, &str, ErrorMatcher); 23] = [
+    ("an error", "RAISE EXCEPTION 'no'", IS_UNAVAILABLE),
+    ("a timeout", "PERFORM pg_sleep(60)", IS_UNAVAILABLE),
     (
         "a terminated backend",
         "PERFORM pg_terminate_backend(pg_backend_pid()); PERFORM pg_sleep(60)",
-        UNREAD,
+        IS_UNAVAILABLE,
     ),
-    ("NULL", "RETURN NULL", IMPOSSIBLE),
-    ("JSON's null", "RETURN 'null'", IMPOSSIBLE),
-    ("an empty object", "RETURN '{}'", IMPOSSIBLE),
-    ("an empty list", "RETURN '[]'", IMPOSSIBLE),
-    ("a missing queue list", "RETURN d - 'lanes'", IMPOSSIBLE),
-    ("a missing step count", "RETURN d - 'steps'", IMPOSSIBLE),
-    ("a missing list of busy workers", "RETURN d - 'busy'", IMPOSSIBLE),
+    ("NULL", "RETURN NULL", IS_INCONSISTENT),
+    ("JSON's null", "RETURN 'null'", IS_INCONSISTENT),
+    ("an empty object", "RETURN '{}'", IS_INCONSISTENT),
+    ("an empty list", "RETURN '[]'", IS_INCONSISTENT),
+    ("a missing queue list", "RETURN d - 'lanes'", IS_INCONSISTENT),
+    ("a missing step count", "RETURN d - 'steps'", IS_INCONSISTENT),
+    ("a missing list of busy workers", "RETURN d - 'busy'", IS_INCONSISTENT),
     (
         "an empty queue list",
         "RETURN d || '{\"lanes\": []}'",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "an incomplete queue list",
         "RETURN d #- '{lanes,0}'",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "a target that lacks a deadline",
         "RETURN d #- '{lanes,0,due,0}'",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "a target without regions",
         "RETURN jsonb_set(d, '{lanes,0,regions}', '[]')",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "more leased steps than steps",
         "RETURN jsonb_set(d, '{lanes,0,leased}', '99')",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "a negative number",
         "RETURN d || '{\"steps\": -1}'",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "a negative time",
         "RETURN jsonb_set(d, '{lanes,0,pace}', '{\"step\": -1, \"longest\": 1}')",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "an enormous number",
         "RETURN d || '{\"steps\": 1e30}'",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "an enormous but consistent number",
         "RETURN jsonb_set(d, '{lanes,0,due,0,1}', '9e18'::numeric::text::jsonb) || '{\"steps\": 9000000000000000001}'",
-        IMPOSSIBLE,
+        IS_INCONSISTENT,
     ),
     (
         "a response from a former primary",
@@ -167,119 +167,119 @@ const WRONG: [(&str, &str, Expected); 23] = [
 
 /// Creates a ledger with a small backlog. Also returns the number of valid samples that trigger a
 /// scale-down.
-async fn quiet() -> (Desk, usize) {
-    let desk = Desk::new().await;
-    let both = [target("a", &[HERE]), target("b", &[HERE])];
-    desk.file(&filing("a@example.org"), &both).await;
-    let patience = Keeper::patience(&desk.bed).await;
-    assert!(patience > 2, "a single sample must not trigger a scale-down");
-    let truth = "ALTER FUNCTION observer.demand() RENAME TO truth";
-    desk.root.batch_execute(truth).await.unwrap();
-    replace(&desk.root, "RETURN d").await;
-    (desk, patience)
+async fn idle_ledger() -> (LedgerFixture, usize) {
+    let fixture = LedgerFixture::new().await;
+    let targets = [target("a", &[REGION]), target("b", &[REGION])];
+    fixture.submit(&new_deletion("a@example.org"), &targets).await;
+    let scale_down_samples = PoolScaler::samples_until_scale_down(&fixture.postgres).await;
+    assert!(scale_down_samples > 2, "a single sample must not trigger a scale-down");
+    let rename_original = "ALTER FUNCTION observer.demand() RENAME TO truth";
+    fixture.superuser.batch_execute(rename_original).await.unwrap();
+    override_demand(&fixture.superuser, "RETURN d").await;
+    (fixture, scale_down_samples)
 }
 
 /// Brings a scaler to within one sample of scaling down and runs `inject`. Asserts that the scaler
 /// reports the expected error and keeps the pool's size, also for the first samples after
 /// `recover`.
-async fn holds(
-    desk: &Desk,
-    patience: usize,
-    what: &str,
-    expected: Expected,
-    happens: impl AsyncFnOnce(),
-    over: impl AsyncFnOnce(),
+async fn assert_no_scale_down(
+    fixture: &LedgerFixture,
+    scale_down_samples: usize,
+    case: &str,
+    expected: ErrorMatcher,
+    inject: impl AsyncFnOnce(),
+    recover: impl AsyncFnOnce(),
 ) {
-    let mut keeper = Keeper::default();
-    for _ in 1..patience {
-        assert_eq!(keeper.look(&desk.bed).await.error, None, "before {what}");
+    let mut scaler = PoolScaler::default();
+    for _ in 1..scale_down_samples {
+        assert_eq!(scaler.tick(&fixture.postgres).await.error, None, "before {case}");
     }
-    assert_eq!(keeper.workers, Some(WORKERS));
-    happens().await;
-    let decision = keeper.look(&desk.bed).await;
-    let doubt = decision.error;
-    assert!(doubt.is_some_and(expected), "{what}: {doubt:?}");
-    assert_eq!(keeper.workers, Some(WORKERS), "scaled down by {what}");
-    over().await;
-    for _ in 1..patience {
-        keeper.look(&desk.bed).await;
-        assert_eq!(keeper.workers, Some(WORKERS), "scaled down right after {what}");
+    assert_eq!(scaler.workers, Some(INITIAL_WORKERS));
+    inject().await;
+    let decision = scaler.tick(&fixture.postgres).await;
+    let error = decision.error;
+    assert!(error.is_some_and(expected), "{case}: {error:?}");
+    assert_eq!(scaler.workers, Some(INITIAL_WORKERS), "scaled down by {case}");
+    recover().await;
+    for _ in 1..scale_down_samples {
+        scaler.tick(&fixture.postgres).await;
+        assert_eq!(scaler.workers, Some(INITIAL_WORKERS), "scaled down right after {case}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_wrong_answer_lowers_a_pool() {
-    bounded(async {
-        let (desk, patience) = quiet().await;
-        let root = &desk.root;
-        let right = async || replace(root, "RETURN d").await;
-        for (what, body, expected) in WRONG {
-            let wrong = async || replace(root, body).await;
-            holds(&desk, patience, what, expected, wrong, &right).await;
+async fn faulty_response_never_scales_pool_down() {
+    with_timeout(async {
+        let (fixture, scale_down_samples) = idle_ledger().await;
+        let superuser = &fixture.superuser;
+        let recover = async || override_demand(superuser, "RETURN d").await;
+        for (case, body, expected) in FAULTY_RESPONSES {
+            let inject = async || override_demand(superuser, body).await;
+            assert_no_scale_down(&fixture, scale_down_samples, case, expected, inject, &recover).await;
         }
         // The ledger keeps returning the same valid response.
-        let again = async || {
-            root.batch_execute("CREATE TABLE observer.once AS SELECT observer.truth() AS d")
+        let replay_response = async || {
+            superuser.batch_execute("CREATE TABLE observer.once AS SELECT observer.truth() AS d")
                 .await
                 .unwrap();
-            replace(root, "RETURN (SELECT o.d FROM observer.once o)").await;
+            override_demand(superuser, "RETURN (SELECT o.d FROM observer.once o)").await;
         };
-        again().await;
-        let mut keeper = Keeper::default();
-        assert_eq!(keeper.look(&desk.bed).await.error, None);
-        for _ in 0..2 * patience {
-            assert_eq!(keeper.look(&desk.bed).await.error, Some(BacklogError::Stale));
-            assert_eq!(keeper.workers, Some(WORKERS));
+        replay_response().await;
+        let mut scaler = PoolScaler::default();
+        assert_eq!(scaler.tick(&fixture.postgres).await.error, None);
+        for _ in 0..2 * scale_down_samples {
+            assert_eq!(scaler.tick(&fixture.postgres).await.error, Some(BacklogError::Stale));
+            assert_eq!(scaler.workers, Some(INITIAL_WORKERS));
         }
         // The function returns text, may not be executed, or does not exist.
-        for (what, sql, expected) in [
+        for (case, sql, expected) in [
             (
                 "text",
                 "DROP FUNCTION observer.demand(); \
                  CREATE FUNCTION observer.demand() RETURNS text LANGUAGE sql AS 'SELECT ''{}''::text'; \
                  GRANT EXECUTE ON FUNCTION observer.demand() TO \"rights-w-observer\"",
-                IMPOSSIBLE,
+                IS_INCONSISTENT,
             ),
             (
                 "a missing privilege",
                 "REVOKE EXECUTE ON FUNCTION observer.demand() FROM PUBLIC, \"rights-w-observer\"",
-                UNREAD,
+                IS_UNAVAILABLE,
             ),
-            ("no such function", "DROP FUNCTION observer.demand()", UNREAD),
+            ("no such function", "DROP FUNCTION observer.demand()", IS_UNAVAILABLE),
         ] {
-            right().await;
-            let wrong = async || root.batch_execute(sql).await.unwrap();
-            holds(&desk, patience, what, expected, wrong, &right).await;
+            recover().await;
+            let inject = async || superuser.batch_execute(sql).await.unwrap();
+            assert_no_scale_down(&fixture, scale_down_samples, case, expected, inject, &recover).await;
         }
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_server_that_is_away_lowers_a_pool() {
-    bounded(async {
-        let (desk, patience) = quiet().await;
-        let bed = &desk.bed;
-        let killed = async || bed.kill();
-        let back = async || bed.run().await;
-        holds(
-            &desk,
-            patience,
+async fn unavailable_server_never_scales_pool_down() {
+    with_timeout(async {
+        let (fixture, scale_down_samples) = idle_ledger().await;
+        let postgres = &fixture.postgres;
+        let kill = async || postgres.kill();
+        let recover = async || postgres.start_process().await;
+        assert_no_scale_down(
+            &fixture,
+            scale_down_samples,
             "a killed server",
-            UNREAD,
-            killed,
-            back,
+            IS_UNAVAILABLE,
+            kill,
+            recover,
         )
         .await;
-        let frozen = async || bed.signal(Signal::SIGSTOP);
-        let back = async || bed.signal(Signal::SIGCONT);
-        holds(
-            &desk,
-            patience,
+        let freeze = async || postgres.signal(Signal::SIGSTOP);
+        let recover = async || postgres.signal(Signal::SIGCONT);
+        assert_no_scale_down(
+            &fixture,
+            scale_down_samples,
             "a frozen server",
-            UNREAD,
-            frozen,
-            back,
+            IS_UNAVAILABLE,
+            freeze,
+            recover,
         )
         .await;
     })
@@ -287,16 +287,16 @@ async fn no_server_that_is_away_lowers_a_pool() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_observers_and_gateways_are_told() {
-    bounded(async {
-        let desk = Desk::new().await;
-        for (who, told) in [
+async fn only_observer_and_gateway_can_read_demand() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        for (ledger_role, allowed) in [
             (Role::Observer, true),
             (Role::Gateway, true),
             (Role::Worker, false),
         ] {
-            let reading = DemandClient::default().read(desk.bed.reach("w", who)).await;
-            assert_eq!(reading.is_ok(), told, "{who:?}: {reading:?}");
+            let sample = DemandClient::default().read(fixture.postgres.connect_primary("w", ledger_role)).await;
+            assert_eq!(sample.is_ok(), allowed, "{ledger_role:?}: {sample:?}");
         }
     })
     .await;

@@ -8,14 +8,14 @@ use serde_json::json;
 use tokio_postgres::Client;
 
 use super::bed::*;
-use super::desk::said;
-use super::{HERE, LEASE, finished};
-use crate::bounded;
-use crate::servers::bin;
+use super::desk::found_evidence;
+use super::{REGION, LEASE_DURATION, step_result};
+use crate::with_timeout;
+use crate::servers::postgres_bin_dir;
 
 /// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4 and
 /// 19dc5ed). `compatible_since` guarantees that they still exist.
-const CALLED: [(usize, &str); 3] = [
+const FUNCTIONS_BY_RELEASE: [(usize, &str); 3] = [
     (
         5,
         "gateway.approve gateway.extend gateway.file gateway.list_ended gateway.list_open gateway.read gateway.withdraw \
@@ -42,26 +42,26 @@ const CALLED: [(usize, &str); 3] = [
 ];
 
 /// Returns the parameter and result types of the named functions.
-async fn signatures(root: &Client, names: &[&str]) -> Vec<String> {
+async fn signatures(superuser: &Client, names: &[&str]) -> Vec<String> {
     let sql = "SELECT concat_ws(' ', p.oid::regprocedure, pg_get_function_result(p.oid)) \
          FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
          WHERE concat_ws('.', nspname, proname) = ANY ($1::text[]) ORDER BY 1";
-    let rows = root.query(sql, &[&names]).await.unwrap();
+    let rows = superuser.query(sql, &[&names]).await.unwrap();
     rows.iter().map(|row| row.get(0)).collect()
 }
 
 /// Returns the schema dump of a workflow's database, without the workflow's name.
-async fn definition(bed: &Bed, workflow: &str) -> String {
-    let dump = tokio::process::Command::new(bin().join("pg_dump"))
+async fn dump_schema(fixture: &PostgresFixture, workflow: &str) -> String {
+    let dump = tokio::process::Command::new(postgres_bin_dir().join("pg_dump"))
         .args(["--schema-only", "--username=postgres", "--host"])
-        .arg(bed.dir.path())
+        .arg(fixture.dir.path())
         .arg(format!("--port={}", crate::postgres_server::PORT))
         .arg(database(workflow))
         .output()
         .await
         .unwrap();
-    let complaint = String::from_utf8_lossy(&dump.stderr);
-    assert!(dump.status.success(), "{complaint}");
+    let stderr = String::from_utf8_lossy(&dump.stderr);
+    assert!(dump.status.success(), "{stderr}");
     let text = String::from_utf8(dump.stdout).unwrap();
     // Each dump starts and ends with a `\restrict` or `\unrestrict` line that has a random key.
     let lines = text.lines().filter(|line| !line.contains("restrict "));
@@ -72,22 +72,22 @@ async fn definition(bed: &Bed, workflow: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_ledger_is_made_as_a_new_one() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let new = bed.workflow("new").await;
-        let expected = definition(&bed, "new").await;
+async fn upgraded_schema_equals_new_schema() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let new_ledger = fixture.create_ledger("new").await;
+        let expected = dump_schema(&fixture, "new").await;
         assert!(expected.contains("CREATE FUNCTION worker.conclude("));
-        for (version, called) in CALLED {
+        for (version, functions) in FUNCTIONS_BY_RELEASE {
             let workflow = format!("of-{version}");
-            let mut root = bed.workflow_of_schema(&workflow, version).await;
-            let called: Vec<&str> = called.split_whitespace().collect();
-            let before = signatures(&root, &called).await;
-            assert_eq!(before.len(), called.len(), "{before:?}");
+            let mut superuser = fixture.create_ledger_at_version(&workflow, version).await;
+            let functions: Vec<&str> = functions.split_whitespace().collect();
+            let before = signatures(&superuser, &functions).await;
+            assert_eq!(before.len(), functions.len(), "{before:?}");
             let from = i32::try_from(version).unwrap();
             // Add an obsolete function, one with another result type, and one with another
             // parameter name. The last two already exist in version 22.
-            if version < 22 { root.batch_execute(&format!(
+            if version < 22 { superuser.batch_execute(&format!(
                 "SET ROLE \"rights-{workflow}-owner\"; \
                  CREATE FUNCTION worker.gone(integer) RETURNS integer LANGUAGE sql AS 'SELECT 1'; \
                  CREATE FUNCTION ledger.name_of(finding jsonb) RETURNS jsonb LANGUAGE sql AS 'SELECT $1'; \
@@ -96,17 +96,17 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
             ))
             .await
             .unwrap(); }
-            bed.upgrade(&mut root, &workflow, from).await;
-            let upgraded = definition(&bed, &workflow).await;
+            fixture.upgrade(&mut superuser, &workflow, from).await;
+            let upgraded = dump_schema(&fixture, &workflow).await;
             for (line, (a, b)) in upgraded.lines().zip(expected.lines()).enumerate() {
                 assert_eq!(a, b, "line {line} of a ledger of version {version}");
             }
             assert_eq!(upgraded.len(), expected.len());
-            assert_eq!(signatures(&root, &called).await, before);
+            assert_eq!(signatures(&superuser, &functions).await, before);
         }
         // The migration creates the functions without checking their bodies, because they refer to
         // each other. Recreate them here with the check enabled.
-        new.batch_execute(
+        new_ledger.batch_execute(
             "DO $$ DECLARE f text; BEGIN \
              FOR f IN SELECT pg_get_functiondef(p.oid) FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
                  WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') \
@@ -121,70 +121,70 @@ async fn an_upgraded_ledger_is_made_as_a_new_one() {
 /// Upgrades each earlier schema with a request in every state, and checks that all of the requests
 /// can finish.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_ledger_of_an_earlier_release_goes_on_where_it_was() {
-    for (version, _) in CALLED {
-        goes_on_from(version).await;
+async fn requests_continue_after_upgrade() {
+    for (version, _) in FUNCTIONS_BY_RELEASE {
+        check_upgrade_from(version).await;
     }
 }
 
-async fn goes_on_from(version: usize) {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let mut root = bed.workflow_of_schema("w", version).await;
+async fn check_upgrade_from(version: usize) {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let mut superuser = fixture.create_ledger_at_version("w", version).await;
         let uuid = |n: u32| format!("00000000-0000-7000-8000-00000000000{n}");
-        let all = (1..=5).map(uuid).collect::<Vec<_>>().join(",");
-        let each = |value: &str| [value; 5].join(",");
-        root.batch_execute(&format!(
-            "SELECT gateway.file('{{{all}}}', '{{{}}}', '{{{}}}', '{{{}}}', '{{f,f,f,f,t}}', ARRAY[{}], \
+        let ids = (1..=5).map(uuid).collect::<Vec<_>>().join(",");
+        let repeat = |value: &str| [value; 5].join(",");
+        superuser.batch_execute(&format!(
+            "SELECT gateway.file('{{{ids}}}', '{{{}}}', '{{{}}}', '{{{}}}', '{{f,f,f,f,t}}', ARRAY[{}], \
              ARRAY[{}]::timestamptz[], ARRAY[{}], ARRAY[{}], ARRAY[{}]::bytea[], ARRAY[{}], ARRAY[{}], ARRAY[{}], \
-             ARRAY[{}], '{{{}}}', ARRAY[{}], '{{a}}', '{{{HERE}}}')",
-            each("deletion"),
-            each("eu-gdpr"),
-            each("api"),
-            each("now()"),
-            each("NULL"),
-            each("now() + interval '1 day'"),
-            each("sha256('a')"),
-            each("NULL"),
-            each("sha256('x')"),
-            each("current_date"),
-            each("repeat('k', 61)::bytea"),
-            each("repeat('s', 93)::bytea"),
-            each("email"),
-            each("sha256('a')"),
+             ARRAY[{}], '{{{}}}', ARRAY[{}], '{{a}}', '{{{REGION}}}')",
+            repeat("deletion"),
+            repeat("eu-gdpr"),
+            repeat("api"),
+            repeat("now()"),
+            repeat("NULL"),
+            repeat("now() + interval '1 day'"),
+            repeat("sha256('a')"),
+            repeat("NULL"),
+            repeat("sha256('x')"),
+            repeat("current_date"),
+            repeat("repeat('k', 61)::bytea"),
+            repeat("repeat('s', 93)::bytea"),
+            repeat("email"),
+            repeat("sha256('a')"),
         ))
         .await
         .unwrap();
         // Make one request each closed, settling and failed. The fourth is leased below, and the
         // fifth awaits approval.
         let erased = "'{\"erased\": [{\"rows\": 0}]}'";
-        for (how, outcome, reason, evidence) in [
+        for (result, outcome, reason, evidence) in [
             ("done", "'absent'", "NULL", erased),
             ("settle", "NULL", "NULL", erased),
             // The target's response was lost, which that release did not record.
             ("retry", "NULL", "'timeout'", "NULL"),
         ] {
-            root.batch_execute(&format!(
-                "SELECT worker.finish(ARRAY[request], ARRAY[lane], ARRAY[lease], '{{{how}}}', '{{0}}', ARRAY[{reason}]::text[], \
+            superuser.batch_execute(&format!(
+                "SELECT worker.finish(ARRAY[request], ARRAY[lane], ARRAY[lease], '{{{result}}}', '{{0}}', ARRAY[{reason}]::text[], \
                  ARRAY[{outcome}]::text[], ARRAY[NULL]::timestamptz[], ARRAY[NULL]::text[], \
-                 ARRAY[{evidence}::jsonb]) FROM worker.claim('a', '{HERE}', 'old', 1, 30)"
+                 ARRAY[{evidence}::jsonb]) FROM worker.claim('a', '{REGION}', 'old', 1, 30)"
             ))
             .await
             .unwrap();
             // Delay the waiting steps, or they would be claimed again before the others.
-            root.batch_execute("UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'")
+            superuser.batch_execute("UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'")
                 .await
                 .unwrap();
         }
-        root.batch_execute(&format!("SELECT worker.claim('a', '{HERE}', 'old', 1, 0)"))
+        superuser.batch_execute(&format!("SELECT worker.claim('a', '{REGION}', 'old', 1, 0)"))
             .await
             .unwrap();
 
-        let old = bed.superuser(&database("w")).await;
-        let read = old.prepare("SELECT gateway.read($1) ->> 'state'").await.unwrap();
+        let old_session = fixture.superuser(&database("w")).await;
+        let read_statement = old_session.prepare("SELECT gateway.read($1) ->> 'state'").await.unwrap();
 
-        bed.upgrade(&mut root, "w", i32::try_from(version).unwrap()).await;
-        let (gateway, worker) = (bed.ledger("w", Role::Gateway), bed.ledger("w", Role::Worker));
+        fixture.upgrade(&mut superuser, "w", i32::try_from(version).unwrap()).await;
+        let (gateway, worker) = (fixture.ledger("w", Role::Gateway), fixture.ledger("w", Role::Worker));
         let states = async || {
             let mut states = Vec::new();
             for n in 1..=5 {
@@ -196,34 +196,34 @@ async fn goes_on_from(version: usize) {
         use RequestState::{AwaitingApproval, Closed, InReview, Open};
         assert_eq!(states().await, [Closed, Open, Open, Open, AwaitingApproval]);
         let first: uuid::Uuid = uuid(1).parse().unwrap();
-        let proof = gateway.get_request(first).await.unwrap().unwrap().steps.remove(0).evidence;
-        assert_eq!(proof.unwrap().0["erased"], json!([{"rows": 0}]));
+        let evidence = gateway.get_request(first).await.unwrap().unwrap().steps.remove(0).evidence;
+        assert_eq!(evidence.unwrap().0["erased"], json!([{"rows": 0}]));
         // An older gateway's prepared statement still works after the upgrade.
-        let state: String = old.query_one(&read, &[&first]).await.unwrap().get(0);
+        let state: String = old_session.query_one(&read_statement, &[&first]).await.unwrap().get(0);
         assert_eq!(state, "closed");
         // A search for the data subject finds all five requests.
-        let hash: Vec<u8> = root.query_one("SELECT sha256('a')", &[]).await.unwrap().get(0);
-        let console = bed.ledger("w", Role::Desk);
-        let look = console.search_subject(&[hash.try_into().unwrap()], "ada").await;
-        let found = console.search_results(look.unwrap().unwrap(), "ada").await;
+        let hash: Vec<u8> = superuser.query_one("SELECT sha256('a')", &[]).await.unwrap().get(0);
+        let console = fixture.ledger("w", Role::Desk);
+        let ticket = console.search_subject(&[hash.try_into().unwrap()], "ada").await;
+        let found = console.search_results(ticket.unwrap().unwrap(), "ada").await;
         assert_eq!(found.unwrap().unwrap().len(), 5);
-        worker.publish_targets(1, &[target("a", &[HERE])]).await.unwrap();
+        worker.publish_targets(1, &[target("a", &[REGION])]).await.unwrap();
         // The target's response was lost, so data may have been erased.
         let lost = uuid(3).parse().unwrap();
         assert_eq!(gateway.apply_action(lost, "ben", &RequestAction::Withdraw).await, Ok(ActionOutcome::TooLate));
         let last = uuid(5).parse().unwrap();
         assert_eq!(gateway.apply_action(last, "ben", &RequestAction::Approve).await, Ok(ActionOutcome::Applied));
-        root.batch_execute("UPDATE ledger.step SET due_at = now() WHERE state = 'waiting'")
+        superuser.batch_execute("UPDATE ledger.step SET due_at = now() WHERE state = 'waiting'")
             .await
             .unwrap();
-        let claimed = worker.claim_erasures("a", HERE, "new", 9, LEASE).await.unwrap();
+        let claimed = worker.claim_erasures("a", REGION, "new", 9, LEASE_DURATION).await.unwrap();
         let results: Vec<_> = claimed
             .iter()
             .map(|c| {
                 // As in the worker, the match is unknown if an earlier release erased data or may
                 // have done so.
                 let found = c.prior_evidence.is_none().then_some(false);
-                finished(c, AttemptResult::Done(FinalOutcome::Absent, said(found)))
+                step_result(c, AttemptResult::Done(FinalOutcome::Absent, found_evidence(found)))
             })
             .collect();
         assert_eq!(worker.finish_steps(&results).await, Ok(vec![true; 4]));

@@ -8,56 +8,56 @@ use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::Identifiers;
 
 use super::figures::Figure;
-use super::systems::{BATCH, Kind};
-use crate::connectors::suite::{is_absent, person, subjects};
-use crate::servers::folder;
+use super::systems::{BATCH_SIZE, SystemKind};
+use crate::connectors::suite::{is_absent, test_subject, as_subjects};
+use crate::servers::temp_dir;
 
 /// Returns the connector's throughput as a multiple of the baseline's. The two alternate, so that
 /// background load affects both equally.
-pub async fn ratio(kind: &Kind, runs: usize) -> Figure {
-    let credentials = folder();
+pub async fn measure_ratio(kind: &SystemKind, runs: usize) -> Figure {
+    let credentials = temp_dir();
     let system = kind.start(credentials.path()).await;
-    let people: Vec<Identifiers> = (0..kind.people).map(person).collect();
-    let (target, none) = (system.target(), Path::new("/nonexistent"));
+    let identifiers: Vec<Identifiers> = (0..kind.subject_count).map(test_subject).collect();
+    let (target, missing_dir) = (system.target(), Path::new("/nonexistent"));
     let connector =
-        build_connector(&target, none, credentials.path(), "x", ConnectorLimits::default()).unwrap();
+        build_connector(&target, missing_dir, credentials.path(), "x", ConnectorLimits::default()).unwrap();
     let mut samples = Vec::new();
     // The first run warms up connections and query plans and is not counted.
     for run in 0..=runs {
-        system.fill(&people, "text").await;
-        assert!(system.left().await >= people.len());
-        let erased = by_connector(&*connector, &people).await;
-        assert_eq!(system.left().await, 0, "{}", kind.name);
-        system.fill(&people, "text").await;
-        let by_hand = system.by_hand(&people).await;
-        assert_eq!(system.left().await, 0, "{} baseline", kind.name);
-        let rate = |took: Duration| f64::from(kind.people) / took.as_secs_f64();
-        let (ours, theirs) = (rate(erased), rate(by_hand));
+        system.seed(&identifiers, "text").await;
+        assert!(system.count_records().await >= identifiers.len());
+        let connector_time = erase_with_connector(&*connector, &identifiers).await;
+        assert_eq!(system.count_records().await, 0, "{}", kind.name);
+        system.seed(&identifiers, "text").await;
+        let baseline_time = system.delete_natively(&identifiers).await;
+        assert_eq!(system.count_records().await, 0, "{} baseline", kind.name);
+        let rate = |elapsed: Duration| f64::from(kind.subject_count) / elapsed.as_secs_f64();
+        let (connector_rate, baseline_rate) = (rate(connector_time), rate(baseline_time));
         println!(
-            "{}: {ours:.0} subjects per second, baseline {theirs:.0}",
+            "{}: {connector_rate:.0} subjects per second, baseline {baseline_rate:.0}",
             kind.name
         );
         if run > 0 {
-            samples.push(ours / theirs);
+            samples.push(connector_rate / baseline_rate);
         }
     }
     Figure::new(&format!("ratio/{}", kind.name), "times", &samples).unwrap()
 }
 
 /// Erases and verifies one batch at a time, as a worker does. Returns the total time.
-async fn by_connector(connector: &dyn Connector, people: &[Identifiers]) -> Duration {
-    let mut took = [Duration::ZERO; 2];
-    for batch in people.chunks(BATCH) {
-        let begun = Instant::now();
-        let batch = subjects(batch);
+async fn erase_with_connector(connector: &dyn Connector, identifiers: &[Identifiers]) -> Duration {
+    let mut elapsed = [Duration::ZERO; 2];
+    for batch in identifiers.chunks(BATCH_SIZE) {
+        let started_at = Instant::now();
+        let batch = as_subjects(batch);
         let erased = connector.erase(&batch).await.unwrap();
         let erased: Vec<_> = erased.into_iter().map(Result::unwrap).collect();
-        took[0] += begun.elapsed();
-        let begun = Instant::now();
-        let seen = connector.probe(&batch, &erased).await.unwrap();
-        assert!(seen.iter().all(is_absent), "{:?}", seen.first());
-        took[1] += begun.elapsed();
+        elapsed[0] += started_at.elapsed();
+        let started_at = Instant::now();
+        let probes = connector.probe(&batch, &erased).await.unwrap();
+        assert!(probes.iter().all(is_absent), "{:?}", probes.first());
+        elapsed[1] += started_at.elapsed();
     }
-    println!("  erased in {:?}, verified in {:?}", took[0], took[1]);
-    took[0] + took[1]
+    println!("  erased in {:?}, verified in {:?}", elapsed[0], elapsed[1]);
+    elapsed[0] + elapsed[1]
 }

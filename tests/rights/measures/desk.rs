@@ -17,35 +17,35 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::figures::{Figure, hundredth, table};
-use super::{is_wanted, publish, setting};
-use crate::desk::bed::{desk, visitor};
+use super::{is_selected, write_results, env_or};
+use crate::desk::bed::{new_desk, read_only_user};
 use crate::desk::browser::driver::Browser;
-use crate::desk::browser::scene::{Site, systems};
-use crate::ledger::bed::{Bed, filing};
-use crate::ledger::desk::Desk;
-use crate::ledger::{HERE, absent};
-use crate::postgres_server::{Server, connect};
-use crate::servers::{Authority, until};
+use crate::desk::browser::scene::{DeskServer, sample_targets};
+use crate::ledger::bed::{PostgresFixture, new_deletion};
+use crate::ledger::desk::LedgerFixture;
+use crate::ledger::{REGION, absent_result};
+use crate::postgres_server::{PostgresServer, connect};
+use crate::servers::{TestCa, wait_until};
 
 /// The number of requests per submission.
-const BATCH: u32 = 1_000;
-const LEASE: Duration = Duration::from_secs(30);
+const BATCH_SIZE: u32 = 1_000;
+const LEASE_DURATION: Duration = Duration::from_secs(30);
 /// The interval between page loads during failovers. Idle workers poll at the same interval.
-const EVERY: Duration = Duration::from_millis(50);
-const PATIENCE: Duration = Duration::from_secs(10);
+const PAGE_LOAD_INTERVAL: Duration = Duration::from_millis(50);
+const PAGE_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Submits `open` requests with receipt times spread over the last 40 days. 96% are deletions that
 /// workers can process; the rest wait for staff.
-async fn fill(ledger: &Desk, open: u32) {
-    for begin in (0..open).step_by(BATCH as usize) {
-        let some = sealed(ledger, begin..open.min(begin + BATCH));
-        ledger.gateway.submit(&some, &systems()).await.unwrap();
+async fn seed_requests(fixture: &LedgerFixture, open: u32) {
+    for offset in (0..open).step_by(BATCH_SIZE as usize) {
+        let batch = encrypted_submissions(fixture, offset..open.min(offset + BATCH_SIZE));
+        fixture.gateway.submit(&batch, &sample_targets()).await.unwrap();
     }
-    let tidy = "VACUUM ANALYZE ledger.request, ledger.step, ledger.closed";
-    ledger.root.batch_execute(tidy).await.unwrap();
+    let vacuum = "VACUUM ANALYZE ledger.request, ledger.step, ledger.closed";
+    fixture.superuser.batch_execute(vacuum).await.unwrap();
 }
 
-fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<EncryptedSubmission> {
+fn encrypted_submissions(fixture: &LedgerFixture, numbers: Range<u32>) -> Vec<EncryptedSubmission> {
     numbers
         .map(|n| {
             let hours = i64::from(n) % 960;
@@ -59,99 +59,99 @@ fn sealed(ledger: &Desk, numbers: Range<u32>) -> Vec<EncryptedSubmission> {
                 needs_approval: matches!(n % 100, 2 | 3),
                 received_at: received_at.round(Unit::Millisecond).unwrap(),
                 identifiers: Identifiers::from_iter([("email", format!("{n}@mail.example"))]),
-                ..filing("")
+                ..new_deletion("")
             };
             let clocks = compute_deadlines(&filing.regimes, filing.kind, filing.received_at).unwrap();
-            let (first, last) = (clocks.acknowledge_by, clocks.answer_by);
-            ledger.keyring.encrypt_submission(&filing, first, last).unwrap()
+            let (acknowledge_by, answer_by) = (clocks.acknowledge_by, clocks.answer_by);
+            fixture.keyring.encrypt_submission(&filing, acknowledge_by, answer_by).unwrap()
         })
         .collect()
 }
 
-fn client() -> reqwest::Client {
-    let tls = tls_client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
+fn http_client() -> reqwest::Client {
+    let tls = tls_client_config(Some(TestCa::new().pem.as_bytes()), None).unwrap();
     let client = reqwest::Client::builder().tls_backend_preconfigured(tls);
-    client.no_proxy().timeout(PATIENCE).build().unwrap()
+    client.no_proxy().timeout(PAGE_LOAD_TIMEOUT).build().unwrap()
 }
 
 /// Measures the milliseconds until the server has delivered the start page, and until Chromium's
 /// first contentful paint.
-async fn first(open: u32, runs: usize) -> Vec<Figure> {
-    let ledger = Desk::with(&systems()).await;
-    fill(&ledger, open).await;
-    let hosts = [&*ledger.bed.address];
-    let site = Site::open(desk(&ledger, &hosts, visitor(true, true))).await;
-    let (http, mut server) = (client(), Vec::new());
+async fn measure_first_page(open: u32, runs: usize) -> Vec<Figure> {
+    let fixture = LedgerFixture::with_targets(&sample_targets()).await;
+    seed_requests(&fixture, open).await;
+    let hosts = [&*fixture.postgres.address];
+    let site = DeskServer::start(new_desk(&fixture, &hosts, read_only_user(true, true))).await;
+    let (http, mut server_times) = (http_client(), Vec::new());
     // The first 20 requests open connections and are not measured.
     for n in 0..runs * 5 + 20 {
-        let began = Instant::now();
-        let page = http.get(&site.address).send().await.unwrap();
+        let started_at = Instant::now();
+        let page = http.get(&site.url).send().await.unwrap();
         let page = page.error_for_status().unwrap().text().await.unwrap();
-        let took = began.elapsed();
+        let elapsed = started_at.elapsed();
         assert!(page.contains("id=\"rows\""), "{page}");
         if n >= 20 {
-            server.push(took.as_secs_f64() * 1e3);
+            server_times.push(elapsed.as_secs_f64() * 1e3);
         }
     }
-    let (browser, mut shown) = (Browser::open().await, Vec::new());
+    let (browser, mut paint_times) = (Browser::launch().await, Vec::new());
     for n in 0..runs + 5 {
-        browser.go(&site.address).await;
-        let painted = "return new Promise(seen => new PerformanceObserver(list => {
+        browser.navigate(&site.url).await;
+        let paint_script = "return new Promise(seen => new PerformanceObserver(list => {
             for (const it of list.getEntries()) if (it.name === 'first-contentful-paint') seen(it.startTime)
         }).observe({ type: 'paint', buffered: true }))";
-        let took = browser.run(painted).await.as_f64().unwrap();
+        let elapsed = browser.execute_script(paint_script).await.as_f64().unwrap();
         if n >= 5 {
-            shown.push(took);
+            paint_times.push(elapsed);
         }
     }
-    let mut all = Vec::new();
-    for (name, samples) in [("first/server", server), ("first/shown", shown)] {
+    let mut results = Vec::new();
+    for (name, samples) in [("first/server", server_times), ("first/shown", paint_times)] {
         let p99 = hundredth(&samples, 99).unwrap();
-        all.push(Figure::new(name, "ms", &samples).unwrap());
-        all.push(Figure::new(&format!("{name}/p99"), "ms", &[p99]).unwrap());
+        results.push(Figure::new(name, "ms", &samples).unwrap());
+        results.push(Figure::new(&format!("{name}/p99"), "ms", &[p99]).unwrap());
     }
-    all
+    results
 }
 
 /// Measures submission throughput relative to a ledger that does not write the desk's search
 /// hashes. The two ledgers alternate, because both slow down as they grow.
-async fn filing_ratio(runs: usize) -> Figure {
-    let (ours, without) = (Desk::with(&systems()).await, Desk::with(&systems()).await);
-    let nothing = "CREATE RULE nothing AS ON INSERT TO ledger.mention DO INSTEAD NOTHING";
-    without.root.batch_execute(nothing).await.unwrap();
+async fn measure_submission_ratio(runs: usize) -> Figure {
+    let (with_search, without_search) = (LedgerFixture::with_targets(&sample_targets()).await, LedgerFixture::with_targets(&sample_targets()).await);
+    let disable_search = "CREATE RULE nothing AS ON INSERT TO ledger.mention DO INSTEAD NOTHING";
+    without_search.superuser.batch_execute(disable_search).await.unwrap();
     let mut ratios = Vec::new();
     for run in 0..u32::try_from(runs).unwrap() {
-        let mut took = [Duration::ZERO; 2];
-        for (ledger, took) in [&ours, &without].into_iter().zip(&mut took) {
+        let mut elapsed = [Duration::ZERO; 2];
+        for (fixture, elapsed) in [&with_search, &without_search].into_iter().zip(&mut elapsed) {
             for batch in 0..10 {
-                let begin = (run * 10 + batch) * BATCH;
-                let some = sealed(ledger, begin..begin + BATCH);
-                let began = Instant::now();
-                ledger.gateway.submit(&some, &systems()).await.unwrap();
-                *took += began.elapsed();
+                let offset = (run * 10 + batch) * BATCH_SIZE;
+                let submissions = encrypted_submissions(fixture, offset..offset + BATCH_SIZE);
+                let started_at = Instant::now();
+                fixture.gateway.submit(&submissions, &sample_targets()).await.unwrap();
+                *elapsed += started_at.elapsed();
             }
         }
         println!(
             "10,000 submissions took {:?}, and {:?} without search hashes",
-            took[0], took[1]
+            elapsed[0], elapsed[1]
         );
-        ratios.push(took[1].as_secs_f64() / took[0].as_secs_f64());
+        ratios.push(elapsed[1].as_secs_f64() / elapsed[0].as_secs_f64());
     }
     Figure::new("filing/ratio", "times", &ratios).unwrap()
 }
 
 /// A primary and a standby that swap roles at each failover.
-struct Turns<'a> {
-    ledger: &'a Desk,
-    standby: Server,
+struct FailoverPair<'a> {
+    fixture: &'a LedgerFixture,
+    standby: PostgresServer,
     /// Whether the original standby is currently the primary.
-    turned: bool,
+    swapped: bool,
 }
 
-impl Turns<'_> {
-    fn both(&self) -> (&Server, &Server) {
-        let first: &Server = &self.ledger.bed;
-        if self.turned {
+impl FailoverPair<'_> {
+    fn primary_and_standby(&self) -> (&PostgresServer, &PostgresServer) {
+        let first: &PostgresServer = &self.fixture.postgres;
+        if self.swapped {
             (&self.standby, first)
         } else {
             (first, &self.standby)
@@ -159,95 +159,95 @@ impl Turns<'_> {
     }
 
     /// Kills the primary, promotes the standby, and re-clones the old primary as the new standby.
-    async fn kill(&mut self) {
-        let (primary, standby) = self.both();
+    async fn fail_over(&mut self) {
+        let (primary, standby) = self.primary_and_standby();
         primary.kill();
-        let client = connect(&standby.as_superuser("postgres")).await.unwrap();
+        let client = connect(&standby.superuser_config("postgres")).await.unwrap();
         let promoted = client.query_one("SELECT pg_promote()", &[]).await.unwrap();
         assert!(promoted.get::<_, bool>(0));
-        std::fs::remove_dir_all(primary.data()).unwrap();
-        Bed::copy(standby, primary).await;
-        until("the new standby is streaming", async || {
-            let streams = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lag IS NOT NULL";
-            client.query_one(streams, &[]).await.unwrap().get::<_, i64>(0) == 1
+        std::fs::remove_dir_all(primary.data_dir()).unwrap();
+        PostgresFixture::clone_standby(standby, primary).await;
+        wait_until("the new standby is streaming", async || {
+            let streaming_sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND replay_lag IS NOT NULL";
+            client.query_one(streaming_sql, &[]).await.unwrap().get::<_, i64>(0) == 1
         })
         .await;
-        self.turned = !self.turned;
+        self.swapped = !self.swapped;
     }
 }
 
 /// Claims and finishes steps until `stop` is set, ignoring ledger errors.
-async fn work(worker: Ledger, target: String, ended: Arc<AtomicBool>) {
-    while !ended.load(Ordering::Relaxed) {
-        let claimed = worker.claim_erasures(&target, HERE, "bench", 100, LEASE).await;
+async fn run_worker(worker: Ledger, target: String, stop: Arc<AtomicBool>) {
+    while !stop.load(Ordering::Relaxed) {
+        let claimed = worker.claim_erasures(&target, REGION, "bench", 100, LEASE_DURATION).await;
         let claimed = claimed.unwrap_or_default();
         if claimed.is_empty() {
             // The ledger is unavailable or has no work.
-            sleep(EVERY).await;
+            sleep(PAGE_LOAD_INTERVAL).await;
         }
-        let done: Vec<_> = claimed.iter().map(absent).collect();
+        let results: Vec<_> = claimed.iter().map(absent_result).collect();
         // If the result is lost, the step is claimed again when its lease expires.
-        let _ = worker.finish_steps(&done).await;
+        let _ = worker.finish_steps(&results).await;
     }
 }
 
 /// Measures the percentage of successful page loads while workers process deletions and the primary
 /// is killed `kills` times.
-async fn loads(open: u32, kills: u32) -> Vec<Figure> {
-    let ledger = Desk::with(&systems()).await;
-    fill(&ledger, open).await;
-    let standby = ledger.bed.standby().await;
-    let hosts = [&*ledger.bed.address, &standby.address].map(str::to_owned);
-    let site = Site::open(desk(
-        &ledger,
+async fn measure_availability(open: u32, kills: u32) -> Vec<Figure> {
+    let fixture = LedgerFixture::with_targets(&sample_targets()).await;
+    seed_requests(&fixture, open).await;
+    let standby = fixture.postgres.start_standby().await;
+    let hosts = [&*fixture.postgres.address, &standby.address].map(str::to_owned);
+    let site = DeskServer::start(new_desk(
+        &fixture,
         &hosts.each_ref().map(|h| &**h),
-        visitor(true, true),
+        read_only_user(true, true),
     ))
     .await;
-    let mut database = ledger.bed.database("w");
+    let mut database = fixture.postgres.database("w");
     database.hosts = hosts.to_vec();
-    let (name, ended) = (role("w", Role::Worker), Arc::new(AtomicBool::new(false)));
-    let mut working = JoinSet::new();
-    for system in systems() {
-        let worker = Ledger::new(&database, &name, &ledger.bed.path(&name), 2, "bench").unwrap();
-        working.spawn(work(worker, system.name, ended.clone()));
+    let (name, stop) = (role("w", Role::Worker), Arc::new(AtomicBool::new(false)));
+    let mut workers = JoinSet::new();
+    for system in sample_targets() {
+        let worker = Ledger::new(&database, &name, &fixture.postgres.path(&name), 2, "bench").unwrap();
+        workers.spawn(run_worker(worker, system.name, stop.clone()));
     }
-    let one = ledger.root.query_one(
+    let request_id = fixture.superuser.query_one(
         "SELECT id FROM ledger.request WHERE state = 'awaiting-approval' LIMIT 1",
         &[],
     );
-    let one: uuid::Uuid = one.await.unwrap().get(0);
+    let request_id: uuid::Uuid = request_id.await.unwrap().get(0);
     let pages = [
         "/".to_owned(),
         "/open".to_owned(),
-        format!("/requests/{one}"),
+        format!("/requests/{request_id}"),
         "/?what=approve".to_owned(),
     ];
-    let reading = tokio::spawn(read(site.address.clone(), pages, ended.clone()));
-    let mut turns = Turns {
-        ledger: &ledger,
+    let loader = tokio::spawn(load_pages(site.url.clone(), pages, stop.clone()));
+    let mut pair = FailoverPair {
+        fixture: &fixture,
         standby,
-        turned: false,
+        swapped: false,
     };
-    let mut took = Vec::new();
+    let mut recovery_times = Vec::new();
     for _ in 0..kills {
-        let began = Instant::now();
-        turns.kill().await;
-        took.push(began.elapsed().as_secs_f64());
+        let started_at = Instant::now();
+        pair.fail_over().await;
+        recovery_times.push(started_at.elapsed().as_secs_f64());
     }
-    ended.store(true, Ordering::Relaxed);
-    let (times, failures) = reading.await.unwrap();
-    working.join_all().await;
+    stop.store(true, Ordering::Relaxed);
+    let (times, failures) = loader.await.unwrap();
+    workers.join_all().await;
     println!(
-        "{} pages loaded, failures: {failures:?}; a standby was streaming again after {took:.1?} s",
+        "{} pages loaded, failures: {failures:?}; a standby was streaming again after {recovery_times:.1?} s",
         times.len()
     );
     let failed: u32 = failures.values().sum();
-    let all = f64::from(u32::try_from(times.len()).unwrap() + failed);
-    let share = 100.0 - 100.0 * f64::from(failed) / all;
+    let total = f64::from(u32::try_from(times.len()).unwrap() + failed);
+    let success_percent = 100.0 - 100.0 * f64::from(failed) / total;
     let p99 = hundredth(&times, 99).unwrap();
     vec![
-        Figure::new("loads", "%", &[share]).unwrap(),
+        Figure::new("loads", "%", &[success_percent]).unwrap(),
         Figure::new("loads/latency", "ms", &times).unwrap(),
         Figure::new("loads/latency/p99", "ms", &[p99]).unwrap(),
     ]
@@ -255,19 +255,19 @@ async fn loads(open: u32, kills: u32) -> Vec<Figure> {
 
 /// Requests pages at a fixed rate without waiting for earlier responses. Returns the latency of
 /// each successful load in milliseconds, and a count for each error message.
-async fn read(
+async fn load_pages(
     site: String,
     pages: [String; 4],
-    ended: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
 ) -> (Vec<f64>, BTreeMap<String, u32>) {
-    let (http, mut under_way) = (client(), JoinSet::new());
-    let (mut pace, mut pages) = (interval(EVERY), pages.iter().cycle());
-    pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    while !ended.load(Ordering::Relaxed) {
-        pace.tick().await;
+    let (http, mut in_flight) = (http_client(), JoinSet::new());
+    let (mut ticker, mut pages) = (interval(PAGE_LOAD_INTERVAL), pages.iter().cycle());
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Burst);
+    while !stop.load(Ordering::Relaxed) {
+        ticker.tick().await;
         let page = http.get(format!("{site}{}", pages.next().unwrap()));
-        under_way.spawn(async move {
-            let began = Instant::now();
+        in_flight.spawn(async move {
+            let started_at = Instant::now();
             let page = page
                 .send()
                 .await
@@ -277,17 +277,17 @@ async fn read(
                 Err(e) => Err(e),
             };
             match text {
-                Ok(text) if text.contains("</html>") => Ok(began.elapsed().as_secs_f64() * 1e3),
+                Ok(text) if text.contains("</html>") => Ok(started_at.elapsed().as_secs_f64() * 1e3),
                 Ok(_) => Err("truncated page".to_owned()),
                 Err(e) => Err(e.without_url().to_string()),
             }
         });
     }
     let (mut times, mut failures) = (Vec::new(), BTreeMap::new());
-    for heard in under_way.join_all().await {
-        match heard {
-            Ok(took) => times.push(took),
-            Err(why) => *failures.entry(why).or_insert(0) += 1,
+    for result in in_flight.join_all().await {
+        match result {
+            Ok(elapsed) => times.push(elapsed),
+            Err(error) => *failures.entry(error).or_insert(0) += 1,
         }
     }
     (times, failures)
@@ -297,18 +297,18 @@ async fn read(
 #[ignore = "make bench-desk"]
 async fn pages() {
     let cases = std::env::var("CASES").unwrap_or_default();
-    let open = setting("REQUESTS", 100_000);
-    let mut all = Vec::new();
-    if is_wanted(&cases, "first") {
-        all.extend(first(open, setting("RUNS", 200) as usize).await);
+    let open = env_or("REQUESTS", 100_000);
+    let mut results = Vec::new();
+    if is_selected(&cases, "first") {
+        results.extend(measure_first_page(open, env_or("RUNS", 200) as usize).await);
     }
-    if is_wanted(&cases, "loads") {
-        all.extend(loads(open, setting("KILLS", 10)).await);
+    if is_selected(&cases, "loads") {
+        results.extend(measure_availability(open, env_or("KILLS", 10)).await);
     }
-    if is_wanted(&cases, "filing") {
-        all.push(filing_ratio(10).await);
+    if is_selected(&cases, "filing") {
+        results.push(measure_submission_ratio(10).await);
     }
-    assert!(!all.is_empty(), "CASES are first, loads, filing");
-    print!("\n{}", table(&all));
-    publish(&all);
+    assert!(!results.is_empty(), "CASES are first, loads, filing");
+    print!("\n{}", table(&results));
+    write_results(&results);
 }

@@ -23,7 +23,7 @@ use self::systems::KINDS;
 use crate::connectors::opensearch_mishaps;
 
 /// The results file. scripts/bench passes its path in `DOMICILE_FIGURES`.
-static FIGURES: OnceLock<File> = OnceLock::new();
+static RESULTS_FILE: OnceLock<File> = OnceLock::new();
 
 /// Creates the results file, which must happen before the process drops root privileges. Returns
 /// whether this is a benchmark run.
@@ -33,24 +33,24 @@ pub fn prepare() -> bool {
     };
     let file =
         File::create(&path).unwrap_or_else(|e| panic!("can't write {}: {e}", path.display()));
-    FIGURES.set(file).unwrap();
+    RESULTS_FILE.set(file).unwrap();
     true
 }
 
-fn publish(all: &[Figure]) {
-    if let Some(mut file) = FIGURES.get() {
-        let json = serde_json::to_string_pretty(all).unwrap();
+fn write_results(results: &[Figure]) {
+    if let Some(mut file) = RESULTS_FILE.get() {
+        let json = serde_json::to_string_pretty(results).unwrap();
         writeln!(file, "{json}").unwrap();
     }
 }
 
-fn setting(name: &str, usual: u32) -> u32 {
-    std::env::var(name).map_or(usual, |n| n.parse().expect("a number"))
+fn env_or(name: &str, default: u32) -> u32 {
+    std::env::var(name).map_or(default, |n| n.parse().expect("a number"))
 }
 
 /// Returns whether `cases` selects `case` by name or by group: `ratio` includes `ratio/redis`. An
 /// empty list selects every case.
-fn is_wanted(cases: &str, case: &str) -> bool {
+fn is_selected(cases: &str, case: &str) -> bool {
     let group = case.split('/').next();
     let mut cases = cases.split([',', ' ']).filter(|c| !c.is_empty()).peekable();
     cases.peek().is_none() || cases.any(|c| c == case || Some(c) == group)
@@ -60,46 +60,46 @@ fn is_wanted(cases: &str, case: &str) -> bool {
 #[ignore = "make bench-connectors"]
 async fn connectors() {
     let cases = std::env::var("CASES").unwrap_or_default();
-    let wanted = |case: &str| is_wanted(&cases, case);
-    let runs = setting("RUNS", 5);
-    let mut all: Vec<Figure> = Vec::new();
+    let selected = |case: &str| is_selected(&cases, case);
+    let runs = env_or("RUNS", 5);
+    let mut results: Vec<Figure> = Vec::new();
     for kind in KINDS {
-        if !wanted(&format!("ratio/{}", kind.name)) {
+        if !selected(&format!("ratio/{}", kind.name)) {
             continue;
         }
-        match kind.missing() {
+        match kind.missing_env_var() {
             Some(variable) => println!("{} is skipped: {variable} is not set", kind.name),
-            None => all.push(bulk::ratio(&kind, runs as usize).await),
+            None => results.push(bulk::measure_ratio(&kind, runs as usize).await),
         }
     }
-    if wanted("everywhere") {
-        all.extend(everywhere::latency(runs * 40).await);
+    if selected("everywhere") {
+        results.extend(everywhere::measure_latency(runs * 40).await);
     }
-    if wanted("access") {
-        all.extend(access::latency(runs * 20).await);
+    if selected("access") {
+        results.extend(access::measure_latency(runs * 20).await);
     }
-    if wanted("false-completes") {
+    if selected("false-completes") {
         let runs = u64::from(runs) * 2_000;
         // The simulation runs its own threads.
-        let played = tokio::task::spawn_blocking(move || opensearch_mishaps::played(runs));
-        let wrong = u32::try_from(played.await.unwrap().falsely).unwrap();
-        all.push(Figure::new("false-completes", "people", &[f64::from(wrong)]).unwrap());
+        let simulation = tokio::task::spawn_blocking(move || opensearch_mishaps::run_simulation(runs));
+        let false_count = u32::try_from(simulation.await.unwrap().false_absences).unwrap();
+        results.push(Figure::new("false-completes", "people", &[f64::from(false_count)]).unwrap());
     }
     assert!(
-        !all.is_empty(),
+        !results.is_empty(),
         "CASES are ratio, ratio/TARGET, everywhere, access, false-completes"
     );
-    print!("\n{}", figures::table(&all));
-    publish(&all);
-    let false_completes = all.iter().find(|f| f.name == "false-completes");
+    print!("\n{}", figures::table(&results));
+    write_results(&results);
+    let false_completes = results.iter().find(|f| f.name == "false-completes");
     assert!(false_completes.is_none_or(|f| f.max == 0.0));
 }
 
 #[test]
-fn a_case_is_asked_for_by_its_name_or_its_groups() {
-    assert!(is_wanted("", "ratio/redis"));
-    assert!(is_wanted("everywhere,ratio", "ratio/redis"));
-    assert!(is_wanted("ratio/redis", "ratio/redis"));
-    assert!(!is_wanted("ratio/redis", "ratio/s3"));
-    assert!(!is_wanted("ratio/redis", "everywhere"));
+fn selects_case_by_name_or_group() {
+    assert!(is_selected("", "ratio/redis"));
+    assert!(is_selected("everywhere,ratio", "ratio/redis"));
+    assert!(is_selected("ratio/redis", "ratio/redis"));
+    assert!(!is_selected("ratio/redis", "ratio/s3"));
+    assert!(!is_selected("ratio/redis", "everywhere"));
 }

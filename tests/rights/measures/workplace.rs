@@ -10,107 +10,107 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use super::systems::{self, System};
-use crate::gateway::bed::{Bed, Gateway, WORKFLOW};
-use crate::gateway::client::Client;
-use crate::servers::{PATIENCE, folder};
+use super::systems::{self, BenchmarkSystem};
+use crate::gateway::bed::{GatewayFixture, RunningGateway, WORKFLOW};
+use crate::gateway::client::GatewayClient;
+use crate::servers::{WAIT_TIMEOUT, temp_dir};
 
-const EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-pub struct Workplace {
-    pub systems: Vec<Box<dyn System>>,
-    client: Client,
-    pub gateway: Gateway,
+pub struct BenchmarkStack {
+    pub systems: Vec<Box<dyn BenchmarkSystem>>,
+    client: GatewayClient,
+    pub gateway: RunningGateway,
     stop: CancellationToken,
-    working: JoinHandle<anyhow::Result<()>>,
-    _bed: Bed,
+    worker_task: JoinHandle<anyhow::Result<()>>,
+    _fixture: GatewayFixture,
     _credentials: TempDir,
 }
 
-impl Workplace {
+impl BenchmarkStack {
     /// Starts one system for each (kind, target name) pair, then the ledger, the worker and the
     /// gateway.
-    pub async fn over(kinds: &[(&str, &'static str)]) -> Self {
-        let credentials = folder();
+    pub async fn start(kinds: &[(&str, &'static str)]) -> Self {
+        let credentials = temp_dir();
         let mut systems = Vec::with_capacity(kinds.len());
         for (kind, name) in kinds {
             systems.push(systems::start(kind, credentials.path(), name).await);
         }
-        let bed = Bed::new().await;
-        let ledger = bed.superuser().await;
-        for quiet in [
+        let fixture = GatewayFixture::new().await;
+        let superuser = fixture.superuser().await;
+        for statement in [
             "ALTER SYSTEM SET log_min_duration_statement = -1",
             "SELECT pg_reload_conf()",
         ] {
-            ledger.batch_execute(quiet).await.unwrap();
+            superuser.batch_execute(statement).await.unwrap();
         }
-        let mut workflow = bed.workflow();
+        let mut workflow = fixture.workflow();
         workflow.targets = systems.iter().map(|system| system.target()).collect();
-        let config = bed.dir.path().join("workflow.json");
+        let config = fixture.dir.path().join("workflow.json");
         std::fs::write(&config, serde_json::to_vec(&workflow).unwrap()).unwrap();
         let stop = CancellationToken::new();
-        let working = tokio::spawn(worker::run(
+        let worker_task = tokio::spawn(worker::run(
             worker::Args {
                 region: "here".into(),
                 name: "worker".into(),
                 config,
-                tls: bed.dir.path().join(role(WORKFLOW, Role::Worker)),
-                keys: bed.keys(),
+                tls: fixture.dir.path().join(role(WORKFLOW, Role::Worker)),
+                keys: fixture.keys_dir(),
                 targets: credentials.path().to_owned(),
                 listen: ([127, 0, 0, 1], 0).into(),
             },
             stop.clone(),
         ));
-        let gateway = bed.gateway(&[]).await;
+        let gateway = fixture.start_gateway(&[]).await;
         Self {
             systems,
             client: gateway.client("forms-token"),
             gateway,
             stop,
-            working,
-            _bed: bed,
+            worker_task,
+            _fixture: fixture,
             _credentials: credentials,
         }
     }
 
     /// Inserts records for `subject` into every system, each with `text` as its payload.
-    pub async fn plant(&self, person: &Identifiers, text: &str) {
-        let one = std::slice::from_ref(person);
-        let planted = self.systems.iter().map(|system| system.fill(one, text));
-        futures::future::join_all(planted).await;
+    pub async fn seed(&self, subject: &Identifiers, text: &str) {
+        let subjects = std::slice::from_ref(subject);
+        let inserts = self.systems.iter().map(|system| system.seed(subjects, text));
+        futures::future::join_all(inserts).await;
     }
 
     /// Submits a request and polls until it reaches `state`. Returns the request's URL path, its
     /// last response body and the elapsed time.
-    pub async fn ask(
+    pub async fn submit_and_wait(
         &mut self,
         kind: &str,
-        person: &Identifiers,
+        subject: &Identifiers,
         state: &str,
     ) -> (String, Value, Duration) {
-        let of = |name: &str| person.values(name)[0].clone();
-        let identifiers = json!({"customerId": of("customerId"), "email": of("email")});
+        let identifier = |name: &str| subject.values(name)[0].clone();
+        let identifiers = json!({"customerId": identifier("customerId"), "email": identifier("email")});
         let body = json!({"kind": kind, "identifiers": identifiers});
-        let begun = Instant::now();
-        let path = format!("/v1/requests/{}", self.client.file(None, &body).await.id());
+        let started_at = Instant::now();
+        let path = format!("/v1/requests/{}", self.client.submit(None, &body).await.id());
         loop {
-            let answer = self.client.get(&path).await.body;
-            if answer["state"] == state {
-                return (path, answer, begun.elapsed());
+            let response = self.client.get(&path).await.body;
+            if response["state"] == state {
+                return (path, response, started_at.elapsed());
             }
-            assert!(begun.elapsed() < PATIENCE, "{answer}");
-            tokio::time::sleep(EVERY).await;
+            assert!(started_at.elapsed() < WAIT_TIMEOUT, "{response}");
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Stops the worker. Returns the number of records that remain in each system.
-    pub async fn end(self) -> Vec<usize> {
-        let mut left = Vec::with_capacity(self.systems.len());
+    pub async fn shutdown(self) -> Vec<usize> {
+        let mut remaining = Vec::with_capacity(self.systems.len());
         for system in &self.systems {
-            left.push(system.left().await);
+            remaining.push(system.count_records().await);
         }
         self.stop.cancel();
-        self.working.await.unwrap().unwrap();
-        left
+        self.worker_task.await.unwrap().unwrap();
+        remaining
     }
 }

@@ -3,13 +3,13 @@
 use domicile::api::PrivacyDataStore;
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, RIGHTS_WORKFLOW, accepted, changed, refusals, refused};
+use super::{PRIVACY_DATA_STORE, RIGHTS_WORKFLOW, assert_accepted, with_field, validation_errors, assert_rejected};
 
 #[test]
-fn amounts_are_taken_as_people_write_them() {
-    let (store, flow) = (PRIVACY_DATA_STORE, RIGHTS_WORKFLOW);
-    let pool = "/spec/workers/pools/0/resources/requests";
-    for (sample, at, values) in [
+fn accepts_quantities_as_numbers_or_strings() {
+    let (store, workflow) = (PRIVACY_DATA_STORE, RIGHTS_WORKFLOW);
+    let pool_requests = "/spec/workers/pools/0/resources/requests";
+    for (sample, pointer, values) in [
         (
             store,
             "/spec/resources/requests/cpu",
@@ -25,8 +25,8 @@ fn amounts_are_taken_as_people_write_them() {
             "/spec/storage/size",
             json!([10_737_418_240_i64, "10Gi", "1Ti", "0.5T"]),
         ),
-        (flow, &format!("{pool}/cpu"), json!([1])),
-        (flow, &format!("{pool}/memory"), json!([1_073_741_824])),
+        (workflow, &format!("{pool_requests}/cpu"), json!([1])),
+        (workflow, &format!("{pool_requests}/memory"), json!([1_073_741_824])),
         (
             store,
             "/spec/postgres/parameters",
@@ -34,17 +34,17 @@ fn amounts_are_taken_as_people_write_them() {
         ),
     ] {
         for value in values.as_array().expect("a list") {
-            accepted(sample, at, value);
+            assert_accepted(sample, pointer, value);
         }
     }
-    let object = changed(
+    let object = with_field(
         store,
         "/spec/postgres/parameters",
         &json!({"max_connections": 200}),
     );
-    let mut read: PrivacyDataStore = serde_json::from_value(object).expect("numbers are read");
+    let mut typed: PrivacyDataStore = serde_json::from_value(object).expect("numbers are read");
     assert_eq!(
-        read.spec
+        typed.spec
             .postgres
             .parameters
             .remove("max_connections")
@@ -54,10 +54,10 @@ fn amounts_are_taken_as_people_write_them() {
 }
 
 #[test]
-fn what_can_not_be_an_amount_is_refused_with_what_to_write() {
-    let (store, flow) = (PRIVACY_DATA_STORE, RIGHTS_WORKFLOW);
-    let pool = "/spec/workers/pools/0/resources/requests";
-    for (sample, at, values, says) in [
+fn rejects_invalid_quantities_with_example() {
+    let (store, workflow) = (PRIVACY_DATA_STORE, RIGHTS_WORKFLOW);
+    let pool_requests = "/spec/workers/pools/0/resources/requests";
+    for (sample, pointer, values, expected) in [
         (
             store,
             "/spec/resources/requests/cpu",
@@ -77,35 +77,35 @@ fn what_can_not_be_an_amount_is_refused_with_what_to_write() {
             "as in 10Gi or 1Ti",
         ),
         (
-            flow,
-            &format!("{pool}/memory"),
+            workflow,
+            &format!("{pool_requests}/memory"),
             json!(["64m"]),
             "as in 512Mi or 2Gi",
         ),
         (
-            flow,
+            workflow,
             "/spec/gateway/resources/requests/memory",
             json!(["64m"]),
             "as in 512Mi or 2Gi",
         ),
     ] {
         for value in values.as_array().expect("a list") {
-            refused(sample, at, value, says);
+            assert_rejected(sample, pointer, value, expected);
         }
     }
 }
 
 #[test]
-fn storage_grows_and_shrinks_no_further_than_the_volumes() {
-    let with = |size: &Value, held: &Value| {
-        let mut object = changed(PRIVACY_DATA_STORE, "/spec/storage/size", size);
+fn storage_size_cannot_shrink_below_current_volume_size() {
+    let store_with = |size: &Value, volume_size: &Value| {
+        let mut object = with_field(PRIVACY_DATA_STORE, "/spec/storage/size", size);
         object["spec"]["storage"]["storageClassName"] = json!("other");
-        object["status"]["volumeSize"] = held.clone();
+        object["status"]["volumeSize"] = volume_size.clone();
         object
     };
-    let check =
-        |old: &Value, new: &Value, held: &Value| refusals(&with(new, held), Some(&with(old, held)));
-    let held = json!("10Gi");
+    let validate_resize =
+        |old: &Value, new: &Value, volume_size: &Value| validation_errors(&store_with(new, volume_size), Some(&store_with(old, volume_size)));
+    let volume_size = json!("10Gi");
     for (old, new) in [
         ("10Gi", "20Gi"),
         ("10Gi", "10240Mi"),
@@ -113,27 +113,27 @@ fn storage_grows_and_shrinks_no_further_than_the_volumes() {
         ("10Gi", "10Gi"),
     ] {
         assert_eq!(
-            check(&json!(old), &json!(new), &held),
+            validate_resize(&json!(old), &json!(new), &volume_size),
             Vec::<String>::new(),
             "{old} {new}"
         );
     }
     for new in [json!("9Gi"), json!(9_000_000_000_i64)] {
-        let found = check(&json!("10Gi"), &new, &held);
+        let errors = validate_resize(&json!("10Gi"), &new, &volume_size);
         assert!(
-            found.len() == 1 && found[0].contains("their current size is 10Gi"),
-            "{new}: {found:#?}"
+            errors.len() == 1 && errors[0].contains("their current size is 10Gi"),
+            "{new}: {errors:#?}"
         );
     }
     // An invalid quantity produces only the format error.
-    assert_eq!(check(&json!("10Gi"), &json!("9GB"), &held).len(), 1);
-    let mut none = with(&json!("5Gi"), &held);
-    none["status"]
+    assert_eq!(validate_resize(&json!("10Gi"), &json!("9GB"), &volume_size).len(), 1);
+    let mut without_volume_size = store_with(&json!("5Gi"), &volume_size);
+    without_volume_size["status"]
         .as_object_mut()
         .expect("a status")
         .remove("volumeSize");
     assert_eq!(
-        refusals(&none, Some(&with(&json!("10Gi"), &held))),
+        validation_errors(&without_volume_size, Some(&store_with(&json!("10Gi"), &volume_size))),
         Vec::<String>::new()
     );
 }

@@ -3,11 +3,11 @@
 
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, accepted, changed, refusals, refused};
+use super::{PRIVACY_DATA_STORE, assert_accepted, with_field, validation_errors, assert_rejected};
 
 /// Returns a store spec whose only entry in `clusters` is `cluster`, with a name and a placement
 /// added.
-fn within(cluster: &Value) -> Value {
+fn spec_with_cluster(cluster: &Value) -> Value {
     let mut cluster = cluster.clone();
     cluster["name"] = json!("west");
     cluster["placement"] = json!([{ "region": "us-west", "instances": 2 }]);
@@ -17,33 +17,33 @@ fn within(cluster: &Value) -> Value {
 }
 
 #[test]
-fn a_store_in_a_cluster_says_there_what_is_placed() {
-    let balanced = json!({
+fn requires_exactly_one_of_placement_and_clusters() {
+    let load_balancer = json!({
         "type": "LoadBalancer", "annotations": { "example.com/scheme": "internal" }, "loadBalancerSourceRanges": ["10.0.0.0/8"],
     });
     for cluster in [
         json!({}),
         json!({ "address": "{instance}.db.example.com" }),
-        json!({ "address": "{instance}-west.db.example.com", "service": balanced }),
+        json!({ "address": "{instance}-west.db.example.com", "service": load_balancer }),
         json!({ "address": "pg-{instance}.example", "service": { "type": "Headless" } }),
     ] {
-        accepted(PRIVACY_DATA_STORE, "/spec", &within(&cluster));
+        assert_accepted(PRIVACY_DATA_STORE, "/spec", &spec_with_cluster(&cluster));
     }
-    let mut both = within(&json!({}));
+    let mut both = spec_with_cluster(&json!({}));
     both["placement"] = both["clusters"][0]["placement"].clone();
-    let says = "exactly one of spec.placement and spec.clusters";
-    refused(PRIVACY_DATA_STORE, "/spec", &both, says);
-    let mut neither = within(&json!({}));
+    let expected = "exactly one of spec.placement and spec.clusters";
+    assert_rejected(PRIVACY_DATA_STORE, "/spec", &both, expected);
+    let mut neither = spec_with_cluster(&json!({}));
     neither.as_object_mut().unwrap().remove("clusters");
-    refused(PRIVACY_DATA_STORE, "/spec", &neither, says);
-    let mut alone = within(&json!({}));
-    alone["clusters"][0]["placement"][0]["instances"] = json!(1);
-    let says = "needs at least 2 instances";
-    refused(PRIVACY_DATA_STORE, "/spec", &alone, says);
+    assert_rejected(PRIVACY_DATA_STORE, "/spec", &neither, expected);
+    let mut single_instance = spec_with_cluster(&json!({}));
+    single_instance["clusters"][0]["placement"][0]["instances"] = json!(1);
+    let expected = "needs at least 2 instances";
+    assert_rejected(PRIVACY_DATA_STORE, "/spec", &single_instance, expected);
 }
 
 #[test]
-fn what_leads_nowhere_outside_is_refused() {
+fn rejects_invalid_external_address_or_service() {
     for address in [
         "db.example.com",
         "{instance}",
@@ -52,10 +52,10 @@ fn what_leads_nowhere_outside_is_refused() {
         "{instance}.{instance}.com",
         "https://{instance}.example.com",
     ] {
-        let cluster = within(&json!({ "address": address }));
-        refused(PRIVACY_DATA_STORE, "/spec", &cluster, "address");
+        let cluster = spec_with_cluster(&json!({ "address": address }));
+        assert_rejected(PRIVACY_DATA_STORE, "/spec", &cluster, "address");
     }
-    for (service, says) in [
+    for (service, expected) in [
         (
             json!({ "type": "LoadBalancer" }),
             "service requires address",
@@ -63,23 +63,23 @@ fn what_leads_nowhere_outside_is_refused() {
         (json!({ "type": "NodePort" }), "type"),
         (json!({ "annotations": {} }), "type"),
     ] {
-        let cluster = within(&json!({ "service": service }));
-        refused(PRIVACY_DATA_STORE, "/spec", &cluster, says);
+        let cluster = spec_with_cluster(&json!({ "service": service }));
+        assert_rejected(PRIVACY_DATA_STORE, "/spec", &cluster, expected);
     }
     let ranges = json!({ "type": "Headless", "loadBalancerSourceRanges": ["10.0.0.0/8"] });
-    let cluster = within(&json!({ "address": "{instance}.example.com", "service": ranges }));
-    let says = "apply only to type LoadBalancer";
-    refused(PRIVACY_DATA_STORE, "/spec", &cluster, says);
+    let cluster = spec_with_cluster(&json!({ "address": "{instance}.example.com", "service": ranges }));
+    let expected = "apply only to type LoadBalancer";
+    assert_rejected(PRIVACY_DATA_STORE, "/spec", &cluster, expected);
 }
 
 #[test]
-fn a_store_that_a_workflow_uses_cannot_be_extended_to_more_clusters() {
+fn rejects_adding_clusters_to_store_used_by_workflow() {
     let store = |clusters: &[&str], workflows: &[&str]| {
-        let mut spec = within(&json!({ "address": "{instance}.example.com" }));
+        let mut spec = spec_with_cluster(&json!({ "address": "{instance}.example.com" }));
         let template = spec.as_object_mut().unwrap().remove("clusters").unwrap()[0].take();
-        let cluster = |(name, first): (&&str, i32)| {
+        let cluster = |(name, first_instance): (&&str, i32)| {
             let mut cluster = template.clone();
-            (cluster["name"], cluster["firstInstance"]) = (json!(name), json!(first));
+            (cluster["name"], cluster["firstInstance"]) = (json!(name), json!(first_instance));
             cluster
         };
         if clusters.is_empty() {
@@ -88,7 +88,7 @@ fn a_store_that_a_workflow_uses_cannot_be_extended_to_more_clusters() {
             spec["clusters"] = clusters.iter().zip([1, 101, 201]).map(cluster).collect();
         }
         spec["sharedSecretRef"] = json!({ "name": "shared" });
-        let mut store = changed(PRIVACY_DATA_STORE, "/spec", &spec);
+        let mut store = with_field(PRIVACY_DATA_STORE, "/spec", &spec);
         let grants = workflows
             .iter()
             .map(|name| json!({ "workflow": name, "ledger": true }));
@@ -106,20 +106,20 @@ fn a_store_that_a_workflow_uses_cannot_be_extended_to_more_clusters() {
         (&["west", "east"], &["west", "south"], true),
     ] {
         let update = |workflows: &[&str]| {
-            refusals(&store(after, workflows), Some(&store(before, workflows)))
+            validation_errors(&store(after, workflows), Some(&store(before, workflows)))
         };
         assert_eq!(update(&[]), [""; 0], "{before:?} to {after:?}");
-        let found = update(&["consumers"]);
+        let errors = update(&["consumers"]);
         assert_eq!(
-            found.len(),
+            errors.len(),
             usize::from(is_extension),
-            "{before:?} to {after:?}: {found:?}"
+            "{before:?} to {after:?}: {errors:?}"
         );
         assert!(
-            found
+            errors
                 .iter()
                 .all(|message| message.contains("revoke the workflow's database roles")),
-            "{found:?}"
+            "{errors:?}"
         );
     }
 }

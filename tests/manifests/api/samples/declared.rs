@@ -2,34 +2,34 @@
 
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, accepted, refused};
+use super::{PRIVACY_DATA_STORE, assert_accepted, assert_rejected};
 
 #[test]
-fn what_cannot_be_made_is_refused() {
+fn rejects_invalid_databases_and_extensions() {
     for databases in [
         json!([{ "name": "billing" }, { "name": "crm", "owner": "reporting", "extensions": ["uuid-ossp"] }]),
         Value::Null,
     ] {
-        accepted(PRIVACY_DATA_STORE, "/spec/databases", &databases);
+        assert_accepted(PRIVACY_DATA_STORE, "/spec/databases", &databases);
     }
-    for (name, says) in [
+    for (name, expected) in [
         ("app", "same name as the application database"),
         ("postgres", "reserved by PostgreSQL or Domicile"),
         ("domicile_x", "reserved by PostgreSQL or Domicile"),
         ("rights-consumers", "use my_app instead of my-app"),
     ] {
         let databases = json!([{ "name": name }]);
-        refused(PRIVACY_DATA_STORE, "/spec/databases", &databases, says);
+        assert_rejected(PRIVACY_DATA_STORE, "/spec/databases", &databases, expected);
     }
     let databases = json!([{ "name": "billing", "owner": "nobody" }]);
-    refused(
+    assert_rejected(
         PRIVACY_DATA_STORE,
         "/spec/databases",
         &databases,
         "an owner that is not declared",
     );
     let extensions = json!(["x\"; DROP"]);
-    refused(
+    assert_rejected(
         PRIVACY_DATA_STORE,
         "/spec/database/extensions",
         &extensions,
@@ -38,10 +38,10 @@ fn what_cannot_be_made_is_refused() {
 }
 
 #[test]
-fn a_role_that_could_get_around_the_promises_is_refused() {
+fn rejects_privileged_memberships_and_reserved_role_names() {
     let role = |name: &str, groups: &[&str]| json!([{ "name": name, "memberOf": groups }]);
     for groups in [&["pg_read_all_data", "pg_monitor"][..], &["app", "billing"]] {
-        accepted(
+        assert_accepted(
             PRIVACY_DATA_STORE,
             "/spec/roles",
             &role("reporting", groups),
@@ -56,15 +56,15 @@ fn a_role_that_could_get_around_the_promises_is_refused() {
         "domicile_replication",
         "domicile_rights",
     ] {
-        let says = "cannot include PostgreSQL's or Domicile's built-in roles";
-        refused(
+        let expected = "cannot include PostgreSQL's or Domicile's built-in roles";
+        assert_rejected(
             PRIVACY_DATA_STORE,
             "/spec/roles",
             &role("reporting", &["app", group]),
-            says,
+            expected,
         );
     }
-    for (name, says) in [
+    for (name, expected) in [
         ("postgres", "reserved by PostgreSQL or Domicile"),
         ("pg_x", "reserved by PostgreSQL or Domicile"),
         ("domicile_declared", "reserved by PostgreSQL or Domicile"),
@@ -72,12 +72,12 @@ fn a_role_that_could_get_around_the_promises_is_refused() {
         ("rights-consumers-worker", "use my_app instead of my-app"),
         ("ends_", "must not end with '_'"),
     ] {
-        refused(PRIVACY_DATA_STORE, "/spec/roles", &role(name, &[]), says);
+        assert_rejected(PRIVACY_DATA_STORE, "/spec/roles", &role(name, &[]), expected);
     }
 }
 
 #[test]
-fn the_error_for_an_invalid_name_lists_the_permitted_characters() {
+fn invalid_name_error_lists_permitted_characters() {
     let message = "must contain only lowercase letters, digits and '_'";
     for name in ["my-app", "MyApp", "1app", "app\n"] {
         for (path, value) in [
@@ -86,7 +86,7 @@ fn the_error_for_an_invalid_name_lists_the_permitted_characters() {
             ("/spec/database/name", json!(name)),
             ("/spec/database/owner", json!(name)),
         ] {
-            refused(PRIVACY_DATA_STORE, path, &value, message);
+            assert_rejected(PRIVACY_DATA_STORE, path, &value, message);
         }
     }
 }

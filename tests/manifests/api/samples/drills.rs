@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{accepted, changed, parsed, refusals, refused};
+use super::{assert_accepted, with_field, parse_yaml, validation_errors, assert_rejected};
 
 pub const FAILOVER_DRILL: &str = r#"
 apiVersion: domicile.dev/v1alpha1
@@ -32,7 +32,7 @@ status:
 "#;
 
 /// A minimal drill that omits every field with a default.
-pub const SMALL_FAILOVER_DRILL: &str = r#"
+pub const MINIMAL_FAILOVER_DRILL: &str = r#"
 apiVersion: domicile.dev/v1alpha1
 kind: FailoverDrill
 metadata: {name: first, namespace: records}
@@ -40,8 +40,8 @@ spec: {storeRef: {name: consumers}}
 "#;
 
 #[test]
-fn what_can_not_be_meant_is_refused() {
-    for (at, value, says) in [
+fn rejects_invalid_drill_specs() {
+    for (pointer, value, expected) in [
         ("/metadata/name", json!("a.b"), "a FailoverDrill's name"),
         (
             "/spec/schedule",
@@ -58,32 +58,32 @@ fn what_can_not_be_meant_is_refused() {
         ("/spec/load/commitsPerSecond", json!(0), "commitsPerSecond"),
         ("/spec/fault/type", json!("Earthquake"), "is none of"),
     ] {
-        refused(FAILOVER_DRILL, at, &value, says);
+        assert_rejected(FAILOVER_DRILL, pointer, &value, expected);
     }
-    accepted(FAILOVER_DRILL, "/spec/schedule", &json!("@monthly"));
+    assert_accepted(FAILOVER_DRILL, "/spec/schedule", &json!("@monthly"));
 }
 
 #[test]
-fn one_without_a_schedule_stays_as_it_was_asked_for() {
-    let faults = |sample: &str| {
-        let old = changed(sample, "/spec/fault", &json!({"type": "PodKilled"}));
-        let new = changed(sample, "/spec/fault", &json!({"type": "HandOver"}));
-        refusals(&new, Some(&old))
+fn unscheduled_drill_is_immutable_except_for_suspend() {
+    let change_fault = |sample: &str| {
+        let old = with_field(sample, "/spec/fault", &json!({"type": "PodKilled"}));
+        let new = with_field(sample, "/spec/fault", &json!({"type": "HandOver"}));
+        validation_errors(&new, Some(&old))
     };
-    assert_eq!(faults(FAILOVER_DRILL), Vec::<String>::new());
-    let found = faults(SMALL_FAILOVER_DRILL);
+    assert_eq!(change_fault(FAILOVER_DRILL), Vec::<String>::new());
+    let errors = change_fault(MINIMAL_FAILOVER_DRILL);
     assert!(
-        found.len() == 1 && found[0].contains("a drill without a schedule runs only once"),
-        "{found:#?}"
+        errors.len() == 1 && errors[0].contains("a drill without a schedule runs only once"),
+        "{errors:#?}"
     );
     // The drill can still be suspended.
-    let old = changed(SMALL_FAILOVER_DRILL, "/spec/suspend", &json!(false));
-    let new = changed(SMALL_FAILOVER_DRILL, "/spec/suspend", &json!(true));
-    assert_eq!(refusals(&new, Some(&old)), Vec::<String>::new());
-    let other = changed(FAILOVER_DRILL, "/spec/storeRef/name", &json!("other"));
-    let found = refusals(&other, Some(&parsed(FAILOVER_DRILL)));
+    let old = with_field(MINIMAL_FAILOVER_DRILL, "/spec/suspend", &json!(false));
+    let new = with_field(MINIMAL_FAILOVER_DRILL, "/spec/suspend", &json!(true));
+    assert_eq!(validation_errors(&new, Some(&old)), Vec::<String>::new());
+    let retargeted = with_field(FAILOVER_DRILL, "/spec/storeRef/name", &json!("other"));
+    let errors = validation_errors(&retargeted, Some(&parse_yaml(FAILOVER_DRILL)));
     assert!(
-        found.len() == 1 && found[0].contains("spec.storeRef cannot be changed"),
-        "{found:#?}"
+        errors.len() == 1 && errors[0].contains("spec.storeRef cannot be changed"),
+        "{errors:#?}"
     );
 }

@@ -217,7 +217,7 @@ status:
 "#;
 
 /// A minimal workflow that omits every field with a default.
-const SMALL_RIGHTS_WORKFLOW: &str = r#"
+const MINIMAL_RIGHTS_WORKFLOW: &str = r#"
 apiVersion: domicile.dev/v1alpha1
 kind: RightsWorkflow
 metadata: {name: consumers, namespace: records}
@@ -233,7 +233,7 @@ spec:
   workers: {pools: [{region: us-west, max: 4}]}
 "#;
 
-fn parsed(yaml: &str) -> Value {
+fn parse_yaml(yaml: &str) -> Value {
     serde_yaml::from_str(yaml).expect("the sample is YAML")
 }
 
@@ -262,33 +262,33 @@ static SCHEMAS: LazyLock<BTreeMap<String, (Value, CompiledSchema)>> = LazyLock::
 
 /// Returns the errors that the API server would report for `object`. The CEL rules run only if the
 /// schema is satisfied. `old` is the stored object in an update.
-fn refusals(object: &Value, old: Option<&Value>) -> Vec<String> {
+fn validation_errors(object: &Value, old: Option<&Value>) -> Vec<String> {
     let (schema, rules) = &SCHEMAS[object["kind"].as_str().expect("a kind")];
-    let mut found = structural::errors(schema, object);
-    if found.is_empty()
+    let mut messages = structural::validate(schema, object);
+    if messages.is_empty()
         && let Err(errors) = Validator::new().validate_compiled(rules, object, old)
     {
-        found.extend(errors.iter().map(ToString::to_string));
+        messages.extend(errors.iter().map(ToString::to_string));
     }
-    found
+    messages
 }
 
 /// Asserts that a sample loses no field when it is deserialized and serialized, and that the result
 /// is valid.
-fn round_trip<K: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(yaml: &str) {
-    let given = parsed(yaml);
-    assert_eq!(refusals(&given, None), Vec::<String>::new());
-    let read: K = serde_json::from_value(given.clone()).expect("the type reads the sample");
-    let written = serde_json::to_value(&read).expect("the type is written");
-    assert_eq!(refusals(&written, None), Vec::<String>::new());
+fn assert_round_trip<K: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(yaml: &str) {
+    let original = parse_yaml(yaml);
+    assert_eq!(validation_errors(&original, None), Vec::<String>::new());
+    let typed: K = serde_json::from_value(original.clone()).expect("the type reads the sample");
+    let serialized = serde_json::to_value(&typed).expect("the type is written");
+    assert_eq!(validation_errors(&serialized, None), Vec::<String>::new());
     assert_eq!(
-        serde_json::from_value::<K>(written.clone()).expect("what is written is read"),
-        read
+        serde_json::from_value::<K>(serialized.clone()).expect("what is written is read"),
+        typed
     );
-    if let Some(lost) = lost("", &given, &written) {
+    if let Some(lost) = first_lost_field("", &original, &serialized) {
         panic!("{lost} is lost between reading and writing");
     }
-    let text = serde_json::to_string(&read).expect("the type is written");
+    let text = serde_json::to_string(&typed).expect("the type is written");
     assert!(
         !text.contains("\"status\":{") || text.contains("\"status\":{\"conditions\":"),
         "conditions come first in a status: {text}"
@@ -297,54 +297,54 @@ fn round_trip<K: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug>(yam
 
 /// Returns the path and value of the first field of `original` that is missing or different in
 /// `serialized`.
-fn lost(path: &str, given: &Value, written: &Value) -> Option<String> {
-    match (given, written) {
-        (Value::Object(given), Value::Object(written)) => given.iter().find_map(|(key, inner)| {
-            lost(
+fn first_lost_field(path: &str, original: &Value, serialized: &Value) -> Option<String> {
+    match (original, serialized) {
+        (Value::Object(original), Value::Object(serialized)) => original.iter().find_map(|(key, inner)| {
+            first_lost_field(
                 &format!("{path}.{key}"),
                 inner,
-                written.get(key).unwrap_or(&Value::Null),
+                serialized.get(key).unwrap_or(&Value::Null),
             )
         }),
-        (Value::Array(given), Value::Array(written)) if given.len() == written.len() => given
+        (Value::Array(original), Value::Array(serialized)) if original.len() == serialized.len() => original
             .iter()
-            .zip(written)
+            .zip(serialized)
             .enumerate()
-            .find_map(|(i, (given, written))| lost(&format!("{path}[{i}]"), given, written)),
-        _ if given == written => None,
-        _ => Some(format!("{path} ({given})")),
+            .find_map(|(i, (original, serialized))| first_lost_field(&format!("{path}[{i}]"), original, serialized)),
+        _ if original == serialized => None,
+        _ => Some(format!("{path} ({original})")),
     }
 }
 
 #[test]
-fn samples_survive_a_round_trip() {
-    round_trip::<BackupLocation>(BACKUP_LOCATION);
-    round_trip::<Region>(REGION);
-    round_trip::<ResidencyPolicy>(RESIDENCY_POLICY);
-    round_trip::<PrivacyDataStore>(PRIVACY_DATA_STORE);
-    round_trip::<RightsWorkflow>(RIGHTS_WORKFLOW);
-    round_trip::<RightsWorkflow>(SMALL_RIGHTS_WORKFLOW);
-    round_trip::<FailoverDrill>(drills::FAILOVER_DRILL);
-    round_trip::<FailoverDrill>(drills::SMALL_FAILOVER_DRILL);
+fn samples_survive_round_trip() {
+    assert_round_trip::<BackupLocation>(BACKUP_LOCATION);
+    assert_round_trip::<Region>(REGION);
+    assert_round_trip::<ResidencyPolicy>(RESIDENCY_POLICY);
+    assert_round_trip::<PrivacyDataStore>(PRIVACY_DATA_STORE);
+    assert_round_trip::<RightsWorkflow>(RIGHTS_WORKFLOW);
+    assert_round_trip::<RightsWorkflow>(MINIMAL_RIGHTS_WORKFLOW);
+    assert_round_trip::<FailoverDrill>(drills::FAILOVER_DRILL);
+    assert_round_trip::<FailoverDrill>(drills::MINIMAL_FAILOVER_DRILL);
 }
 
 #[test]
-fn defaults_are_the_same_in_the_schema_and_in_the_type() {
+fn schema_defaults_match_rust_defaults() {
     let spec = &SCHEMAS["RightsWorkflow"].0["properties"]["spec"]["properties"];
-    let read: RightsWorkflow =
-        serde_json::from_value(parsed(SMALL_RIGHTS_WORKFLOW)).expect("the type reads the sample");
-    let written = serde_json::to_value(read).expect("the type is written");
+    let typed: RightsWorkflow =
+        serde_json::from_value(parse_yaml(MINIMAL_RIGHTS_WORKFLOW)).expect("the type reads the sample");
+    let serialized = serde_json::to_value(typed).expect("the type is written");
     for field in ["promptnessSeconds", "gateway", "retention"] {
-        assert_eq!(written["spec"][field], spec[field]["default"], "{field}");
+        assert_eq!(serialized["spec"][field], spec[field]["default"], "{field}");
     }
-    assert_eq!(written["spec"]["workers"]["scaling"], "Enforce");
-    assert_eq!(written["spec"]["workers"]["pools"][0]["min"], 1);
+    assert_eq!(serialized["spec"]["workers"]["scaling"], "Enforce");
+    assert_eq!(serialized["spec"]["workers"]["pools"][0]["min"], 1);
 }
 
 /// Returns the sample with the value at `pointer` replaced, or removed if `value` is null.
-fn changed(sample: &str, at: &str, value: &Value) -> Value {
-    let mut object = parsed(sample);
-    let (parent, key) = at.rsplit_once('/').expect("a pointer has a slash");
+fn with_field(sample: &str, pointer: &str, value: &Value) -> Value {
+    let mut object = parse_yaml(sample);
+    let (parent, key) = pointer.rsplit_once('/').expect("a pointer has a slash");
     match object.pointer_mut(parent).expect("the parent exists") {
         Value::Object(fields) if value.is_null() => {
             fields.remove(key);
@@ -353,29 +353,29 @@ fn changed(sample: &str, at: &str, value: &Value) -> Value {
             fields.insert(key.to_owned(), value.clone());
         }
         Value::Array(items) => items[key.parse::<usize>().expect("an index")] = value.clone(),
-        _ => panic!("{at}: the parent is neither an object nor an array"),
+        _ => panic!("{pointer}: the parent is neither an object nor an array"),
     }
     object
 }
 
 /// Asserts that the modified sample is rejected with exactly one error, which contains `expected`.
-fn refused(sample: &str, at: &str, value: &Value, says: &str) {
-    let found = refusals(&changed(sample, at, value), None);
+fn assert_rejected(sample: &str, pointer: &str, value: &Value, expected: &str) {
+    let errors = validation_errors(&with_field(sample, pointer, value), None);
     assert!(
-        found.len() == 1 && found[0].contains(says),
-        "{at} = {value} should be rejected with {says:?} alone: {found:#?}"
+        errors.len() == 1 && errors[0].contains(expected),
+        "{pointer} = {value} should be rejected with {expected:?} alone: {errors:#?}"
     );
 }
 
 /// Asserts that the modified sample is valid.
-fn accepted(sample: &str, at: &str, value: &Value) {
-    let found = refusals(&changed(sample, at, value), None);
-    assert!(found.is_empty(), "{at} = {value}: {found:#?}");
+fn assert_accepted(sample: &str, pointer: &str, value: &Value) {
+    let errors = validation_errors(&with_field(sample, pointer, value), None);
+    assert!(errors.is_empty(), "{pointer} = {value}: {errors:#?}");
 }
 
 #[test]
-fn contradictions_in_the_other_kinds_are_refused() {
-    for (sample, at, value, says) in [
+fn rejects_invalid_locations_regions_policies_and_stores() {
+    for (sample, pointer, value, expected) in [
         (
             BACKUP_LOCATION,
             "/metadata/name",
@@ -497,14 +497,14 @@ fn contradictions_in_the_other_kinds_are_refused() {
             "doesn't match",
         ),
     ] {
-        refused(sample, at, &value, says);
+        assert_rejected(sample, pointer, &value, expected);
     }
 }
 
 #[test]
-fn what_was_not_utf8_is_refused() {
-    let save = "save it as UTF-8";
-    for (sample, at, value) in [
+fn rejects_unicode_replacement_characters() {
+    let expected = "save it as UTF-8";
+    for (sample, pointer, value) in [
         (
             RESIDENCY_POLICY,
             "/spec/citation",
@@ -522,9 +522,9 @@ fn what_was_not_utf8_is_refused() {
             "postgr\u{FFFD}s",
         ),
     ] {
-        refused(sample, at, &json!(value), save);
+        assert_rejected(sample, pointer, &json!(value), expected);
     }
-    accepted(
+    assert_accepted(
         RESIDENCY_POLICY,
         "/spec/citation",
         &json!("§ 4 der Büchereiordnung"),
@@ -532,8 +532,8 @@ fn what_was_not_utf8_is_refused() {
 }
 
 #[test]
-fn what_can_not_change_is_kept() {
-    for (sample, at, value, says) in [
+fn rejects_changes_to_immutable_fields() {
+    for (sample, pointer, value, expected) in [
         (
             RIGHTS_WORKFLOW,
             "/spec/ledgerRef/name",
@@ -548,17 +548,17 @@ fn what_can_not_change_is_kept() {
         ),
         (PRIVACY_DATA_STORE, "/spec/database", Value::Null, ""),
     ] {
-        let (old, new) = (parsed(sample), changed(sample, at, &value));
-        let found = refusals(&new, Some(&old));
-        if says.is_empty() {
+        let (old, new) = (parse_yaml(sample), with_field(sample, pointer, &value));
+        let errors = validation_errors(&new, Some(&old));
+        if expected.is_empty() {
             // Omitting the field selects the default, which equals the sample's value.
-            assert_eq!(found, Vec::<String>::new());
+            assert_eq!(errors, Vec::<String>::new());
         } else {
             assert!(
-                found.len() == 1 && found[0].contains(says),
-                "{at} = {value}: {found:#?}"
+                errors.len() == 1 && errors[0].contains(expected),
+                "{pointer} = {value}: {errors:#?}"
             );
         }
-        assert_eq!(refusals(&old, Some(&old)), Vec::<String>::new());
+        assert_eq!(validation_errors(&old, Some(&old)), Vec::<String>::new());
     }
 }

@@ -2,39 +2,39 @@
 
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, changed, refusals};
+use super::{PRIVACY_DATA_STORE, with_field, validation_errors};
 
 #[test]
-fn a_restore_that_runs_is_not_dropped() {
+fn rejects_removing_restore_while_it_runs() {
     let status = |reason: &str| json!({ "backup": { "reason": reason, "message": "" } });
-    let mut founded = status("Restoring");
-    founded["systemIdentifier"] = json!("7");
-    for (status, kept) in [
+    let mut initialized = status("Restoring");
+    initialized["systemIdentifier"] = json!("7");
+    for (status, is_rejected) in [
         (status("Restoring"), true),
         (status("Starting"), false),
         (status("RestoreFails"), false),
         (json!({}), false),
-        (founded, false),
+        (initialized, false),
     ] {
-        let old = changed(PRIVACY_DATA_STORE, "/status", &status);
-        let mut new = changed(PRIVACY_DATA_STORE, "/spec/restore", &Value::Null);
+        let old = with_field(PRIVACY_DATA_STORE, "/status", &status);
+        let mut new = with_field(PRIVACY_DATA_STORE, "/spec/restore", &Value::Null);
         new["status"] = status.clone();
-        let found = refusals(&new, Some(&old));
-        if kept {
+        let errors = validation_errors(&new, Some(&old));
+        if is_rejected {
             assert!(
-                found.len() == 1
-                    && found[0].contains("the store would start with an empty database"),
-                "{found:#?}"
+                errors.len() == 1
+                    && errors[0].contains("the store would start with an empty database"),
+                "{errors:#?}"
             );
         } else {
-            assert_eq!(found, Vec::<String>::new(), "{status}");
+            assert_eq!(errors, Vec::<String>::new(), "{status}");
         }
         // Updates that keep `spec.restore` are accepted. That includes correcting the recovery
         // target, below.
-        assert_eq!(refusals(&old, Some(&old)), Vec::<String>::new());
+        assert_eq!(validation_errors(&old, Some(&old)), Vec::<String>::new());
     }
-    let old = changed(PRIVACY_DATA_STORE, "/status", &status("Restoring"));
+    let old = with_field(PRIVACY_DATA_STORE, "/status", &status("Restoring"));
     let mut new = old.clone();
     new["spec"]["restore"]["to"] = json!({ "type": "Latest" });
-    assert_eq!(refusals(&new, Some(&old)), Vec::<String>::new());
+    assert_eq!(validation_errors(&new, Some(&old)), Vec::<String>::new());
 }

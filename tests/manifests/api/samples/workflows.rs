@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{RIGHTS_WORKFLOW, accepted, changed, parsed, refusals, refused};
+use super::{RIGHTS_WORKFLOW, assert_accepted, with_field, parse_yaml, validation_errors, assert_rejected};
 
 #[test]
-fn a_target_has_exactly_the_block_of_its_type() {
-    let w = RIGHTS_WORKFLOW;
+fn target_requires_exactly_the_block_of_its_type() {
+    let sample = RIGHTS_WORKFLOW;
     for (i, kind) in [
         "PostgreSQL",
         "Redis",
@@ -21,63 +21,63 @@ fn a_target_has_exactly_the_block_of_its_type() {
     .iter()
     .enumerate()
     {
-        let target = parsed(w)["spec"]["targets"][i].clone();
+        let target = parse_yaml(sample)["spec"]["targets"][i].clone();
         assert_eq!(target["type"], *kind);
         let block = kind.to_lowercase();
-        let says = format!(
+        let expected = format!(
             "is of type {kind}: set the field {block} and remove the fields for other target types"
         );
-        let mut without = target.clone();
-        without.as_object_mut().expect("an object").remove(&block);
-        without["region"] = json!("us-west");
-        refused(w, &format!("/spec/targets/{i}"), &without, &says);
+        let mut without_block = target.clone();
+        without_block.as_object_mut().expect("an object").remove(&block);
+        without_block["region"] = json!("us-west");
+        assert_rejected(sample, &format!("/spec/targets/{i}"), &without_block, &expected);
 
         let other = if i == 1 { 3 } else { 1 };
-        let other = parsed(w)["spec"]["targets"][other].clone();
+        let other = parse_yaml(sample)["spec"]["targets"][other].clone();
         let other_block = other["type"].as_str().expect("a type").to_lowercase();
         let mut with_both = target;
         with_both[&other_block] = other[&other_block].clone();
-        refused(w, &format!("/spec/targets/{i}"), &with_both, &says);
+        assert_rejected(sample, &format!("/spec/targets/{i}"), &with_both, &expected);
     }
 }
 
 #[test]
-fn a_target_says_where_it_is_unless_its_store_does() {
-    let w = RIGHTS_WORKFLOW;
-    refused(
-        w,
+fn target_requires_region_unless_it_references_store() {
+    let sample = RIGHTS_WORKFLOW;
+    assert_rejected(
+        sample,
         "/spec/targets/1/region",
         &Value::Null,
         "target sessions needs a region",
     );
-    refused(
-        w,
+    assert_rejected(
+        sample,
         "/spec/targets/0/region",
         &json!("us-west"),
         "target accounts takes its regions from its store",
     );
-    refused(
-        w,
+    assert_rejected(
+        sample,
         "/spec/targets/1/region",
         &json!("us-east"),
         "a target is in a region without a worker pool",
     );
     let url = json!({"secretKeyRef": {"name": "accounts", "key": "url"}});
-    refused(
-        w,
+    assert_rejected(
+        sample,
         "/spec/targets/0/postgresql/urlFrom",
         &url,
         "exactly one of storeRef and urlFrom",
     );
-    let elsewhere = json!({"name": "accounts", "type": "PostgreSQL", "region": "us-west",
+    let external_target = json!({"name": "accounts", "type": "PostgreSQL", "region": "us-west",
         "postgresql": {"urlFrom": url, "erase": [{"table": "customer", "where": {"id": "customerId"}}]}});
-    accepted(w, "/spec/targets/0", &elsewhere);
+    assert_accepted(sample, "/spec/targets/0", &external_target);
 }
 
 #[test]
-fn every_identifier_that_is_used_is_declared() {
-    let w = RIGHTS_WORKFLOW;
-    for (at, value, says) in [
+fn rejects_undeclared_identifiers() {
+    let sample = RIGHTS_WORKFLOW;
+    for (pointer, value, expected) in [
         (
             "0/postgresql/erase/1/where/customer_id",
             "customer",
@@ -139,19 +139,19 @@ fn every_identifier_that_is_used_is_declared() {
             "a Webhook target lists an undeclared identifier",
         ),
     ] {
-        refused(w, &format!("/spec/targets/{at}"), &json!(value), says);
+        assert_rejected(sample, &format!("/spec/targets/{pointer}"), &json!(value), expected);
     }
-    accepted(
-        w,
+    assert_accepted(
+        sample,
         "/spec/targets/1/redis/keys/1",
         &json!("{email}:{customerId}:{email}:{customerId}"),
     );
 }
 
 #[test]
-fn a_brace_that_is_written_twice_stands_for_itself() {
-    let w = RIGHTS_WORKFLOW;
-    for (at, key) in [
+fn treats_doubled_braces_as_literals() {
+    let sample = RIGHTS_WORKFLOW;
+    for (pointer, key) in [
         ("1/redis/keys/1", "{{user:{customerId}}}:cart"),
         ("1/redis/keys/1", "*{{{customerId}}}*"),
         ("1/redis/keys/1", "{{a}}{email}{{{customerId}}}"),
@@ -161,9 +161,9 @@ fn a_brace_that_is_written_twice_stands_for_itself() {
             "{{\"a\":{{\"b\":{customerId}}},\"c\":{email}}}",
         ),
     ] {
-        accepted(w, &format!("/spec/targets/{at}"), &json!(key));
+        assert_accepted(sample, &format!("/spec/targets/{pointer}"), &json!(key));
     }
-    for (at, key, says) in [
+    for (pointer, key, expected) in [
         (
             "1/redis/keys/1",
             "{{{mail}}}",
@@ -191,14 +191,14 @@ fn a_brace_that_is_written_twice_stands_for_itself() {
             "put a separator",
         ),
     ] {
-        refused(w, &format!("/spec/targets/{at}"), &json!(key), says);
+        assert_rejected(sample, &format!("/spec/targets/{pointer}"), &json!(key), expected);
     }
 }
 
 #[test]
-fn a_rule_that_would_match_more_than_one_person_is_refused() {
-    let w = RIGHTS_WORKFLOW;
-    for (at, value, says) in [
+fn rejects_rules_that_could_match_several_subjects() {
+    let sample = RIGHTS_WORKFLOW;
+    for (pointer, value, expected) in [
         ("0/postgresql/erase/0/where", json!({}), "too few"),
         (
             "0/postgresql/erase/0/where",
@@ -282,20 +282,20 @@ fn a_rule_that_would_match_more_than_one_person_is_refused() {
             "put a separator",
         ),
     ] {
-        refused(w, &format!("/spec/targets/{at}"), &value, says);
+        assert_rejected(sample, &format!("/spec/targets/{pointer}"), &value, expected);
     }
 }
 
 #[test]
-fn a_withhold_entry_names_a_field_or_everything() {
-    let at = "/spec/targets/0/withhold";
+fn withhold_entry_must_be_field_or_wildcard() {
+    let pointer = "/spec/targets/0/withhold";
     let valid = json!([
         "*",
         "customer.ssn",
         "*.a.*.größe",
         r#"shop."eu.orders"."a""b""#
     ]);
-    accepted(RIGHTS_WORKFLOW, at, &valid);
+    assert_accepted(RIGHTS_WORKFLOW, pointer, &valid);
     for entry in [
         "ssn",
         "customer.",
@@ -303,15 +303,15 @@ fn a_withhold_entry_names_a_field_or_everything() {
         "\"customer.ssn",
         "gr\u{FFFD}n.pin",
     ] {
-        let found = refusals(&changed(RIGHTS_WORKFLOW, at, &json!([entry])), None);
-        assert!(!found.is_empty(), "{entry}");
+        let errors = validation_errors(&with_field(RIGHTS_WORKFLOW, pointer, &json!([entry])), None);
+        assert!(!errors.is_empty(), "{entry}");
     }
 }
 
 #[test]
-fn collections_indices_and_their_fields_have_any_name() {
-    let w = RIGHTS_WORKFLOW;
-    for (at, value) in [
+fn accepts_unusual_collection_index_and_field_names() {
+    let sample = RIGHTS_WORKFLOW;
+    for (pointer, value) in [
         ("8/mongodb/erase/0/collection", json!("Kunden 2024")),
         (
             "8/mongodb/erase/0/where",
@@ -324,43 +324,43 @@ fn collections_indices_and_their_fields_have_any_name() {
             json!({"e mail.größe": "email"}),
         ),
     ] {
-        accepted(w, &format!("/spec/targets/{at}"), &value);
+        assert_accepted(sample, &format!("/spec/targets/{pointer}"), &value);
     }
 }
 
 #[test]
-fn a_person_is_taken_out_of_a_list_by_a_field_of_it() {
-    let w = RIGHTS_WORKFLOW;
-    let (documents, indices) = (
+fn take_out_rule_must_match_on_its_array() {
+    let sample = RIGHTS_WORKFLOW;
+    let (mongodb_rule, opensearch_rule) = (
         "/spec/targets/8/mongodb/erase/0",
         "/spec/targets/2/opensearch/erase/0",
     );
-    let by = |name: &str, field: &str| json!({name: "chat", "where": {field: "email"}, "takeOut": "members", "only": {"type": 1}});
-    for (at, name) in [(documents, "collection"), (indices, "index")] {
+    let take_out_rule = |name: &str, field: &str| json!({name: "chat", "where": {field: "email"}, "takeOut": "members", "only": {"type": 1}});
+    for (pointer, name) in [(mongodb_rule, "collection"), (opensearch_rule, "index")] {
         for field in ["members", "members.email"] {
-            accepted(w, at, &by(name, field));
+            assert_accepted(sample, pointer, &take_out_rule(name, field));
         }
-        refused(
-            w,
-            at,
-            &by(name, "membership"),
+        assert_rejected(
+            sample,
+            pointer,
+            &take_out_rule(name, "membership"),
             "must match on the array in takeOut",
         );
     }
-    let mut both = by("collection", "members");
+    let mut both = take_out_rule("collection", "members");
     both["clearFields"] = json!(["title"]);
-    refused(
-        w,
-        documents,
+    assert_rejected(
+        sample,
+        mongodb_rule,
         &both,
         "takeOut and clearFields cannot be combined",
     );
 }
 
 #[test]
-fn contradictions_in_a_workflow_are_refused() {
-    let w = RIGHTS_WORKFLOW;
-    for (at, value, says) in [
+fn rejects_invalid_workflow_specs() {
+    let sample = RIGHTS_WORKFLOW;
+    for (pointer, value, expected) in [
         ("/metadata/name", json!("9lives"), "a RightsWorkflow's name"),
         ("/spec/regimes", json!([]), "too few"),
         ("/spec/regimes", json!(["eu-gdrp"]), "is none of"),
@@ -411,26 +411,26 @@ fn contradictions_in_a_workflow_are_refused() {
             "is not of type",
         ),
     ] {
-        refused(w, at, &value, says);
+        assert_rejected(sample, pointer, &value, expected);
     }
-    let mut nothing = parsed(w)["spec"]["targets"][5]["s3"].clone();
-    nothing["prefixes"] = json!([]);
-    nothing["objects"] = json!([]);
-    refused(
-        w,
+    let mut without_selectors = parse_yaml(sample)["spec"]["targets"][5]["s3"].clone();
+    without_selectors["prefixes"] = json!([]);
+    without_selectors["objects"] = json!([]);
+    assert_rejected(
+        sample,
         "/spec/targets/5/s3",
-        &nothing,
+        &without_selectors,
         "must select the data subject's objects",
     );
 
-    let mut pools = parsed(w)["spec"]["workers"]["pools"].clone();
+    let mut pools = parse_yaml(sample)["spec"]["workers"]["pools"].clone();
     pools
         .as_array_mut()
         .expect("a list")
         .push(json!({"region": "us-west", "max": 1}));
-    refused(w, "/spec/workers/pools", &pools, "is there twice");
+    assert_rejected(sample, "/spec/workers/pools", &pools, "is there twice");
 
-    let mut european = changed(w, "/spec/regimes", &json!(["eu-gdpr"]));
-    european["spec"]["retention"]["closedRequestsMonths"] = json!(12);
-    assert_eq!(refusals(&european, None), Vec::<String>::new());
+    let mut gdpr_only = with_field(sample, "/spec/regimes", &json!(["eu-gdpr"]));
+    gdpr_only["spec"]["retention"]["closedRequestsMonths"] = json!(12);
+    assert_eq!(validation_errors(&gdpr_only, None), Vec::<String>::new());
 }

@@ -14,12 +14,12 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::{Map, Value, json};
 
 /// The index of the table of data subjects.
-pub const PERSON: usize = 0;
+pub const SUBJECT_TABLE: usize = 0;
 const ROWS_PER_TENANT: u32 = 4;
 
 /// How a foreign key relates to the ownership of rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Meaning {
+pub enum Relationship {
     /// The row belongs to the same subject as the referenced row.
     Owner,
     /// The row refers to a data subject or one of their rows, such as a reviewer or a quoted post,
@@ -33,16 +33,16 @@ pub enum Meaning {
 pub struct ForeignKey {
     pub column: String,
     pub target: usize,
-    pub meaning: Meaning,
+    pub relationship: Relationship,
     pub action: &'static str,
 }
 
 #[derive(Debug)]
 pub struct Table {
     pub name: String,
-    key: String,
+    key_column: String,
     /// The column with personal data.
-    pub data: String,
+    pub data_column: String,
     pub foreign_keys: Vec<ForeignKey>,
     /// Whether other tables refer to this one by [`Relationship::Parent`].
     pub is_parent: bool,
@@ -50,13 +50,13 @@ pub struct Table {
 
 /// Identifies a row by its table index, tenant and key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Row {
+pub struct RowId {
     pub table: usize,
     pub tenant: u32,
     pub key: u32,
 }
 
-impl Row {
+impl RowId {
     /// Returns the value of the row's `uid` column.
     pub fn uid(self) -> String {
         format!("{}/{}/{}", self.table, self.tenant, self.key)
@@ -64,22 +64,22 @@ impl Row {
 }
 
 #[derive(Debug)]
-pub struct Model {
+pub struct SchemaModel {
     pub tables: Vec<Table>,
     /// Whether all keys are composite: the tenant's `code`, and the key.
     composite: bool,
     /// Whether all keys are identity columns.
     identity_keys: bool,
     /// Each row, with the key that each of its table's foreign keys refers to.
-    pub rows: Vec<(Row, Vec<Option<u32>>)>,
+    pub rows: Vec<(RowId, Vec<Option<u32>>)>,
     pub rules: Vec<Value>,
 }
 
-impl Model {
+impl SchemaModel {
     pub fn generate(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut model = Self {
-            tables: tables(rng),
+            tables: random_tables(rng),
             composite: rng.random_bool(0.3),
             identity_keys: seed.is_multiple_of(2),
             rows: Vec::new(),
@@ -88,12 +88,12 @@ impl Model {
         for (index, table) in model.tables.iter().enumerate() {
             for tenant in 1..=if model.composite { 2 } else { 1 } {
                 for key in 1..=ROWS_PER_TENANT {
-                    let references = table.foreign_keys.iter().map(|foreign| {
-                        let is_set = foreign.meaning == Meaning::Owner || rng.random_bool(0.6);
+                    let references = table.foreign_keys.iter().map(|foreign_key| {
+                        let is_set = foreign_key.relationship == Relationship::Owner || rng.random_bool(0.6);
                         is_set.then(|| rng.random_range(1..=ROWS_PER_TENANT))
                     });
                     model.rows.push((
-                        Row {
+                        RowId {
                             table: index,
                             tenant,
                             key,
@@ -120,8 +120,8 @@ impl Model {
         };
         for Table {
             name,
-            key,
-            data,
+            key_column: key,
+            data_column: data,
             foreign_keys,
             ..
         } in &self.tables
@@ -179,21 +179,21 @@ impl Model {
     fn needs_identity_keys(&self) -> bool {
         let keys = || self.tables.iter().flat_map(|table| &table.foreign_keys);
         self.tables.iter().enumerate().any(|(index, table)| {
-            table.key == "id"
+            table.key_column == "id"
                 && table.foreign_keys.is_empty()
                 && keys().all(|key| key.target != index)
         })
     }
 
     /// Returns the row's non-null foreign keys, with the rows that they refer to.
-    pub fn references(&self, row: Row) -> impl Iterator<Item = (&ForeignKey, Row)> {
+    pub fn references(&self, row: RowId) -> impl Iterator<Item = (&ForeignKey, RowId)> {
         let (_, values) = self.rows.iter().find(|(other, _)| *other == row).unwrap();
         let keys = self.tables[row.table].foreign_keys.iter().zip(values);
-        keys.filter_map(move |(foreign, key)| {
+        keys.filter_map(move |(foreign_key, key)| {
             Some((
-                foreign,
-                Row {
-                    table: foreign.target,
+                foreign_key,
+                RowId {
+                    table: foreign_key.target,
                     tenant: row.tenant,
                     key: (*key)?,
                 },
@@ -202,17 +202,17 @@ impl Model {
     }
 
     /// Returns the row itself, the row that owns it, and so on up to a data subject's row.
-    pub fn ancestry(&self, row: Row) -> Vec<Row> {
-        let owner = |row: &Row| {
+    pub fn ancestry(&self, row: RowId) -> Vec<RowId> {
+        let owner = |row: &RowId| {
             self.references(*row)
-                .find(|(key, _)| key.meaning == Meaning::Owner)
+                .find(|(key, _)| key.relationship == Relationship::Owner)
                 .map(|(_, to)| to)
         };
         std::iter::successors(Some(row), owner).collect()
     }
 
     /// Returns the data subjects that a row belongs to.
-    pub fn owners(&self, row: Row) -> BTreeSet<Row> {
+    pub fn owners(&self, row: RowId) -> BTreeSet<RowId> {
         if !self.tables[row.table].is_parent {
             return self.ancestry(row).pop().into_iter().collect();
         }
@@ -252,24 +252,24 @@ impl Model {
         let parents = (0..self.tables.len()).filter(|t| self.tables[*t].is_parent);
         for index in owned.chain(parents) {
             let table = &self.tables[index];
-            let clear = rng.random_bool(0.3).then_some(table.data.as_str());
+            let clear = rng.random_bool(0.3).then_some(table.data_column.as_str());
             let field = *["follow", "where"].choose(rng).unwrap();
             let owner = table
                 .foreign_keys
                 .iter()
-                .find(|key| key.meaning == Meaning::Owner);
+                .find(|key| key.relationship == Relationship::Owner);
             let before = rules.len();
-            if index == PERSON {
-                rules.push(self.rule(index, "where", &table.key, PERSON, clear));
+            if index == SUBJECT_TABLE {
+                rules.push(self.rule(index, "where", &table.key_column, SUBJECT_TABLE, clear));
             } else if rng.random_bool(0.08) {
                 let column = owner
                     .filter(|_| rng.random_bool(0.5))
-                    .map_or(&table.key, |key| &key.column);
-                rules.push(self.rule(index, field, column, PERSON, clear));
+                    .map_or(&table.key_column, |key| &key.column);
+                rules.push(self.rule(index, field, column, SUBJECT_TABLE, clear));
             } else if let Some(owner) = owner {
                 let needs_no_rule = owner.action == "CASCADE" && rng.random_bool(0.6);
                 if listed.contains(&owner.target) && !needs_no_rule && rng.random_bool(0.9) {
-                    let field = if owner.target == PERSON {
+                    let field = if owner.target == SUBJECT_TABLE {
                         field
                     } else {
                         "follow"
@@ -289,12 +289,12 @@ impl Model {
             for key in table
                 .foreign_keys
                 .iter()
-                .filter(|key| key.meaning == Meaning::Mention)
+                .filter(|key| key.relationship == Relationship::Mention)
             {
                 let can_follow =
                     listed.contains(&key.target) || (key.target == index && rules.len() > before);
                 if can_follow && rng.random_bool(0.8) {
-                    let field = if key.target == PERSON {
+                    let field = if key.target == SUBJECT_TABLE {
                         field
                     } else {
                         "follow"
@@ -310,55 +310,55 @@ impl Model {
     }
 }
 
-fn tables(rng: &mut StdRng) -> Vec<Table> {
+fn random_tables(rng: &mut StdRng) -> Vec<Table> {
     let (owned, parents) = (rng.random_range(1..=4), rng.random_range(0..=2));
     let generic_keys = rng.random_bool(0.5);
     let mut tables = Vec::new();
     for index in 0..=owned + parents {
         let is_parent = index > owned;
-        let name = if index == PERSON {
+        let name = if index == SUBJECT_TABLE {
             "person".to_owned()
         } else {
             format!("t{index}")
         };
         let mut targets = Vec::new();
         if !is_parent {
-            if index != PERSON {
-                targets.push((Meaning::Owner, rng.random_range(0..index)));
+            if index != SUBJECT_TABLE {
+                targets.push((Relationship::Owner, rng.random_range(0..index)));
             }
             if rng.random_bool(0.35) {
                 let target = if rng.random_bool(0.7) {
-                    PERSON
+                    SUBJECT_TABLE
                 } else {
                     rng.random_range(0..=index)
                 };
-                targets.push((Meaning::Mention, target));
+                targets.push((Relationship::Mention, target));
             }
-            let chance = if index == PERSON { 0.7 } else { 0.25 };
+            let chance = if index == SUBJECT_TABLE { 0.7 } else { 0.25 };
             targets.extend(
                 (owned + 1..=owned + parents)
                     .filter(|_| rng.random_bool(chance))
-                    .map(|p| (Meaning::Parent, p)),
+                    .map(|p| (Relationship::Parent, p)),
             );
         }
         let foreign_keys = targets
             .into_iter()
             .enumerate()
-            .map(|(n, (meaning, target))| ForeignKey {
+            .map(|(n, (relationship, target))| ForeignKey {
                 column: format!("ref{n}"),
                 target,
-                meaning,
+                relationship,
                 action: ["CASCADE", "CASCADE", "SET NULL", "NO ACTION"]
                     .choose(rng)
                     .unwrap(),
             });
         tables.push(Table {
-            key: if generic_keys {
+            key_column: if generic_keys {
                 "id".to_owned()
             } else {
                 format!("{name}_id")
             },
-            data: format!("{}_{index}", if is_parent { "street" } else { "data" }),
+            data_column: format!("{}_{index}", if is_parent { "street" } else { "data" }),
             foreign_keys: foreign_keys.collect(),
             name,
             is_parent,

@@ -8,12 +8,12 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
 
-use super::{CANARY, LIMITS, World, identifiers, person, plant_all, silent};
-use crate::servers::until;
+use super::{CANARY, TEST_LIMITS, TargetFixture, identifiers, test_subject, seed_all, assert_no_identifier_leak};
+use crate::servers::wait_until;
 
 /// A record or a file that an export produced.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Piece {
+pub enum ExportItem {
     /// A collection name and one of its records.
     Record(String, Value),
     /// A file name and the file's contents.
@@ -21,161 +21,161 @@ pub enum Piece {
 }
 
 /// An export writer that collects items and fails every call after the first `max_calls`.
-struct Taker {
-    pieces: Vec<Piece>,
+struct LimitedWriter {
+    items: Vec<ExportItem>,
     calls: usize,
-    most: usize,
+    max_calls: usize,
 }
 
-impl Taker {
-    fn take(&mut self) -> Result<&mut Vec<Piece>, TargetError> {
+impl LimitedWriter {
+    fn accept_call(&mut self) -> Result<&mut Vec<ExportItem>, TargetError> {
         self.calls += 1;
-        if self.calls > self.most {
-            return Err(no_room());
+        if self.calls > self.max_calls {
+            return Err(archive_full_error());
         }
-        Ok(&mut self.pieces)
+        Ok(&mut self.items)
     }
 }
 
-fn no_room() -> TargetError {
+fn archive_full_error() -> TargetError {
     TargetError::new(FailureReason::Unreachable, "the archive has no room")
 }
 
-impl ExportWriter for Taker {
+impl ExportWriter for LimitedWriter {
     fn write_record<'a>(
         &'a mut self,
         collection: &'a str,
         record: &'a Value,
     ) -> BoxFuture<'a, Result<(), TargetError>> {
-        let taken = self
-            .take()
-            .map(|all| all.push(Piece::Record(collection.into(), record.clone())));
-        async { taken }.boxed()
+        let result = self
+            .accept_call()
+            .map(|items| items.push(ExportItem::Record(collection.into(), record.clone())));
+        async { result }.boxed()
     }
 
     fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
-        let taken = self
-            .take()
-            .map(|all| all.push(Piece::File(name.into(), Vec::new())));
-        async { taken }.boxed()
+        let result = self
+            .accept_call()
+            .map(|items| items.push(ExportItem::File(name.into(), Vec::new())));
+        async { result }.boxed()
     }
 
     fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
-        let taken = self.take().map(|all| match all.last_mut() {
-            Some(Piece::File(_, all)) => all.extend(bytes),
+        let result = self.accept_call().map(|items| match items.last_mut() {
+            Some(ExportItem::File(_, items)) => items.extend(bytes),
             other => panic!("bytes without a file, after {other:?}"),
         });
-        async { taken }.boxed()
+        async { result }.boxed()
     }
 }
 
 /// Exports a subject to a writer that accepts `max_calls` calls. Asserts that the connector stops
 /// at the writer's first error and that no identifier leaks.
 pub async fn export(
-    c: &dyn Connector,
-    person: &Identifiers,
-    most: usize,
-) -> (Result<Evidence, TargetError>, Vec<Piece>) {
-    let mut taker = Taker {
-        pieces: Vec::new(),
+    connector: &dyn Connector,
+    identifiers: &Identifiers,
+    max_calls: usize,
+) -> (Result<Evidence, TargetError>, Vec<ExportItem>) {
+    let mut writer = LimitedWriter {
+        items: Vec::new(),
         calls: 0,
-        most,
+        max_calls,
     };
     let subject = Subject {
-        identifiers: person,
+        identifiers,
     };
-    let answer = c.export(subject, &mut taker).await;
-    silent(&format!("{answer:?}"), std::slice::from_ref(person));
-    assert!(taker.calls <= most.saturating_add(1), "the export continued after a writer error");
-    (answer, taker.pieces)
+    let result = connector.export(subject, &mut writer).await;
+    assert_no_identifier_leak(&format!("{result:?}"), std::slice::from_ref(identifiers));
+    assert!(writer.calls <= max_calls.saturating_add(1), "the export continued after a writer error");
+    (result, writer.items)
 }
 
 /// Exports a subject without a limit on calls and panics if the export fails.
-pub async fn exported(c: &dyn Connector, person: &Identifiers) -> (Evidence, Vec<Piece>) {
-    let (answer, pieces) = export(c, person, usize::MAX).await;
-    (answer.expect("the export succeeds"), pieces)
+pub async fn export_ok(connector: &dyn Connector, subject: &Identifiers) -> (Evidence, Vec<ExportItem>) {
+    let (result, items) = export(connector, subject, usize::MAX).await;
+    (result.expect("the export succeeds"), items)
 }
 
 /// An export contains all of the subject's data exactly once and no data of other subjects,
 /// whatever their identifiers are.
-pub async fn an_export_has_everything_and_nobody_elses<W: World>() {
-    let world = W::new().await;
-    if !W::EXPORTS {
-        let (answer, pieces) = export(&*world.connector(), &person(1), usize::MAX).await;
-        let none = answer.is_err() && pieces.is_empty();
-        assert!(none, "the connector supports exports: set SUPPORTS_EXPORT");
+pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
+    let fixture = W::new().await;
+    if !W::SUPPORTS_EXPORT {
+        let (result, items) = export(&*fixture.connector(), &test_subject(1), usize::MAX).await;
+        let is_unsupported = result.is_err() && items.is_empty();
+        assert!(is_unsupported, "the connector supports exports: set SUPPORTS_EXPORT");
         return;
     }
-    let people: Vec<Identifiers> = (0..4).map(person).chain(W::hostile()).collect();
-    let lines = plant_all(&world, &people).await;
-    let everything = world.everything().await;
-    let c = world.connector();
-    for (n, (one, own)) in people.iter().zip(&lines).enumerate() {
-        let (evidence, pieces) = exported(&*c, one).await;
+    let subjects: Vec<Identifiers> = (0..4).map(test_subject).chain(W::hostile_subjects()).collect();
+    let lines = seed_all(&fixture, &subjects).await;
+    let before = fixture.dump_contents().await;
+    let connector = fixture.connector();
+    for (n, (subject, own_lines)) in subjects.iter().zip(&lines).enumerate() {
+        let (evidence, items) = export_ok(&*connector, subject).await;
         assert_eq!(evidence.0[Evidence::FOUND], true, "{n}");
-        for (at, piece) in pieces.iter().enumerate() {
-            let shown = own.iter().any(|line| W::shows(piece, line));
-            assert!(shown, "{n} has another subject's item: {piece:?}");
-            assert!(!pieces[..at].contains(piece), "{n} gets {piece:?} twice");
+        for (index, item) in items.iter().enumerate() {
+            let has_match = own_lines.iter().any(|line| W::item_matches_line(item, line));
+            assert!(has_match, "{n} has another subject's item: {item:?}");
+            assert!(!items[..index].contains(item), "{n} gets {item:?} twice");
         }
-        for line in own.iter().filter(|line| !W::is_hollow(line)) {
-            let shown = pieces.iter().any(|piece| W::shows(piece, line));
-            assert!(shown, "{n} is missing {line}");
+        for line in own_lines.iter().filter(|line| !W::has_no_content(line)) {
+            let has_match = items.iter().any(|item| W::item_matches_line(item, line));
+            assert!(has_match, "{n} is missing {line}");
         }
     }
-    assert_eq!(world.everything().await, everything, "the export modified the target");
-    let (evidence, pieces) = exported(&*c, &person(99)).await;
+    assert_eq!(fixture.dump_contents().await, before, "the export modified the target");
+    let (evidence, items) = export_ok(&*connector, &test_subject(99)).await;
     assert_eq!(evidence.0[Evidence::FOUND], false);
-    assert_eq!(pieces, []);
-    let nameless = identifiers(&[("somethingElse", CANARY)]);
-    let (answer, pieces) = export(&*c, &nameless, usize::MAX).await;
-    assert_eq!(answer.unwrap_err().reason, FailureReason::Identifier);
-    assert_eq!(pieces, []);
+    assert_eq!(items, []);
+    let without_identifier = identifiers(&[("somethingElse", CANARY)]);
+    let (result, items) = export(&*connector, &without_identifier, usize::MAX).await;
+    assert_eq!(result.unwrap_err().reason, FailureReason::Identifier);
+    assert_eq!(items, []);
 }
 
 /// An export that cannot proceed fails in bounded time with the right reason, and succeeds once the
 /// cause is fixed.
-pub async fn an_export_that_cant_go_on_ends<W: World>() {
-    if !W::EXPORTS {
+pub async fn export_fails_in_bounded_time_and_recovers<W: TargetFixture>() {
+    if !W::SUPPORTS_EXPORT {
         return;
     }
-    let world = W::new().await;
-    let one = person(1);
-    world.plant(&one).await;
-    let c = world.connector();
-    let (_, all) = exported(&*c, &one).await;
-    assert!(all.len() > 1);
-    for most in [0, 1, all.len() - 1] {
-        let (answer, pieces) = export(&*c, &one, most).await;
-        assert_eq!(answer, Err(no_room()));
-        assert!(pieces.len() <= most);
+    let fixture = W::new().await;
+    let subject = test_subject(1);
+    fixture.seed(&subject).await;
+    let connector = fixture.connector();
+    let (_, all_items) = export_ok(&*connector, &subject).await;
+    assert!(all_items.len() > 1);
+    for max_calls in [0, 1, all_items.len() - 1] {
+        let (result, items) = export(&*connector, &subject, max_calls).await;
+        assert_eq!(result, Err(archive_full_error()));
+        assert!(items.len() <= max_calls);
     }
-    world.freeze();
-    let begun = Instant::now();
-    let reason = export(&*c, &one, usize::MAX).await.0.unwrap_err().reason;
-    let took = begun.elapsed();
+    fixture.freeze();
+    let started_at = Instant::now();
+    let reason = export(&*connector, &subject, usize::MAX).await.0.unwrap_err().reason;
+    let elapsed = started_at.elapsed();
     assert!(
         matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
         "{reason}"
     );
-    assert!(took < (LIMITS.connect + LIMITS.response) * 2, "{took:?}");
-    world.thaw();
-    until("the connector recovers", async || {
-        export(&*c, &one, usize::MAX).await.0.is_ok()
+    assert!(elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2, "{elapsed:?}");
+    fixture.thaw();
+    wait_until("the connector recovers", async || {
+        export(&*connector, &subject, usize::MAX).await.0.is_ok()
     })
     .await;
-    world.forge();
-    let reason = export(&*world.connector(), &one, usize::MAX)
+    fixture.break_credentials();
+    let reason = export(&*fixture.connector(), &subject, usize::MAX)
         .await
         .0
         .unwrap_err()
         .reason;
     assert_eq!(reason, FailureReason::Credentials);
-    world.mend();
-    assert_eq!(exported(&*c, &one).await.1.len(), all.len());
-    if let Some(name) = world.lose().await {
-        let (answer, _) = export(&*c, &one, usize::MAX).await;
-        let failure = answer.unwrap_err();
+    fixture.restore_credentials();
+    assert_eq!(export_ok(&*connector, &subject).await.1.len(), all_items.len());
+    if let Some(name) = fixture.drop_referenced_object().await {
+        let (result, _) = export(&*connector, &subject, usize::MAX).await;
+        let failure = result.unwrap_err();
         assert_eq!(failure.reason, FailureReason::Missing);
         assert!(failure.detail.contains(&name), "{failure}");
     }

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use domicile::connectors::{SubjectResults, Connector, TargetError, Presence};
 use domicile::ledger::model::{Evidence, Identifiers};
 
-use super::{World, erase, erased, is_absent, person, probe};
-use crate::servers::until;
+use super::{TargetFixture, erase, erase_ok, is_absent, test_subject, probe};
+use crate::servers::wait_until;
 
 /// A transient fault of a target system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum InjectedFault {
     /// The system rejects writes.
     ReadOnly,
     DiskFull,
@@ -21,167 +21,167 @@ pub enum Trouble {
     Busy,
 }
 
-const ALL: [Trouble; 4] = [
-    Trouble::ReadOnly,
-    Trouble::DiskFull,
-    Trouble::LimitReached,
-    Trouble::Busy,
+const ALL_FAULTS: [InjectedFault; 4] = [
+    InjectedFault::ReadOnly,
+    InjectedFault::DiskFull,
+    InjectedFault::LimitReached,
+    InjectedFault::Busy,
 ];
 
 /// Returns ten subjects that are distinct from those of every other round.
-fn people(round: u32) -> Vec<Identifiers> {
-    (round * 100..round * 100 + 10).map(person).collect()
+fn subjects_for_round(round: u32) -> Vec<Identifiers> {
+    (round * 100..round * 100 + 10).map(test_subject).collect()
 }
 
-async fn plant<W: World>(world: &W, people: &[Identifiers]) {
-    for one in people {
-        world.plant(one).await;
+async fn seed_subjects<W: TargetFixture>(fixture: &W, subjects: &[Identifiers]) {
+    for subject in subjects {
+        fixture.seed(subject).await;
     }
 }
 
 /// Asserts that no data remains of any subject whose erasure was reported as successful.
-async fn held<W: World>(
-    world: &W,
-    people: &[Identifiers],
-    said: &Result<SubjectResults<Evidence>, TargetError>,
-    when: &str,
+async fn assert_no_false_success<W: TargetFixture>(
+    fixture: &W,
+    subjects: &[Identifiers],
+    batch_result: &Result<SubjectResults<Evidence>, TargetError>,
+    context: &str,
 ) {
-    for (one, answer) in people.iter().zip(said.iter().flatten()) {
-        let gone = answer.is_err() || world.left(one).await == 0;
-        assert!(gone, "{when}: reported as erased, but still present: {answer:?}");
+    for (subject, result) in subjects.iter().zip(batch_result.iter().flatten()) {
+        let is_consistent = result.is_err() || fixture.count_remaining(subject).await == 0;
+        assert!(is_consistent, "{context}: reported as erased, but still present: {result:?}");
     }
 }
 
 /// Retries until all subjects are erased, then asserts that neither the fixture nor a probe finds
 /// any of them.
-async fn goes_on<W: World>(world: &W, c: &dyn Connector, people: &[Identifiers], when: &str) {
+async fn assert_erasure_recovers<W: TargetFixture>(fixture: &W, connector: &dyn Connector, subjects: &[Identifiers], context: &str) {
     let mut evidence = Vec::new();
-    until(&format!("the erasure succeeds after {when}"), async || {
-        let answers = erase(c, people).await.into_iter().flatten();
-        evidence = answers.flatten().collect();
-        evidence.len() == people.len()
+    wait_until(&format!("the erasure succeeds after {context}"), async || {
+        let results = erase(connector, subjects).await.into_iter().flatten();
+        evidence = results.flatten().collect();
+        evidence.len() == subjects.len()
     })
     .await;
-    for one in people {
-        assert_eq!(world.left(one).await, 0, "after {when}");
+    for subject in subjects {
+        assert_eq!(fixture.count_remaining(subject).await, 0, "after {context}");
     }
-    for seen in probe(c, people, &evidence).await.unwrap() {
+    for presence in probe(connector, subjects, &evidence).await.unwrap() {
         // The erasure may not have reached a replica yet.
-        let gone = is_absent(&seen) || matches!(seen, Ok(Presence::NotDurable { .. }));
-        assert!(gone, "after {when}: {seen:?}");
+        let is_erased = is_absent(&presence) || matches!(presence, Ok(Presence::NotDurable { .. }));
+        assert!(is_erased, "after {context}: {presence:?}");
     }
 }
 
-pub async fn trouble_erases_nobody<W: World>() {
-    let world = W::new().await;
-    let old = world.connector();
-    for (round, trouble) in (1..).zip(ALL) {
-        let (people, when) = (people(round), format!("{trouble:?}"));
-        plant(&world, &people).await;
-        let there = probe(&*old, &people, &[]).await.unwrap();
-        assert!(there.iter().all(|seen| *seen == Ok(Presence::Present)));
-        if !world.trouble(trouble).await {
-            println!("{} has no {trouble:?}", std::any::type_name::<W>());
+pub async fn reports_no_false_success_during_faults<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let connected = fixture.connector();
+    for (round, fault) in (1..).zip(ALL_FAULTS) {
+        let (subjects, context) = (subjects_for_round(round), format!("{fault:?}"));
+        seed_subjects(&fixture, &subjects).await;
+        let initial = probe(&*connected, &subjects, &[]).await.unwrap();
+        assert!(initial.iter().all(|probed| *probed == Ok(Presence::Present)));
+        if !fixture.inject_fault(fault).await {
+            println!("{} has no {fault:?}", std::any::type_name::<W>());
             continue;
         }
-        let new = world.connector();
-        let mut said = Vec::new();
-        for c in [&*old, &*new] {
-            let seen = probe(c, &people, &[]).await;
-            said.push((seen, erase(c, &people).await));
+        let fresh = fixture.connector();
+        let mut attempts = Vec::new();
+        for connector in [&*connected, &*fresh] {
+            let probed = probe(connector, &subjects, &[]).await;
+            attempts.push((probed, erase(connector, &subjects).await));
         }
-        world.relieve(trouble).await;
-        for (n, (seen, answers)) in said.iter().enumerate() {
+        fixture.clear_fault(fault).await;
+        for (n, (probed, batch_result)) in attempts.iter().enumerate() {
             // Only the first probe runs before any erasure. The second may correctly report a
             // subject as absent.
-            let false_absence = n == 0 && seen.iter().flatten().any(is_absent);
-            assert!(!false_absence, "{when}: {seen:?}");
-            held(&world, &people, answers, &when).await;
-            let first = answers.as_ref().map(|answers| &answers[0]);
-            println!("{when}, connection {n}: {first:?}");
+            let false_absence = n == 0 && probed.iter().flatten().any(is_absent);
+            assert!(!false_absence, "{context}: {probed:?}");
+            assert_no_false_success(&fixture, &subjects, batch_result, &context).await;
+            let first = batch_result.as_ref().map(|batch_result| &batch_result[0]);
+            println!("{context}, connection {n}: {first:?}");
         }
-        for c in [&*old, &*new] {
-            goes_on(&world, c, &people, &when).await;
+        for connector in [&*connected, &*fresh] {
+            assert_erasure_recovers(&fixture, connector, &subjects, &context).await;
         }
     }
 }
 
 /// Kills the server at several points of a batch. Erasures that were reported as successful survive
 /// the restart, and a retry erases the remaining subjects.
-pub async fn a_server_killed_in_mid_batch<W: World>() {
-    let Some(world) = W::lasting().await else {
+pub async fn recovers_from_server_kill_during_batch<W: TargetFixture>() {
+    let Some(fixture) = W::new_durable().await else {
         println!("{} loses its data when killed", std::any::type_name::<W>());
         return;
     };
-    let c = world.connector();
-    let first = people(0);
-    plant(&world, &first).await;
-    let begun = Instant::now();
-    erased(&*c, &first).await;
-    let whole = begun.elapsed();
+    let connector = fixture.connector();
+    let first = subjects_for_round(0);
+    seed_subjects(&fixture, &first).await;
+    let started_at = Instant::now();
+    erase_ok(&*connector, &first).await;
+    let batch_duration = started_at.elapsed();
     for round in 1..=4 {
-        let (people, when) = (people(round), format!("a kill at {round}/4 of a batch"));
-        plant(&world, &people).await;
+        let (subjects, context) = (subjects_for_round(round), format!("a kill at {round}/4 of a batch"));
+        seed_subjects(&fixture, &subjects).await;
         let kill = async {
-            tokio::time::sleep(whole * round / 4).await;
-            world.kill();
+            tokio::time::sleep(batch_duration * round / 4).await;
+            fixture.kill();
         };
-        let (answers, ()) = tokio::join!(erase(&*c, &people), kill);
-        world.revive().await;
-        held(&world, &people, &answers, &when).await;
-        goes_on(&world, &*c, &people, &when).await;
+        let (results, ()) = tokio::join!(erase(&*connector, &subjects), kill);
+        fixture.restart_after_kill().await;
+        assert_no_false_success(&fixture, &subjects, &results, &context).await;
+        assert_erasure_recovers(&fixture, &*connector, &subjects, &context).await;
     }
 }
 
 /// A connector that is in use switches to rotated credentials without a restart.
-pub async fn rotated_credentials_are_taken_up<W: World>() {
-    let world = W::new().await;
-    let c = world.connector();
-    let (first, second) = (people(1), people(2));
-    plant(&world, &first).await;
-    plant(&world, &second).await;
-    let evidence = erased(&*c, &first).await;
+pub async fn picks_up_rotated_credentials<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let connector = fixture.connector();
+    let (first, second) = (subjects_for_round(1), subjects_for_round(2));
+    seed_subjects(&fixture, &first).await;
+    seed_subjects(&fixture, &second).await;
+    let evidence = erase_ok(&*connector, &first).await;
     assert!(
-        probe(&*c, &first, &evidence)
+        probe(&*connector, &first, &evidence)
             .await
             .unwrap()
             .iter()
             .all(is_absent)
     );
-    if !world.rotate().await {
+    if !fixture.rotate_credentials().await {
         println!("{} does not support credential rotation", std::any::type_name::<W>());
         return;
     }
-    goes_on(&world, &*c, &second, "the credentials were rotated").await;
+    assert_erasure_recovers(&fixture, &*connector, &second, "the credentials were rotated").await;
 }
 
 /// Another client modifies the data during the erasure. The connector must not report a false
 /// success, and must eventually erase the data.
-pub async fn what_is_changed_meanwhile_goes<W: World>() {
-    let world = W::new().await;
-    let c = world.connector();
+pub async fn erases_concurrently_modified_data<W: TargetFixture>() {
+    let fixture = W::new().await;
+    let connector = fixture.connector();
     for round in 1..=5 {
-        let people = people(round);
-        plant(&world, &people).await;
-        if !world.touch(&people[0]).await {
+        let subjects = subjects_for_round(round);
+        seed_subjects(&fixture, &subjects).await;
+        if !fixture.modify_subject(&subjects[0]).await {
             println!("{} has only immutable data", std::any::type_name::<W>());
             return;
         }
-        let touching = async {
+        let modify_forever = async {
             loop {
-                for one in &people {
-                    world.touch(one).await;
+                for subject in &subjects {
+                    fixture.modify_subject(subject).await;
                 }
             }
         };
-        let answers = tokio::select! {
-            answers = async {
+        let results = tokio::select! {
+            results = async {
                 tokio::time::sleep(Duration::from_millis(u64::from(round))).await;
-                erase(&*c, &people).await
-            } => answers,
-            () = touching => unreachable!("the loop never ends"),
+                erase(&*connector, &subjects).await
+            } => results,
+            () = modify_forever => unreachable!("the loop never ends"),
         };
-        held(&world, &people, &answers, "changes").await;
-        goes_on(&world, &*c, &people, "changes").await;
+        assert_no_false_success(&fixture, &subjects, &results, "changes").await;
+        assert_erasure_recovers(&fixture, &*connector, &subjects, "changes").await;
     }
 }

@@ -4,7 +4,7 @@ use domicile::connectors::{ConnectorLimits, FailureReason};
 use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::Target;
 
-use super::{Piece, World, export, exported, person};
+use super::{ExportItem, TargetFixture, export, export_ok, test_subject};
 
 /// The text of a seeded secret. A long secret repeats it.
 pub const SECRET: &str = "s3cr3t-pw_";
@@ -23,34 +23,34 @@ pub fn with_withhold(target: Target, entries: &[&str]) -> Target {
     Target { withhold, ..target }
 }
 
-fn has_secret(piece: &Piece) -> bool {
-    match piece {
-        Piece::Record(_, record) => record.to_string().contains(SECRET),
-        Piece::File(_, bytes) => String::from_utf8_lossy(bytes).contains(SECRET),
+fn has_secret(item: &ExportItem) -> bool {
+    match item {
+        ExportItem::Record(_, record) => record.to_string().contains(SECRET),
+        ExportItem::File(_, bytes) => String::from_utf8_lossy(bytes).contains(SECRET),
     }
 }
 
 /// A seeded secret is in no export, whether it is a value in a record or long enough to become a
 /// file.
-pub async fn withheld_values_are_not_exported<W: World>() {
-    if !W::EXPORTS {
+pub async fn withheld_values_are_not_exported<W: TargetFixture>() {
+    if !W::SUPPORTS_EXPORT {
         return;
     }
-    let world = W::new().await;
+    let fixture = W::new().await;
     // The suite's short timeouts do not suffice for megabytes on a busy machine.
-    let connect = |entries: &[&str]| world.withholding(entries, ConnectorLimits::default());
-    for (subject, repeats) in [(person(1), 1), (person(2), W::LONG_VALUE / SECRET.len())] {
-        world.plant(&subject).await;
-        let entries = world.plant_secret(&subject, repeats).await;
-        let (_, unfiltered) = exported(&*connect(&[]), &subject).await;
+    let connect = |entries: &[&str]| fixture.connector_with(entries, ConnectorLimits::default());
+    for (subject, repeats) in [(test_subject(1), 1), (test_subject(2), W::LONG_VALUE_BYTES / SECRET.len())] {
+        fixture.seed(&subject).await;
+        let entries = fixture.seed_secret(&subject, repeats).await;
+        let (_, unfiltered) = export_ok(&*connect(&[]), &subject).await;
         assert!(
             unfiltered.iter().any(has_secret),
             "the secret was not seeded"
         );
 
-        let (evidence, pieces) = exported(&*connect(entries), &subject).await;
+        let (evidence, items) = export_ok(&*connect(entries), &subject).await;
         assert!(
-            !pieces.iter().any(has_secret),
+            !items.iter().any(has_secret),
             "a secret of {repeats} repeats is exported"
         );
         for entry in entries {
@@ -60,20 +60,20 @@ pub async fn withheld_values_are_not_exported<W: World>() {
             );
         }
         if entries != ["*"] {
-            let records = |all: &[Piece]| {
+            let count_records = |all: &[ExportItem]| {
                 all.iter()
-                    .filter(|p| matches!(p, Piece::Record(..)))
+                    .filter(|p| matches!(p, ExportItem::Record(..)))
                     .count()
             };
-            assert_eq!(records(&pieces), records(&unfiltered));
+            assert_eq!(count_records(&items), count_records(&unfiltered));
             assert!(
-                format!("{pieces:?}").contains("withheld"),
+                format!("{items:?}").contains("withheld"),
                 "no record marks the field"
             );
         }
 
-        let (evidence, pieces) = exported(&*connect(&["*"]), &subject).await;
-        assert_eq!((evidence.found(), pieces.len()), (Some(true), 0));
+        let (evidence, items) = export_ok(&*connect(&["*"]), &subject).await;
+        assert_eq!((evidence.found(), items.len()), (Some(true), 0));
         assert!(
             evidence.0[Evidence::WITHHELD]["*"].as_u64() > Some(1),
             "{evidence:?}"
@@ -81,9 +81,9 @@ pub async fn withheld_values_are_not_exported<W: World>() {
     }
 
     let misspelled = connect(&["nowhere.pin"]);
-    let (result, pieces) = export(&*misspelled, &person(1), usize::MAX).await;
+    let (result, items) = export(&*misspelled, &test_subject(1), usize::MAX).await;
     let failure = result.unwrap_err();
-    assert_eq!((failure.reason, pieces.len()), (FailureReason::Missing, 0));
+    assert_eq!((failure.reason, items.len()), (FailureReason::Missing, 0));
     assert!(failure.detail.contains("nowhere.pin"), "{failure}");
     let finding = misspelled.check().await.unwrap().remove(0);
     assert_eq!(

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use crate::servers::{Authority, folder};
+use crate::servers::{TestCa, temp_dir};
 
 pub const TAB: char = '\u{e004}';
 pub const ENTER: char = '\u{e007}';
@@ -24,18 +24,18 @@ pub const ESCAPE: char = '\u{e00c}';
 /// A WebDriver session with one window.
 pub struct Browser {
     http: reqwest::Client,
-    session: String,
+    session_url: String,
     /// Chromium's home directory, which holds its profile and everything else that it stores.
     pub home: TempDir,
-    driver: Group,
-    _said: Lines<BufReader<ChildStdout>>,
+    driver: ProcessGroup,
+    _stdout: Lines<BufReader<ChildStdout>>,
 }
 
 /// The process group of chromedriver. The whole group is killed on drop, because Chromium would
 /// outlive chromedriver.
-struct Group(Child);
+struct ProcessGroup(Child);
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(id) = self.0.id() {
             let _ = killpg(Pid::from_raw(i32::try_from(id).unwrap()), Signal::SIGKILL);
@@ -44,8 +44,8 @@ impl Drop for Group {
 }
 
 impl Browser {
-    pub async fn open() -> Self {
-        let home = folder();
+    pub async fn launch() -> Self {
+        let home = temp_dir();
         let mut driver = Command::new("chromedriver")
             .arg("--port=0")
             .env("HOME", home.path())
@@ -60,16 +60,16 @@ impl Browser {
                 "no chromedriver: install the packages chromium and chromium-driver, as `make setup` does. Without root, put a Chromium and its \
                  chromedriver on the PATH",
             );
-        let mut said = BufReader::new(driver.stdout.take().unwrap()).lines();
+        let mut stdout = BufReader::new(driver.stdout.take().unwrap()).lines();
         let port = loop {
-            let line = said.next_line().await.unwrap();
+            let line = stdout.next_line().await.unwrap();
             let line = line.expect("chromedriver prints its port");
             if let Some((_, port)) = line.split_once("successfully on port ") {
                 break port.trim_end_matches('.').to_owned();
             }
         };
         // WebDriver uses plain HTTP, but reqwest requires a TLS configuration anyway.
-        let tls = tls_client_config(Some(Authority::new().pem.as_bytes()), None).unwrap();
+        let tls = tls_client_config(Some(TestCa::new().pem.as_bytes()), None).unwrap();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .no_proxy()
@@ -87,55 +87,55 @@ impl Browser {
             "--ignore-certificate-errors",
             &format!("--user-data-dir={}/profile", home.path().display()),
         ];
-        let wanted =
+        let capabilities =
             json!({"capabilities": {"alwaysMatch": {"goog:chromeOptions": {"args": arguments}}}});
         let mut browser = Self {
             http,
-            session: format!("http://127.0.0.1:{port}/session"),
+            session_url: format!("http://127.0.0.1:{port}/session"),
             home,
-            driver: Group(driver),
-            _said: said,
+            driver: ProcessGroup(driver),
+            _stdout: stdout,
         };
-        let session = browser.post("", wanted).await;
-        browser.session = format!(
+        let session = browser.post("", capabilities).await;
+        browser.session_url = format!(
             "{}/{}",
-            browser.session,
+            browser.session_url,
             session["sessionId"].as_str().unwrap()
         );
         browser
     }
 
-    async fn post(&self, what: &str, body: Value) -> Value {
-        let asked = self
+    async fn post(&self, path: &str, body: Value) -> Value {
+        let request = self
             .http
-            .post(format!("{}{what}", self.session))
+            .post(format!("{}{path}", self.session_url))
             .json(&body);
-        let mut answer: Value = asked.send().await.unwrap().json().await.unwrap();
-        let value = answer["value"].take();
+        let mut response: Value = request.send().await.unwrap().json().await.unwrap();
+        let value = response["value"].take();
         assert!(
             value["error"].is_null(),
-            "{what} {body}: {} {}",
+            "{path} {body}: {} {}",
             value["error"],
             value["message"]
         );
         value
     }
 
-    async fn get(&self, what: &str) -> String {
-        let asked = self.http.get(format!("{}{what}", self.session)).send();
-        let answer: Value = asked.await.unwrap().json().await.unwrap();
-        answer["value"]
+    async fn get(&self, path: &str) -> String {
+        let request = self.http.get(format!("{}{path}", self.session_url)).send();
+        let response: Value = request.await.unwrap().json().await.unwrap();
+        response["value"]
             .as_str()
-            .unwrap_or_else(|| panic!("{what}: {answer}"))
+            .unwrap_or_else(|| panic!("{path}: {response}"))
             .to_owned()
     }
 
     /// Opens a URL and waits until the page has loaded.
-    pub async fn go(&self, address: &str) {
-        self.post("/url", json!({"url": address})).await;
+    pub async fn navigate(&self, url: &str) {
+        self.post("/url", json!({"url": url})).await;
     }
 
-    pub async fn address(&self) -> String {
+    pub async fn current_url(&self) -> String {
         self.get("/url").await
     }
 
@@ -144,31 +144,31 @@ impl Browser {
     }
 
     /// Runs `script` as a function body and returns its result. A promise is awaited.
-    pub async fn run(&self, script: &str) -> Value {
+    pub async fn execute_script(&self, script: &str) -> Value {
         self.post("/execute/sync", json!({"script": script, "args": []}))
             .await
     }
 
     /// Returns the visible text of the page.
     pub async fn text(&self) -> String {
-        let text = self.run("return document.body.innerText").await;
+        let text = self.execute_script("return document.body.innerText").await;
         text.as_str().unwrap().to_owned()
     }
 
     /// Presses and releases each key in order.
-    pub async fn strike(&self, keys: &[char]) {
+    pub async fn press_keys(&self, keys: &[char]) {
         let actions = keys
             .iter()
-            .flat_map(|key| ["keyDown", "keyUp"].map(|what| json!({"type": what, "value": key})));
+            .flat_map(|key| ["keyDown", "keyUp"].map(|event_type| json!({"type": event_type, "value": key})));
         let actions: Vec<Value> = actions.collect();
         let keyboard = json!({"actions": [{"type": "key", "id": "keyboard", "actions": actions}]});
         self.post("/actions", keyboard).await;
     }
 
     /// Selects a file in the file input that matches `selector`.
-    pub async fn choose(&self, field: &str, file: &Path) {
-        let wanted = json!({"using": "css selector", "value": field});
-        let found = self.post("/element", wanted).await;
+    pub async fn choose_file(&self, selector: &str, file: &Path) {
+        let locator = json!({"using": "css selector", "value": selector});
+        let found = self.post("/element", locator).await;
         let mut elements = found.as_object().unwrap().values();
         let element = elements.next().unwrap().as_str().unwrap();
         let value = json!({"text": file});
@@ -190,37 +190,37 @@ impl Browser {
     }
 
     /// Runs a command of the DevTools `Emulation` domain, which WebDriver does not cover.
-    async fn set(&self, command: &str, parameters: Value) {
+    async fn emulate(&self, command: &str, parameters: Value) {
         self.devtools(&format!("Emulation.{command}"), parameters)
             .await;
     }
 
-    pub async fn width(&self, pixels: u32) {
+    pub async fn set_viewport_width(&self, pixels: u32) {
         let screen =
             json!({"width": pixels, "height": 900, "deviceScaleFactor": 1, "mobile": false});
-        self.set("setDeviceMetricsOverride", screen).await;
-        self.set("setScrollbarsHidden", json!({"hidden": true}))
+        self.emulate("setDeviceMetricsOverride", screen).await;
+        self.emulate("setScrollbarsHidden", json!({"hidden": true}))
             .await;
     }
 
-    pub async fn dark(&self, dark: bool) {
+    pub async fn set_dark_mode(&self, dark: bool) {
         let value = if dark { "dark" } else { "light" };
         let scheme = json!({"features": [{"name": "prefers-color-scheme", "value": value}]});
-        self.set("setEmulatedMedia", scheme).await;
+        self.emulate("setEmulatedMedia", scheme).await;
     }
 
     /// Disables the scripts of pages. `execute_script` still works.
-    pub async fn without_scripts(&self) {
-        self.set("setScriptExecutionDisabled", json!({"value": true}))
+    pub async fn disable_scripts(&self) {
+        self.emulate("setScriptExecutionDisabled", json!({"value": true}))
             .await;
     }
 
     /// Saves a screenshot of the whole page if `DOMICILE_PICTURES` names a directory.
-    pub async fn picture(&self, name: &str) {
-        let Some(folder) = std::env::var_os("DOMICILE_PICTURES") else {
+    pub async fn save_screenshot(&self, name: &str) {
+        let Some(dir) = std::env::var_os("DOMICILE_PICTURES") else {
             return;
         };
-        let path = Path::new(&folder).join(format!("{name}.png"));
+        let path = Path::new(&dir).join(format!("{name}.png"));
         std::fs::write(path, self.screenshot(true).await).unwrap();
     }
 
@@ -235,8 +235,8 @@ impl Browser {
     /// Ends the session, so that Chromium flushes its profile to disk, and returns the home
     /// directory.
     pub async fn close(mut self) -> TempDir {
-        let asked = self.http.delete(&self.session).send().await;
-        asked.unwrap().error_for_status().unwrap();
+        let response = self.http.delete(&self.session_url).send().await;
+        response.unwrap().error_for_status().unwrap();
         self.driver.0.kill().await.unwrap();
         self.home
     }

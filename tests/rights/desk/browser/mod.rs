@@ -18,85 +18,85 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use self::driver::{Browser, ENTER, ESCAPE, TAB};
-use self::scene::{Day, Site, systems};
-use super::bed::{CANARY, desk, visitor};
-use crate::bounded;
-use crate::ledger::desk::Desk as Ledger;
-use crate::log::logged;
-use crate::servers::until;
+use self::scene::{SampleRequests, DeskServer, sample_targets};
+use super::bed::{CANARY, new_desk, read_only_user};
+use crate::with_timeout;
+use crate::ledger::desk::LedgerFixture as Ledger;
+use crate::log::captured_logs;
+use crate::servers::wait_until;
 use domicile::desk::visitor::User;
 
 /// The source of axe-core, if `DOMICILE_AXE` is set.
-static AXE: OnceLock<String> = OnceLock::new();
+static AXE_SCRIPT: OnceLock<String> = OnceLock::new();
 
 /// Loads axe-core. Must run before the test process drops root privileges, after which the file may
 /// be unreadable.
-pub fn prepare() {
+pub fn load_axe_script() {
     if let Some(path) = std::env::var_os("DOMICILE_AXE") {
         let text = std::fs::read_to_string(&path);
         let text = text.unwrap_or_else(|e| panic!("DOMICILE_AXE={}: {e}", path.display()));
-        AXE.set(text).unwrap();
+        AXE_SCRIPT.set(text).unwrap();
     }
 }
 
 /// A browser and a desk whose ledger holds the sample requests.
-struct Office {
+struct BrowserFixture {
     ledger: Ledger,
-    day: Day,
-    site: Site,
+    requests: SampleRequests,
+    server: DeskServer,
     browser: Browser,
 }
 
-impl Office {
-    async fn open() -> Self {
-        Self::of(visitor(true, true)).await
+impl BrowserFixture {
+    async fn new() -> Self {
+        Self::with_user(read_only_user(true, true)).await
     }
 
-    async fn of(visitor: User) -> Self {
-        let systems = systems();
-        let (browser, ledger) = tokio::join!(Browser::open(), Ledger::with(&systems));
-        let day = Day::new(&ledger).await;
-        let site = Site::open(desk(&ledger, &[&ledger.bed.address], visitor)).await;
+    async fn with_user(user: User) -> Self {
+        let targets = sample_targets();
+        let (browser, ledger) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets));
+        let requests = SampleRequests::seed(&ledger).await;
+        let server = DeskServer::start(new_desk(&ledger, &[&ledger.postgres.address], user)).await;
         Self {
             ledger,
-            day,
-            site,
+            requests,
+            server,
             browser,
         }
     }
 
     /// Asserts that nothing overflows the viewport horizontally and that axe-core finds no
     /// violations. `name` labels the screenshot.
-    async fn has_no_barriers(&self, name: &str) {
-        self.browser.picture(name).await;
-        let nothing = Value::Array(Vec::new());
-        assert_eq!(self.browser.run(TOO_WIDE).await, nothing, "{name}");
-        if let Some(axe) = AXE.get() {
-            self.browser.run(axe).await;
-            assert_eq!(self.browser.run(BARRIERS).await, nothing, "{name}");
+    async fn assert_accessible(&self, name: &str) {
+        self.browser.save_screenshot(name).await;
+        let empty = Value::Array(Vec::new());
+        assert_eq!(self.browser.execute_script(FIND_OVERFLOW_JS).await, empty, "{name}");
+        if let Some(axe) = AXE_SCRIPT.get() {
+            self.browser.execute_script(axe).await;
+            assert_eq!(self.browser.execute_script(FIND_VIOLATIONS_JS).await, empty, "{name}");
         }
     }
 
-    async fn go(&self, path: &str) {
+    async fn navigate(&self, path: &str) {
         self.browser
-            .go(&format!("{}{path}", self.site.address))
+            .navigate(&format!("{}{path}", self.server.url))
             .await;
     }
 
-    async fn path(&self) -> String {
-        let address = self.browser.address().await;
-        address.strip_prefix(&self.site.address).unwrap().to_owned()
+    async fn current_path(&self) -> String {
+        let url = self.browser.current_url().await;
+        url.strip_prefix(&self.server.url).unwrap().to_owned()
     }
 
     /// Returns the `href` of the focused element.
-    async fn focus(&self) -> Value {
+    async fn focused_href(&self) -> Value {
         self.browser
-            .run("return document.activeElement.getAttribute('href')")
+            .execute_script("return document.activeElement.getAttribute('href')")
             .await
     }
 
-    async fn until_at(&self, path: &str) {
-        until(path, async || self.path().await == path).await;
+    async fn wait_for_path(&self, path: &str) {
+        wait_until(path, async || self.current_path().await == path).await;
     }
 
     fn pages(&self) -> Vec<(&'static str, String)> {
@@ -107,10 +107,10 @@ impl Office {
             ("open", "/open".to_owned()),
             ("ended", "/ended".to_owned()),
             ("figures", "/figures".to_owned()),
-            ("stuck", request(self.day.stuck)),
-            ("copy", request(self.day.copy)),
-            ("done", request(self.day.ended)),
-            ("correction", request(self.day.correction)),
+            ("stuck", request(self.requests.blocked)),
+            ("copy", request(self.requests.export_ready)),
+            ("done", request(self.requests.completed)),
+            ("correction", request(self.requests.correction)),
             (
                 "nothing",
                 "/?after=9999999999999999.019b2f0e6c3a7d108a552f7f6a1f3c11&what=approve".to_owned(),
@@ -120,16 +120,16 @@ impl Office {
     }
 }
 
-const OPEN_ALL: &str = "for (const it of document.querySelectorAll('details')) it.open = true";
+const EXPAND_DETAILS_JS: &str = "for (const it of document.querySelectorAll('details')) it.open = true";
 
 /// Returns the elements that extend beyond the right edge of the viewport.
-const TOO_WIDE: &str = "
+const FIND_OVERFLOW_JS: &str = "
     const width = document.documentElement.clientWidth
     const wide = [...document.body.querySelectorAll('*')].filter(it => it.getBoundingClientRect().right > width + 1)
     return wide.map(it => it.outerHTML.slice(0, 200))";
 
 /// Returns the paths of the files in Chromium's home directory that contain `text`, one per line.
-fn keeps(home: &TempDir, text: &str) -> String {
+fn files_containing(home: &TempDir, text: &str) -> String {
     let mut search = std::process::Command::new("grep");
     let found = search
         .args(["-r", "-a", "-l", text])
@@ -140,27 +140,27 @@ fn keeps(home: &TempDir, text: &str) -> String {
 
 /// Returns the accessibility violations that axe-core finds, including click targets that are too
 /// small.
-const BARRIERS: &str = "
+const FIND_VIOLATIONS_JS: &str = "
     return axe.run(document, { resultTypes: ['violations'], rules: { 'target-size': { enabled: true } } })
         .then(said => said.violations.flatMap(it => it.nodes.map(node => `${it.id}: ${node.html} ${node.failureSummary}`)))";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_page_fits_the_screen_and_has_no_barriers() {
-    bounded(async {
-        let office = Office::open().await;
-        if AXE.get().is_none() {
+async fn every_page_fits_viewport_and_is_accessible() {
+    with_timeout(async {
+        let fixture = BrowserFixture::new().await;
+        if AXE_SCRIPT.get().is_none() {
             eprintln!("DOMICILE_AXE is not set: skipping accessibility checks");
         }
-        let browser = &office.browser;
-        for (name, path) in office.pages() {
+        let browser = &fixture.browser;
+        for (name, path) in fixture.pages() {
             for (width, dark) in [(1440, false), (320, true)] {
-                browser.width(width).await;
-                browser.dark(dark).await;
-                office.go(&path).await;
-                browser.picture(&format!("{name}-{width}")).await;
-                browser.run(OPEN_ALL).await;
-                office
-                    .has_no_barriers(&format!("{name}-{width}-opened"))
+                browser.set_viewport_width(width).await;
+                browser.set_dark_mode(dark).await;
+                fixture.navigate(&path).await;
+                browser.save_screenshot(&format!("{name}-{width}")).await;
+                browser.execute_script(EXPAND_DETAILS_JS).await;
+                fixture
+                    .assert_accessible(&format!("{name}-{width}-opened"))
                     .await;
             }
         }
@@ -169,187 +169,187 @@ async fn every_page_fits_the_screen_and_has_no_barriers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_keyboard_is_enough() {
-    bounded(async {
-        let office = Office::open().await;
-        let browser = &office.browser;
-        office.go("/").await;
-        browser.strike(&['j']).await;
-        let first = office.focus().await;
-        browser.strike(&['j']).await;
-        let second = office.focus().await;
+async fn keyboard_shortcuts_navigate_and_can_be_disabled() {
+    with_timeout(async {
+        let fixture = BrowserFixture::new().await;
+        let browser = &fixture.browser;
+        fixture.navigate("/").await;
+        browser.press_keys(&['j']).await;
+        let first = fixture.focused_href().await;
+        browser.press_keys(&['j']).await;
+        let second = fixture.focused_href().await;
         assert!(
             first.is_string() && second.is_string() && first != second,
             "{first} {second}"
         );
-        browser.strike(&['k']).await;
-        assert_eq!(office.focus().await, first, "k moves the focus back");
-        browser.strike(&['j', ENTER]).await;
-        office.until_at(second.as_str().unwrap()).await;
-        browser.strike(&['u']).await;
-        office.until_at("/").await;
+        browser.press_keys(&['k']).await;
+        assert_eq!(fixture.focused_href().await, first, "k moves the focus back");
+        browser.press_keys(&['j', ENTER]).await;
+        fixture.wait_for_path(second.as_str().unwrap()).await;
+        browser.press_keys(&['u']).await;
+        fixture.wait_for_path("/").await;
 
         // The slash moves the focus to the search, which accepts the short reference from the list.
         let request = first.as_str().unwrap();
         let mut keys = vec!['/'];
         keys.extend(request[request.len() - 12..].chars());
         keys.push(ENTER);
-        browser.strike(&keys).await;
-        office.until_at(request).await;
-        office.go("/").await;
+        browser.press_keys(&keys).await;
+        fixture.wait_for_path(request).await;
+        fixture.navigate("/").await;
 
         // The question mark opens the list of shortcuts, which has a checkbox to disable them.
         let is_open = async || {
             browser
-                .run("return document.getElementById('keys').open")
+                .execute_script("return document.getElementById('keys').open")
                 .await
         };
-        browser.strike(&['?']).await;
+        browser.press_keys(&['?']).await;
         assert_eq!(is_open().await, true);
-        browser.strike(&[' ', ESCAPE]).await;
+        browser.press_keys(&[' ', ESCAPE]).await;
         assert_eq!(is_open().await, false);
-        browser.strike(&['?']).await;
+        browser.press_keys(&['?']).await;
         assert_eq!(is_open().await, false, "shortcuts are disabled");
-        office.go("/open").await;
-        browser.strike(&['?']).await;
+        fixture.navigate("/open").await;
+        browser.press_keys(&['?']).await;
         assert_eq!(is_open().await, false, "shortcuts stay disabled on other pages");
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_need_no_script() {
-    bounded(async {
-        let office = Office::open().await;
-        let browser = &office.browser;
-        browser.without_scripts().await;
-        office.go("/open").await;
+async fn pages_work_without_javascript() {
+    with_timeout(async {
+        let fixture = BrowserFixture::new().await;
+        let browser = &fixture.browser;
+        browser.disable_scripts().await;
+        fixture.navigate("/open").await;
         // Follow the skip link to the content, choose the opt-out filter, and submit it.
         browser
-            .strike(&[TAB, ENTER, TAB, TAB, 'o', TAB, TAB, ENTER])
+            .press_keys(&[TAB, ENTER, TAB, TAB, 'o', TAB, TAB, ENTER])
             .await;
-        office.until_at("/open?state=&kind=opt-out&due=").await;
+        fixture.wait_for_path("/open?state=&kind=opt-out&due=").await;
         let text = browser.text().await;
         assert!(
             text.contains("Updated ") && !text.contains("Deletion\t"),
             "{text}"
         );
-        office.go("/").await;
-        browser.strike(&['?']).await;
+        fixture.navigate("/").await;
+        browser.press_keys(&['?']).await;
         assert!(!browser.text().await.contains("Enable keyboard shortcuts"));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_script_formats_times_like_the_server() {
-    bounded(async {
-        let office = Office::open().await;
-        office.go("/open").await;
+async fn script_formats_times_like_the_server() {
+    with_timeout(async {
+        let fixture = BrowserFixture::new().await;
+        fixture.navigate("/open").await;
         let script = "const time = document.createElement('time')
             time.dateTime = new Date(2026, 8, 5, 23, 59).toISOString()
             time.dataset.moment = ''
             document.body.append(time)
             localise(document)
             return time.textContent";
-        assert_eq!(office.browser.run(script).await, "5 Sep 2026, 23:59");
-        let stamp = "isTrue(new Date(2026, 8, 5, 23, 59).toISOString())
+        assert_eq!(fixture.browser.execute_script(script).await, "5 Sep 2026, 23:59");
+        let freshness_script = "isTrue(new Date(2026, 8, 5, 23, 59).toISOString())
             return document.getElementById('truth').textContent";
-        assert_eq!(office.browser.run(stamp).await, "Updated 5 Sep 2026, 23:59");
+        assert_eq!(fixture.browser.execute_script(freshness_script).await, "Updated 5 Sep 2026, 23:59");
     })
     .await;
 }
 
 /// The response lacks the form if, for example, the user's session has expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_filled_in_outlives_an_answer_without_the_form() {
-    bounded(async {
-        let office = Office::of(super::bed::lead("ada")).await;
-        office.go("/file").await;
-        let send = "
+async fn form_input_survives_error_response_without_form() {
+    with_timeout(async {
+        let fixture = BrowserFixture::with_user(super::bed::team_lead("ada")).await;
+        fixture.navigate("/file").await;
+        let submit_script = "
             const form = document.getElementById('file')
             Object.assign(form, { action: '/requests/x/approve', noValidate: true })
             form.elements.message.value = 'by letter'
             form.requestSubmit()";
-        office.browser.run(send).await;
-        until("the error is shown above the form", async || {
-            let said = "return document.querySelector('#said + #file') !== null";
-            office.browser.run(said).await == true
+        fixture.browser.execute_script(submit_script).await;
+        wait_until("the error is shown above the form", async || {
+            let has_error_script = "return document.querySelector('#said + #file') !== null";
+            fixture.browser.execute_script(has_error_script).await == true
         })
         .await;
-        let kept = "return document.getElementById('file').elements.message.value";
-        assert_eq!(office.browser.run(kept).await, "by letter");
-        office.browser.close().await;
+        let message_script = "return document.getElementById('file').elements.message.value";
+        assert_eq!(fixture.browser.execute_script(message_script).await, "by letter");
+        fixture.browser.close().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_of_who_asked_stays_in_the_browser() {
-    bounded(async {
-        let office = Office::open().await;
-        for (_, path) in office.pages() {
-            office.go(&path).await;
-            let browser = &office.browser;
+async fn browser_stores_no_subject_identifiers() {
+    with_timeout(async {
+        let fixture = BrowserFixture::new().await;
+        for (_, path) in fixture.pages() {
+            fixture.navigate(&path).await;
+            let browser = &fixture.browser;
             let page = browser
-                .run("return document.documentElement.outerHTML")
+                .execute_script("return document.documentElement.outerHTML")
                 .await;
             for text in [
                 page.as_str().unwrap(),
                 &browser.title().await,
-                &browser.address().await,
+                &browser.current_url().await,
             ] {
                 assert!(!text.contains(CANARY), "{path}: {text}");
             }
         }
-        let id = office.day.stuck.to_string();
-        let home = office.browser.close().await;
+        let id = fixture.requests.blocked.to_string();
+        let home = fixture.browser.close().await;
         assert!(
-            keeps(&home, &id).contains("History"),
+            files_containing(&home, &id).contains("History"),
             "the search must cover the browser's history: {}",
-            keeps(&home, &id)
+            files_containing(&home, &id)
         );
-        assert_eq!(keeps(&home, CANARY), "");
-        assert!(!logged().contains(CANARY));
+        assert_eq!(files_containing(&home, CANARY), "");
+        assert!(!captured_logs().contains(CANARY));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_page_that_is_open_in_a_failover_says_its_age_and_comes_back() {
-    bounded(async {
-        let systems = systems();
-        let (browser, ledger) = tokio::join!(Browser::open(), Ledger::with(&systems));
-        let day = Day::new(&ledger).await;
-        let standby = ledger.bed.standby().await;
-        let hosts = [&*ledger.bed.address, &standby.address];
-        let site = Site::open(desk(&ledger, &hosts, visitor(true, true))).await;
-        browser.go(&site.address).await;
-        let says = async |what: &str| {
-            until(what, async || browser.text().await.contains(what)).await;
+async fn open_page_shows_staleness_during_failover_and_recovers() {
+    with_timeout(async {
+        let targets = sample_targets();
+        let (browser, ledger) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets));
+        let requests = SampleRequests::seed(&ledger).await;
+        let standby = ledger.postgres.start_standby().await;
+        let hosts = [&*ledger.postgres.address, &standby.address];
+        let server = DeskServer::start(new_desk(&ledger, &hosts, read_only_user(true, true))).await;
+        browser.navigate(&server.url).await;
+        let wait_for_text = async |expected: &str| {
+            wait_until(expected, async || browser.text().await.contains(expected)).await;
         };
-        says("Updated ").await;
-        ledger.bed.signal(Signal::SIGSTOP);
-        says("This page is out of date.").await;
-        browser.picture("failover").await;
+        wait_for_text("Updated ").await;
+        ledger.postgres.signal(Signal::SIGSTOP);
+        wait_for_text("This page is out of date.").await;
+        browser.save_screenshot("failover").await;
         let text = browser.text().await;
         assert!(
             text.contains("The primary database is not responding"),
             "{text}"
         );
-        let row = format!(
+        let has_row_script = format!(
             "return document.getElementById('r-{}') != null",
-            day.correction
+            requests.correction
         );
-        assert_eq!(browser.run(&row).await, true, "the stale list stays readable");
+        assert_eq!(browser.execute_script(&has_row_script).await, true, "the stale list stays readable");
 
-        ledger.bed.kill();
-        let promoted = crate::postgres_server::connect(&standby.as_superuser("postgres"))
+        ledger.postgres.kill();
+        let promoted = crate::postgres_server::connect(&standby.superuser_config("postgres"))
             .await
             .unwrap();
         promoted.execute("SELECT pg_promote()", &[]).await.unwrap();
-        says("Updated ").await;
-        assert_eq!(browser.run(&row).await, true);
+        wait_for_text("Updated ").await;
+        assert_eq!(browser.execute_script(&has_row_script).await, true);
     })
     .await;
 }

@@ -19,17 +19,17 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use super::super::bed::CANARY;
-use crate::ledger::HERE;
-use crate::ledger::bed::{filing, target};
-use crate::ledger::desk::Desk as Ledger;
+use crate::ledger::REGION;
+use crate::ledger::bed::{new_deletion, target};
+use crate::ledger::desk::LedgerFixture as Ledger;
 
 /// A desk that listens on a local port until it is dropped.
-pub struct Site {
-    pub address: String,
+pub struct DeskServer {
+    pub url: String,
     tasks: [JoinHandle<()>; 2],
 }
 
-impl Drop for Site {
+impl Drop for DeskServer {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -37,18 +37,18 @@ impl Drop for Site {
     }
 }
 
-impl Site {
-    pub async fn open(desk: Arc<Desk>) -> Self {
+impl DeskServer {
+    pub async fn start(desk: Arc<Desk>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = listener.local_addr().unwrap().to_string();
-        let address = format!("http://{host}");
+        let url = format!("http://{host}");
         let names = AllowedHosts {
-            is_allowed: Arc::new(move |at| at == host),
-            origin: Some(address.clone()),
+            is_allowed: Arc::new(move |requested_host| requested_host == host),
+            origin: Some(url.clone()),
         };
         let app = with_security_layer(pages::router(desk.clone()), names, Arc::default());
         Self {
-            address,
+            url,
             tasks: [
                 tokio::spawn(async move { axum::serve(listener, app).await.unwrap() }),
                 tokio::spawn(async move { desk.run_background_tasks().await }),
@@ -57,27 +57,27 @@ impl Site {
     }
 }
 
-pub fn systems() -> [Target; 3] {
-    ["accounts", "orders", "newsletter"].map(|name| target(name, &[HERE]))
+pub fn sample_targets() -> [Target; 3] {
+    ["accounts", "orders", "newsletter"].map(|name| target(name, &[REGION]))
 }
 
 /// The IDs of the sample requests that tests refer to.
-pub struct Day {
+pub struct SampleRequests {
     /// The request with the earliest deadline among those that await approval.
-    pub unproven: Uuid,
-    pub stuck: Uuid,
-    pub copy: Uuid,
-    pub ended: Uuid,
+    pub unverified: Uuid,
+    pub blocked: Uuid,
+    pub export_ready: Uuid,
+    pub completed: Uuid,
     pub correction: Uuid,
 }
 
 /// The data subject's message in a correction request.
-pub const WROTE: &str = "I have moved. My address is:\n4 Main Street";
+pub const CORRECTION_MESSAGE: &str = "I have moved. My address is:\n4 Main Street";
 
 /// Submits a request that was received `days` ago.
-async fn file(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
+async fn submit(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
     let received_at = Timestamp::now().checked_sub((24 * days).hours()).unwrap();
-    let filing = Submission {
+    let submission = Submission {
         kind,
         needs_approval,
         received_at: received_at.round(jiff::Unit::Millisecond).unwrap(),
@@ -85,28 +85,28 @@ async fn file(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_approv
             "email",
             format!("{CANARY}.{}@mail.example", Uuid::now_v7()),
         )]),
-        message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
-        ..filing("nobody@mail.example")
+        message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
+        ..new_deletion("nobody@mail.example")
     };
-    let clocks = compute_deadlines(&filing.regimes, kind, filing.received_at).unwrap();
-    let sealed = ledger
+    let deadlines = compute_deadlines(&submission.regimes, kind, submission.received_at).unwrap();
+    let encrypted = ledger
         .keyring
-        .encrypt_submission(&filing, clocks.acknowledge_by, clocks.answer_by)
+        .encrypt_submission(&submission, deadlines.acknowledge_by, deadlines.answer_by)
         .unwrap();
-    ledger.gateway.submit(&[sealed], &systems()).await.unwrap();
-    filing.id
+    ledger.gateway.submit(&[encrypted], &sample_targets()).await.unwrap();
+    submission.id
 }
 
-impl Day {
-    pub async fn new(ledger: &Ledger) -> Self {
-        let targets = systems();
+impl SampleRequests {
+    pub async fn seed(ledger: &Ledger) -> Self {
+        let targets = sample_targets();
         // Closed requests: two completed deletions and a denied correction.
-        let ended = file(ledger, PrivacyRequestKind::Deletion, 9, false).await;
-        file(ledger, PrivacyRequestKind::Deletion, 40, false).await;
-        for system in &targets {
-            ledger.finish(&system.name, Some(true)).await;
+        let completed = submit(ledger, PrivacyRequestKind::Deletion, 9, false).await;
+        submit(ledger, PrivacyRequestKind::Deletion, 40, false).await;
+        for target in &targets {
+            ledger.finish_steps(&target.name, Some(true)).await;
         }
-        let refused = file(ledger, PrivacyRequestKind::Correction, 3, false).await;
+        let refused = submit(ledger, PrivacyRequestKind::Correction, 3, false).await;
         ledger
             .gateway
             .apply_action(
@@ -120,37 +120,37 @@ impl Day {
             .unwrap();
 
         // A deletion without a match, and an export that is ready.
-        file(ledger, PrivacyRequestKind::Deletion, 12, false).await;
-        for system in &targets {
-            ledger.finish(&system.name, Some(false)).await;
+        submit(ledger, PrivacyRequestKind::Deletion, 12, false).await;
+        for target in &targets {
+            ledger.finish_steps(&target.name, Some(false)).await;
         }
-        let copy = file(ledger, PrivacyRequestKind::Access, 20, false).await;
+        let export_ready = submit(ledger, PrivacyRequestKind::Access, 20, false).await;
         let mut data = Vec::new();
         pieces::write_frame(&mut data, FrameTag::Collection, b"public.customer");
         pieces::write_frame(&mut data, FrameTag::Record, b"{\"id\": 4711}");
-        for system in &targets {
-            ledger.export(system, &[&data], true).await;
+        for target in &targets {
+            ledger.export(target, &[&data], true).await;
         }
 
         // One target lacks a required identifier and reports a long error. Another target has
         // completed its step.
-        let stuck = file(ledger, PrivacyRequestKind::Deletion, 28, false).await;
+        let blocked = submit(ledger, PrivacyRequestKind::Deletion, 28, false).await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
             reason: "identifier",
             detail: "erase[0].where: customer.id is compared with customerId, which the request doesn't have".to_owned(),
         };
-        ledger.end_first("orders", retry).await;
+        ledger.finish_next_step("orders", retry).await;
         let proof = json!({
             "found": true, "erased": [{"rows": {"customer": 2, "address_of_customer_for_delivery": 14}}],
             "probed": {"readAt": Timestamp::now(), "rows": {"customer": 0}},
         });
         let proof = serde_json::from_value(proof).unwrap();
         ledger
-            .end_first("accounts", AttemptResult::Done(FinalOutcome::Absent, proof))
+            .finish_next_step("accounts", AttemptResult::Done(FinalOutcome::Absent, proof))
             .await;
 
-        let unproven = file(ledger, PrivacyRequestKind::Deletion, 33, true).await;
+        let unverified = submit(ledger, PrivacyRequestKind::Deletion, 33, true).await;
         for (kind, days, needs_approval) in [
             (PrivacyRequestKind::Deletion, 2, true),
             (PrivacyRequestKind::Access, 1, true),
@@ -158,22 +158,22 @@ impl Day {
             (PrivacyRequestKind::Deletion, 0, false),
             (PrivacyRequestKind::Deletion, 25, false),
         ] {
-            file(ledger, kind, days, needs_approval).await;
+            submit(ledger, kind, days, needs_approval).await;
         }
-        let correction = file(ledger, PrivacyRequestKind::Correction, 31, false).await;
-        let down = Some((
+        let correction = submit(ledger, PrivacyRequestKind::Correction, 31, false).await;
+        let outage = Some((
             "unreachable",
             "connecting to newsletter-rw.records.svc:5432: connection refused",
         ));
-        let told = ledger
+        let report = ledger
             .worker
-            .report_target_health("newsletter", HERE, down, Duration::from_secs(3_600));
-        told.await.unwrap();
+            .report_target_health("newsletter", REGION, outage, Duration::from_secs(3_600));
+        report.await.unwrap();
         Self {
-            unproven,
-            stuck,
-            copy,
-            ended,
+            unverified,
+            blocked,
+            export_ready,
+            completed,
             correction,
         }
     }

@@ -17,15 +17,15 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::driver::Browser;
-use super::scene::{Site, WROTE, systems};
-use crate::bounded;
-use crate::desk::bed::{lead, named_desk};
-use crate::ledger::bed::{filing, now};
-use crate::ledger::desk::Desk as Ledger;
+use super::scene::{DeskServer, CORRECTION_MESSAGE, sample_targets};
+use crate::with_timeout;
+use crate::desk::bed::{team_lead, named_desk};
+use crate::ledger::bed::{new_deletion, now};
+use crate::ledger::desk::LedgerFixture as Ledger;
 
 const WORKFLOW: &str = "consumers";
-const DESKTOP: u32 = 1440;
-const MOBILE: u32 = 390;
+const DESKTOP_WIDTH: u32 = 1440;
+const MOBILE_WIDTH: u32 = 390;
 const LAWS: [Regime; 4] = [
     Regime::EuGdpr,
     Regime::UsCaCcpa,
@@ -40,7 +40,7 @@ const CLOSED_PER_WEEK: [i64; 8] = [6, 9, 7, 11, 8, 10, 7, 3];
 
 /// Moves closings and audit entries, which all happened just now, to plausible times after each request's receipt. The entries are
 /// inserted again so that the audit log, which is not chained yet, is in chronological order.
-const BACKDATE: &str = "
+const BACKDATE_SQL: &str = "
     UPDATE ledger.closed SET closed_at = least(now(), received_at + (20 + get_byte(uuid_send(id), 15) % 150) * interval '61 minutes');
     UPDATE ledger.closed SET responded_at = closed_at WHERE responded_at IS NOT NULL;
     WITH
@@ -65,17 +65,17 @@ fn evidence(erased: &Value, read_at: Timestamp) -> Evidence {
 }
 
 /// A ledger that is being filled with synthetic requests.
-struct Fixture {
+struct ScreenshotFixture {
     ledger: Ledger,
     console: domicile::ledger::Ledger,
 }
 
-impl Fixture {
+impl ScreenshotFixture {
     async fn new() -> Self {
         let ledger = Ledger::named(WORKFLOW).await;
-        ledger.worker.publish_targets(1, &systems()).await.unwrap();
+        ledger.worker.publish_targets(1, &sample_targets()).await.unwrap();
         ledger.worker.track_responses(1, true).await.unwrap();
-        let console = ledger.bed.ledger(WORKFLOW, Role::Desk);
+        let console = ledger.postgres.ledger(WORKFLOW, Role::Desk);
         Self { ledger, console }
     }
 
@@ -95,14 +95,14 @@ impl Fixture {
                 ("email", format!("customer{hours}@mail.example")),
                 ("customerId", (40_000 + hours).to_string()),
             ]),
-            message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(WROTE.to_owned())),
-            ..filing("")
+            message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
+            ..new_deletion("")
         };
         let due = compute_deadlines(&request.regimes, kind, request.received_at).unwrap();
         let keyring = &self.ledger.keyring;
-        let sealed = keyring.encrypt_submission(&request, due.acknowledge_by, due.answer_by);
-        let (sealed, targets) = ([sealed.unwrap()], systems());
-        let submitted = self.console.submit_from_desk(&sealed, &targets, ANALYST);
+        let encrypted = keyring.encrypt_submission(&request, due.acknowledge_by, due.answer_by);
+        let (encrypted, targets) = ([encrypted.unwrap()], sample_targets());
+        let submitted = self.console.submit_from_desk(&encrypted, &targets, ANALYST);
         submitted.await.unwrap();
         request.id
     }
@@ -111,14 +111,14 @@ impl Fixture {
         self.ledger.gateway.apply_action(id, user, &action).await.unwrap();
     }
 
-    async fn send(&self, id: Uuid, letter: Letter) {
+    async fn send_letter(&self, id: Uuid, letter: Letter) {
         self.apply(id, ANALYST, RequestAction::Letter { letter }).await;
     }
 
     /// Submits, acknowledges and approves a request. Workers claim the oldest steps first, so finish its steps before the next call.
-    async fn start(&self, kind: PrivacyRequestKind, law: Regime, hours: i64) -> Uuid {
+    async fn start_request(&self, kind: PrivacyRequestKind, law: Regime, hours: i64) -> Uuid {
         let id = self.submit(kind, law, hours).await;
-        self.send(id, Letter::Receipt).await;
+        self.send_letter(id, Letter::Receipt).await;
         self.apply(id, LEAD, RequestAction::Approve).await;
         id
     }
@@ -127,23 +127,23 @@ impl Fixture {
     async fn erase_accounts_and_orders(&self, hours: i64) {
         let read_at = hours_ago(hours - 4);
         let accounts = json!({"rows": {"customer": 1, "address": 2}});
-        let done = AttemptResult::Done(FinalOutcome::Absent, evidence(&accounts, read_at));
-        self.ledger.end_first("accounts", done).await;
+        let result = AttemptResult::Done(FinalOutcome::Absent, evidence(&accounts, read_at));
+        self.ledger.finish_next_step("accounts", result).await;
         let orders = json!({"rows": {"orders": 14, "payment_method": 1}});
         let until = now() + SignedDuration::from_hours(24 * 12);
-        let done = AttemptResult::Done(FinalOutcome::Bounded { until }, evidence(&orders, read_at));
-        self.ledger.end_first("orders", done).await;
+        let result = AttemptResult::Done(FinalOutcome::Bounded { until }, evidence(&orders, read_at));
+        self.ledger.finish_next_step("orders", result).await;
     }
 
     async fn erase(&self, hours: i64) {
         self.erase_accounts_and_orders(hours).await;
         let proof = evidence(&json!({"documents": 3}), hours_ago(hours - 4));
-        let done = AttemptResult::Done(FinalOutcome::Absent, proof);
-        self.ledger.end_first("newsletter", done).await;
+        let result = AttemptResult::Done(FinalOutcome::Absent, proof);
+        self.ledger.finish_next_step("newsletter", result).await;
     }
 
     async fn export(&self) {
-        for system in systems() {
+        for system in sample_targets() {
             self.ledger.export(&system, &[b"data"], true).await;
         }
     }
@@ -167,7 +167,7 @@ impl Fixture {
                 (id, Letter::Refusal)
             }
             2 | 6 | 9 => {
-                let id = self.start(PrivacyRequestKind::Access, law, hours).await;
+                let id = self.start_request(PrivacyRequestKind::Access, law, hours).await;
                 self.export().await;
                 self.apply(id, LEAD, RequestAction::Fetch).await;
                 self.apply(id, LEAD, RequestAction::Close { outcome: None }).await;
@@ -185,12 +185,12 @@ impl Fixture {
                 (id, Letter::Answer)
             }
             _ => {
-                let id = self.start(PrivacyRequestKind::Deletion, law, hours).await;
+                let id = self.start_request(PrivacyRequestKind::Deletion, law, hours).await;
                 self.erase(hours).await;
                 (id, Letter::Answer)
             }
         };
-        self.send(id, letter).await;
+        self.send_letter(id, letter).await;
     }
 
     /// Fills the ledger, and returns the names and paths of the pages about single requests. The first is the one for the manual.
@@ -206,26 +206,26 @@ impl Fixture {
         let [eu, california, uk, virginia] = LAWS;
         let withdrawn = self.submit(PrivacyRequestKind::Access, uk, 300).await;
         self.apply(withdrawn, ANALYST, RequestAction::Withdraw).await;
-        let completed = self.start(PrivacyRequestKind::Deletion, virginia, 122).await;
+        let completed = self.start_request(PrivacyRequestKind::Deletion, virginia, 122).await;
         self.erase(122).await;
 
-        self.start(PrivacyRequestKind::Deletion, uk, 410).await;
-        for system in systems() {
-            self.ledger.finish(&system.name, Some(false)).await;
+        self.start_request(PrivacyRequestKind::Deletion, uk, 410).await;
+        for system in sample_targets() {
+            self.ledger.finish_steps(&system.name, Some(false)).await;
         }
-        let export = self.start(PrivacyRequestKind::Access, eu, 630).await;
+        let export = self.start_request(PrivacyRequestKind::Access, eu, 630).await;
         self.export().await;
 
-        let blocked = self.start(PrivacyRequestKind::Deletion, eu, 795).await;
+        let blocked = self.start_request(PrivacyRequestKind::Deletion, eu, 795).await;
         self.erase_accounts_and_orders(795).await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
             reason: "identifier",
             detail: "the rule requires the identifier phone, which the request lacks".to_owned(),
         };
-        self.ledger.end_first("newsletter", retry).await;
+        self.ledger.finish_next_step("newsletter", retry).await;
 
-        let in_progress = self.start(PrivacyRequestKind::Deletion, california, 50).await;
+        let in_progress = self.start_request(PrivacyRequestKind::Deletion, california, 50).await;
         self.erase_accounts_and_orders(50).await;
         let correction = self.submit(PrivacyRequestKind::Correction, eu, 840).await;
         let unverified = self.submit(PrivacyRequestKind::Deletion, eu, 602).await;
@@ -242,7 +242,7 @@ impl Fixture {
         ] {
             self.submit(kind, law, hours).await;
         }
-        self.ledger.root.batch_execute(BACKDATE).await.unwrap();
+        self.ledger.superuser.batch_execute(BACKDATE_SQL).await.unwrap();
         vec![
             ("request-in-progress", format!("/requests/{in_progress}")),
             ("request-unverified", format!("/requests/{unverified}")),
@@ -261,17 +261,17 @@ impl Fixture {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: generates the screenshots for the manual"]
 async fn desk_screenshots() {
-    bounded(async {
-        let (browser, fixture) = tokio::join!(Browser::open(), Fixture::new());
+    with_timeout(async {
+        let (browser, fixture) = tokio::join!(Browser::launch(), ScreenshotFixture::new());
         let request_pages = fixture.fill().await;
-        let mut user = lead("officer");
+        let mut user = team_lead("officer");
         user.permissions.audit = true;
-        let desk = named_desk(&fixture.ledger, WORKFLOW, &systems(), &LAWS, user);
-        let site = Site::open(desk).await;
+        let desk = named_desk(&fixture.ledger, WORKFLOW, &sample_targets(), &LAWS, user);
+        let server = DeskServer::start(desk).await;
         let directory = std::env::var_os("DOMICILE_SCREENSHOTS").map(PathBuf::from);
         let capture = async |name: &str, path: &str, width: u32, whole_page: bool| {
-            browser.width(width).await;
-            browser.go(&format!("{}{path}", site.address)).await;
+            browser.set_viewport_width(width).await;
+            browser.navigate(&format!("{}{path}", server.url)).await;
             let title = browser.title().await;
             let is_expected = title.contains(WORKFLOW) || path == "/requests/unknown";
             assert!(is_expected, "{path}: {title}");
@@ -281,11 +281,11 @@ async fn desk_screenshots() {
                 std::fs::write(&file, image).unwrap_or_else(|e| panic!("{}: {e}", file.display()));
             }
         };
-        browser.dark(false).await;
-        capture("overview", "/overview", DESKTOP, true).await;
-        capture("request", &request_pages[0].1, DESKTOP, true).await;
-        capture("audit-log", "/record", DESKTOP, false).await;
-        capture("mobile", "/overview", MOBILE, false).await;
+        browser.set_dark_mode(false).await;
+        capture("overview", "/overview", DESKTOP_WIDTH, true).await;
+        capture("request", &request_pages[0].1, DESKTOP_WIDTH, true).await;
+        capture("audit-log", "/record", DESKTOP_WIDTH, false).await;
+        capture("mobile", "/overview", MOBILE_WIDTH, false).await;
 
         if std::env::var_os("DOMICILE_SCREENSHOTS_ALL").is_some() {
             let pages = [
@@ -305,7 +305,7 @@ async fn desk_screenshots() {
             ];
             let pages = pages.map(|(name, path)| (name, path.to_owned()));
             for (name, path) in pages.iter().chain(&request_pages) {
-                for width in [DESKTOP, MOBILE] {
+                for width in [DESKTOP_WIDTH, MOBILE_WIDTH] {
                     capture(&format!("{name}-{width}"), path, width, true).await;
                 }
             }

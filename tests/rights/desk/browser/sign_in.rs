@@ -17,19 +17,19 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::driver::Browser;
-use super::stories::press;
-use crate::bounded;
-use crate::desk::bed::with_authenticator;
-use crate::ledger::bed::filing;
-use crate::ledger::desk::{Desk as Ledger, both};
-use crate::servers::{folder, until};
+use super::stories::activate;
+use crate::with_timeout;
+use crate::desk::bed::desk_with_authenticator;
+use crate::ledger::bed::new_deletion;
+use crate::ledger::desk::{LedgerFixture as Ledger, two_targets};
+use crate::servers::{temp_dir, wait_until};
 use oidc::{ApiServer, IdentityProvider};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forms_survive_re_authentication() {
-    bounded(async {
-        let (dir, targets) = (folder(), both());
-        let (browser, ledger, provider) = tokio::join!(Browser::open(), Ledger::with(&targets), IdentityProvider::start(dir.path()));
+    with_timeout(async {
+        let (dir, targets) = (temp_dir(), two_targets());
+        let (browser, ledger, provider) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets), IdentityProvider::start(dir.path()));
         provider.change(|p| p.user.as_mut().unwrap()["groups"] = json!(["leads"]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = listener.local_addr().unwrap().to_string();
@@ -39,54 +39,54 @@ async fn forms_survive_re_authentication() {
             subject: ReviewScope { namespace: "records".into(), workflow: "consumers".into(), audiences: vec!["domicile".into()] },
             desk: serde_json::from_value(json!({"url": origin, "signIn": provider.settings()})).unwrap(),
             secrets_dir: dir.path().join("desk"),
-            cookie_keys_dir: ledger.keys.path().to_owned(),
+            cookie_keys_dir: ledger.key_dir.path().to_owned(),
         });
         let sign_in = Arc::new(sign_in.unwrap());
-        let desk = Arc::new(with_authenticator(&ledger, &[&ledger.bed.address], sign_in.clone()));
+        let desk = Arc::new(desk_with_authenticator(&ledger, &[&ledger.postgres.address], sign_in.clone()));
         let names = AllowedHosts { is_allowed: Arc::new(move |at| at == host), origin: Some(origin.clone()) };
         let app = with_security_layer(sign_in.attach(pages::router(desk.clone())), names, Arc::default());
         let mut tasks = JoinSet::new();
         tasks.spawn(async move { axum::serve(listener, app).await.unwrap() });
         tasks.spawn(async move { desk.run_background_tasks().await });
 
-        let session = async || {
+        let session_cookie = async || {
             let cookies = browser.devtools("Network.getCookies", json!({"urls": [origin]})).await;
-            let session = cookies["cookies"].as_array().unwrap().iter().find(|c| c["name"] == "__Host-desk");
-            session.unwrap()["value"].as_str().unwrap().to_owned()
+            let session_cookie = cookies["cookies"].as_array().unwrap().iter().find(|c| c["name"] == "__Host-desk");
+            session_cookie.unwrap()["value"].as_str().unwrap().to_owned()
         };
-        let advance = async |minutes| {
-            let value = provider.backdate_session(ledger.keys.path(), &session().await, minutes);
+        let age_session = async |minutes| {
+            let value = provider.backdate_session(ledger.key_dir.path(), &session_cookie().await, minutes);
             let cookie = json!({"name": "__Host-desk", "value": value, "url": origin, "path": "/", "secure": true, "httpOnly": true, "sameSite": "Lax"});
             browser.devtools("Network.setCookie", cookie).await;
             value
         };
-        let until_shown = async |text: &str| until(text, async || browser.text().await.contains(text)).await;
+        let wait_for_text = async |text: &str| wait_until(text, async || browser.text().await.contains(text)).await;
         let open_new_request = async |subject: &str| {
-            let id = ledger.file(&Submission { needs_approval: true, ..filing(subject) }, &targets).await;
-            browser.go(&format!("{origin}/requests/{id}")).await;
-            until_shown(&id.to_string()).await;
+            let id = ledger.submit(&Submission { needs_approval: true, ..new_deletion(subject) }, &targets).await;
+            browser.navigate(&format!("{origin}/requests/{id}")).await;
+            wait_for_text(&id.to_string()).await;
             id
         };
 
         // Shortly before the expiry, the redirect that follows a form goes through the provider.
         let id = open_new_request("a@mail.example").await;
-        advance(51).await;
-        press(&browser, "Approve").await;
-        until_shown("You approved the request").await;
+        age_session(51).await;
+        activate(&browser, "Approve").await;
+        wait_for_text("You approved the request").await;
         assert_eq!(ledger.state(id).await, RequestState::Open);
         assert_eq!(provider.change(|p| p.authorizations.len()), 2);
 
         // After the expiry, the form is rejected, and is sent again after signing in.
         let id = open_new_request("b@mail.example").await;
-        let expired = advance(60).await;
-        until_shown("Your session has expired").await;
-        press(&browser, "Approve").await;
-        until_shown("No changes were made").await;
+        let expired = age_session(60).await;
+        wait_for_text("Your session has expired").await;
+        activate(&browser, "Approve").await;
+        wait_for_text("No changes were made").await;
         assert_eq!(ledger.state(id).await, RequestState::AwaitingApproval);
-        press(&browser, "Sign in again in a new tab").await;
-        until("the new tab has signed in", async || session().await != expired).await;
+        activate(&browser, "Sign in again in a new tab").await;
+        wait_until("the new tab has signed in", async || session_cookie().await != expired).await;
         browser.reload().await;
-        until_shown("You approved the request").await;
+        wait_for_text("You approved the request").await;
         assert_eq!(ledger.state(id).await, RequestState::Open);
         browser.close().await;
     })

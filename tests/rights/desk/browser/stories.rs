@@ -11,298 +11,298 @@ use nix::sys::signal::Signal;
 use uuid::Uuid;
 
 use super::driver::{Browser, ENTER, TAB};
-use super::scene::{Day, Site, systems};
-use super::{Office, keeps};
-use crate::bounded;
-use crate::desk::bed::{CANARY, desk, lead};
-use crate::ledger::desk::Desk as Ledger;
-use crate::log::logged;
-use crate::servers::{folder, until};
+use super::scene::{SampleRequests, DeskServer, sample_targets};
+use super::{BrowserFixture, files_containing};
+use crate::with_timeout;
+use crate::desk::bed::{CANARY, new_desk, team_lead};
+use crate::ledger::desk::LedgerFixture as Ledger;
+use crate::log::captured_logs;
+use crate::servers::{temp_dir, wait_until};
 
 /// Returns the short reference under which pages list a request.
-fn short(id: Uuid) -> String {
+fn short_reference(id: Uuid) -> String {
     id.simple().to_string()[20..].to_owned()
 }
 
 /// Presses Tab until the label or text of the focused element starts with `label`.
-async fn reach(browser: &Browser, words: &str) {
-    let here = "const it = document.activeElement
+async fn tab_to(browser: &Browser, label: &str) {
+    let focused_label_script = "const it = document.activeElement
         return it && it !== document.body ? (it.labels?.[0] ?? it).innerText.trim() : ''";
     for _ in 0..200 {
-        browser.strike(&[TAB]).await;
+        browser.press_keys(&[TAB]).await;
         if browser
-            .run(here)
+            .execute_script(focused_label_script)
             .await
             .as_str()
-            .is_some_and(|at| at.starts_with(words))
+            .is_some_and(|focused| focused.starts_with(label))
         {
             return;
         }
     }
-    panic!("failed to tab to {words}: {}", browser.text().await);
+    panic!("failed to tab to {label}: {}", browser.text().await);
 }
 
-pub(super) async fn press(browser: &Browser, words: &str) {
-    reach(browser, words).await;
-    browser.strike(&[ENTER]).await;
+pub(super) async fn activate(browser: &Browser, label: &str) {
+    tab_to(browser, label).await;
+    browser.press_keys(&[ENTER]).await;
 }
 
-async fn until_says(browser: &Browser, words: &str) {
-    until(words, async || browser.text().await.contains(words)).await;
+async fn wait_for_text(browser: &Browser, text: &str) {
+    wait_until(text, async || browser.text().await.contains(text)).await;
 }
 
 /// Filters the task list by `task_type` and opens the request `id`.
-async fn open(browser: &Browser, sort: &str, id: Uuid) {
-    press(browser, sort).await;
-    until("the task list is filtered", async || {
-        browser.address().await.contains("what=")
+async fn open_task(browser: &Browser, task_type: &str, id: Uuid) {
+    activate(browser, task_type).await;
+    wait_until("the task list is filtered", async || {
+        browser.current_url().await.contains("what=")
     })
     .await;
-    press(browser, &short(id)).await;
-    until_says(browser, &id.to_string()).await;
+    activate(browser, &short_reference(id)).await;
+    wait_for_text(browser, &id.to_string()).await;
 }
 
 /// Runs the journeys in sequence at one viewport width.
-struct Morning {
-    office: Office,
+struct UserJourneys {
+    fixture: BrowserFixture,
     width: u32,
-    scripts: bool,
+    scripts_enabled: bool,
 }
 
-impl Morning {
-    async fn new(width: u32, scripts: bool) -> Self {
-        let office = Office::of(lead("ada")).await;
-        office.browser.width(width).await;
-        if !scripts {
-            office.browser.without_scripts().await;
+impl UserJourneys {
+    async fn new(width: u32, scripts_enabled: bool) -> Self {
+        let fixture = BrowserFixture::with_user(team_lead("ada")).await;
+        fixture.browser.set_viewport_width(width).await;
+        if !scripts_enabled {
+            fixture.browser.disable_scripts().await;
         }
         Self {
-            office,
+            fixture,
             width,
-            scripts,
+            scripts_enabled,
         }
     }
 
     /// Asserts that the page's title and URL contain no identifier and, if scripts are enabled,
     /// that the page is accessible.
-    async fn look(&self, name: &str) {
-        let browser = &self.office.browser;
+    async fn check_page(&self, name: &str) {
+        let browser = &self.fixture.browser;
         let name = format!("story-{name}-{}", self.width);
-        if self.scripts {
-            self.office.has_no_barriers(&name).await;
+        if self.scripts_enabled {
+            self.fixture.assert_accessible(&name).await;
         } else {
-            browser.picture(&name).await;
+            browser.save_screenshot(&name).await;
         }
-        for text in [browser.title().await, browser.address().await] {
+        for text in [browser.title().await, browser.current_url().await] {
             assert!(!text.contains(CANARY), "{name}: {text}");
         }
     }
 
     async fn state(&self, id: Uuid) -> RequestState {
-        self.office.ledger.state(id).await
+        self.fixture.ledger.state(id).await
     }
 
     /// Views the data subject and approves the request. The desk then opens the next one.
-    async fn approve(&self) {
-        let (browser, id) = (&self.office.browser, self.office.day.unproven);
-        self.office.go("/").await;
-        self.look("to-do").await;
-        open(browser, "Verify identity", id).await;
-        press(browser, "Show data subject").await;
-        until_says(browser, CANARY).await;
-        self.look("approve").await;
-        press(browser, "Approve").await;
-        until_says(browser, "you approved the request").await;
-        self.look("next").await;
+    async fn approve_request(&self) {
+        let (browser, id) = (&self.fixture.browser, self.fixture.requests.unverified);
+        self.fixture.navigate("/").await;
+        self.check_page("to-do").await;
+        open_task(browser, "Verify identity", id).await;
+        activate(browser, "Show data subject").await;
+        wait_for_text(browser, CANARY).await;
+        self.check_page("approve").await;
+        activate(browser, "Approve").await;
+        wait_for_text(browser, "you approved the request").await;
+        self.check_page("next").await;
         assert_eq!(self.state(id).await, RequestState::Open);
-        let next = self.office.path().await;
+        let next = self.fixture.current_path().await;
         assert!(!next.starts_with(&format!("/requests/{id}")), "{next}");
         assert!(browser.text().await.contains("Awaiting verification"));
     }
 
     /// Reads why a request is blocked and the message for the administrator, then retries the
     /// request.
-    async fn stuck(&self) {
-        let (browser, id) = (&self.office.browser, self.office.day.stuck);
-        self.office.go("/").await;
-        press(browser, "Message for the administrator").await;
-        until_says(browser, "blocked in workflow records/w").await;
-        self.look("tell").await;
-        open(browser, "Resubmit", id).await;
-        until_says(browser, "required to search orders").await;
+    async fn retry_blocked_request(&self) {
+        let (browser, id) = (&self.fixture.browser, self.fixture.requests.blocked);
+        self.fixture.navigate("/").await;
+        activate(browser, "Message for the administrator").await;
+        wait_for_text(browser, "blocked in workflow records/w").await;
+        self.check_page("tell").await;
+        open_task(browser, "Resubmit", id).await;
+        wait_for_text(browser, "required to search orders").await;
         // Expand the details of each blocking target.
         for detail in ["connection refused", "customerId"] {
-            press(browser, "Details").await;
-            until_says(browser, detail).await;
+            activate(browser, "Details").await;
+            wait_for_text(browser, detail).await;
         }
-        self.look("stuck").await;
-        self.office.go(&format!("/requests/{id}")).await;
-        press(browser, "Retry now").await;
-        until_says(browser, "you retried the request").await;
+        self.check_page("stuck").await;
+        self.fixture.navigate(&format!("/requests/{id}")).await;
+        activate(browser, "Retry now").await;
+        wait_for_text(browser, "you retried the request").await;
     }
 
     /// Downloads an export and marks it as delivered.
-    async fn copy(&self) {
-        let (browser, id) = (&self.office.browser, self.office.day.copy);
-        self.office.go("/").await;
-        open(browser, "Deliver export", id).await;
-        press(browser, "Download export").await;
-        until("the export is downloaded", async || {
+    async fn deliver_export(&self) {
+        let (browser, id) = (&self.fixture.browser, self.fixture.requests.export_ready);
+        self.fixture.navigate("/").await;
+        open_task(browser, "Deliver export", id).await;
+        activate(browser, "Download export").await;
+        wait_until("the export is downloaded", async || {
             let sql = "SELECT count(*) FROM ledger.record WHERE request = $1 AND entry::jsonb ->> 'act' = 'fetch'";
-            let row = self.office.ledger.root.query_one(sql, &[&id]).await;
+            let row = self.fixture.ledger.superuser.query_one(sql, &[&id]).await;
             row.unwrap().get::<_, i64>(0) == 1
         })
         .await;
-        self.look("copy").await;
-        press(browser, "Mark export as delivered").await;
-        until_says(browser, "you closed the request").await;
+        self.check_page("copy").await;
+        activate(browser, "Mark export as delivered").await;
+        wait_for_text(browser, "you closed the request").await;
         assert_eq!(self.state(id).await, RequestState::Closed);
     }
 
     /// Reads the subject's message, completes the correction, and records the final response.
-    async fn correction(&self) {
-        let (browser, id) = (&self.office.browser, self.office.day.correction);
-        self.office.go("/").await;
-        open(browser, "Fulfill manually", id).await;
-        press(browser, "Show data subject").await;
-        until_says(browser, "4 Main Street").await;
-        self.look("correction").await;
-        press(browser, "Mark correction as completed").await;
-        until_says(browser, "you closed the request").await;
+    async fn complete_correction(&self) {
+        let (browser, id) = (&self.fixture.browser, self.fixture.requests.correction);
+        self.fixture.navigate("/").await;
+        open_task(browser, "Fulfill manually", id).await;
+        activate(browser, "Show data subject").await;
+        wait_for_text(browser, "4 Main Street").await;
+        self.check_page("correction").await;
+        activate(browser, "Mark correction as completed").await;
+        wait_for_text(browser, "you closed the request").await;
         assert_eq!(self.state(id).await, RequestState::Closed);
-        self.office.go(&format!("/requests/{id}")).await;
-        press(browser, "Letters to the data subject").await;
-        until_says(browser, "We have corrected your personal data").await;
-        self.look("letters").await;
-        press(browser, "Mark as sent").await;
-        until_says(browser, "sent the final response").await;
+        self.fixture.navigate(&format!("/requests/{id}")).await;
+        activate(browser, "Letters to the data subject").await;
+        wait_for_text(browser, "We have corrected your personal data").await;
+        self.check_page("letters").await;
+        activate(browser, "Mark as sent").await;
+        wait_for_text(browser, "sent the final response").await;
     }
 
     /// Finds a request by email address, as when a data subject calls about its status.
-    async fn find(&self) {
-        let (browser, id) = (&self.office.browser, self.office.day.unproven);
-        self.office.go(&format!("/requests/{id}")).await;
-        press(browser, "Show data subject").await;
-        until_says(browser, CANARY).await;
+    async fn find_subject(&self) {
+        let (browser, id) = (&self.fixture.browser, self.fixture.requests.unverified);
+        self.fixture.navigate(&format!("/requests/{id}")).await;
+        activate(browser, "Show data subject").await;
+        wait_for_text(browser, CANARY).await;
         let text = browser.text().await;
-        let address = text.split_whitespace().find(|word| word.contains(CANARY));
-        let address: Vec<char> = address.unwrap().chars().collect();
-        press(browser, "Find data subject").await;
-        until_says(browser, "Identifier type").await;
-        reach(browser, "Value").await;
-        browser.strike(&address).await;
-        browser.strike(&[ENTER]).await;
-        until_says(browser, &short(id)).await;
-        self.look("find").await;
+        let email = text.split_whitespace().find(|word| word.contains(CANARY));
+        let email: Vec<char> = email.unwrap().chars().collect();
+        activate(browser, "Find data subject").await;
+        wait_for_text(browser, "Identifier type").await;
+        tab_to(browser, "Value").await;
+        browser.press_keys(&email).await;
+        browser.press_keys(&[ENTER]).await;
+        wait_for_text(browser, &short_reference(id)).await;
+        self.check_page("find").await;
     }
 
     /// Submits a deletion request, as when a data subject calls to make one.
-    async fn file(&self) {
-        let browser = &self.office.browser;
-        self.office.go("/").await;
-        press(browser, "New request").await;
-        until_says(browser, "Request type").await;
-        reach(browser, "Deletion").await;
-        browser.strike(&[' ']).await;
-        if self.scripts {
+    async fn submit_request(&self) {
+        let browser = &self.fixture.browser;
+        self.fixture.navigate("/").await;
+        activate(browser, "New request").await;
+        wait_for_text(browser, "Request type").await;
+        tab_to(browser, "Deletion").await;
+        browser.press_keys(&[' ']).await;
+        if self.scripts_enabled {
             // Submitting without an identifier shows an error and keeps the form's input.
-            reach(browser, "Message from the data subject").await;
-            browser.strike(&Vec::from_iter(CANARY.chars())).await;
-            press(browser, "Submit request").await;
-            until_says(browser, "The request was not submitted.").await;
+            tab_to(browser, "Message from the data subject").await;
+            browser.press_keys(&Vec::from_iter(CANARY.chars())).await;
+            activate(browser, "Submit request").await;
+            wait_for_text(browser, "The request was not submitted.").await;
         }
-        reach(browser, "Email").await;
-        let address = format!("{CANARY}.calls@mail.example");
-        browser.strike(&Vec::from_iter(address.chars())).await;
-        self.look("file").await;
-        press(browser, "Submit request").await;
-        until_says(browser, "Request submitted").await;
-        self.look("filed").await;
+        tab_to(browser, "Email").await;
+        let email = format!("{CANARY}.calls@mail.example");
+        browser.press_keys(&Vec::from_iter(email.chars())).await;
+        self.check_page("file").await;
+        activate(browser, "Submit request").await;
+        wait_for_text(browser, "Request submitted").await;
+        self.check_page("filed").await;
     }
 
     /// Imports a CSV file that uses an unrecognized term for the request type.
-    async fn table(&self) {
-        let browser = &self.office.browser;
-        let folder = folder();
-        let list = folder.path().join("people.csv");
+    async fn import_spreadsheet(&self) {
+        let browser = &self.fixture.browser;
+        let dir = temp_dir();
+        let csv_path = dir.path().join("people.csv");
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         let text = format!("E-Mail;Art;Eingang\n{CANARY}.listed@mail.example;Weg damit;{today}\n");
-        std::fs::write(&list, text).unwrap();
-        self.office.go("/file/table").await;
-        browser.choose("#file", &list).await;
-        press(browser, "Preview import").await;
-        until_says(browser, "Weg damit").await;
-        self.look("table").await;
-        reach(browser, "Weg damit").await;
-        browser.strike(&['d']).await;
-        press(browser, "Update preview").await;
-        until_says(browser, "Submit 1 request").await;
-        press(browser, "Submit 1 request").await;
-        until_says(browser, "1 submitted").await;
-        self.look("table-filed").await;
+        std::fs::write(&csv_path, text).unwrap();
+        self.fixture.navigate("/file/table").await;
+        browser.choose_file("#file", &csv_path).await;
+        activate(browser, "Preview import").await;
+        wait_for_text(browser, "Weg damit").await;
+        self.check_page("table").await;
+        tab_to(browser, "Weg damit").await;
+        browser.press_keys(&['d']).await;
+        activate(browser, "Update preview").await;
+        wait_for_text(browser, "Submit 1 request").await;
+        activate(browser, "Submit 1 request").await;
+        wait_for_text(browser, "1 submitted").await;
+        self.check_page("table-filed").await;
     }
 
     /// Resets the data access limit of a colleague who has reached it.
-    async fn permit(&self) {
-        let many = "INSERT INTO ledger.record (request, entry) \
+    async fn reset_access_limit(&self) {
+        let insert_accesses = "INSERT INTO ledger.record (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"user/desk:ben@example.com\"}' FROM generate_series(1, 500)";
-        self.office.ledger.root.batch_execute(many).await.unwrap();
-        let browser = &self.office.browser;
-        self.office.go("/looks").await;
-        until_says(browser, "ben@example.com").await;
-        self.look("permit").await;
-        press(browser, "Allow 500 more lookups").await;
-        until_says(browser, "No user has reached the limit.").await;
+        self.fixture.ledger.superuser.batch_execute(insert_accesses).await.unwrap();
+        let browser = &self.fixture.browser;
+        self.fixture.navigate("/looks").await;
+        wait_for_text(browser, "ben@example.com").await;
+        self.check_page("permit").await;
+        activate(browser, "Allow 500 more lookups").await;
+        wait_for_text(browser, "No user has reached the limit.").await;
     }
 
-    async fn tell(self) {
-        self.approve().await;
-        self.stuck().await;
-        self.copy().await;
-        self.correction().await;
-        self.find().await;
-        self.permit().await;
-        self.file().await;
-        self.table().await;
-        let home = self.office.browser.close().await;
-        assert_eq!(keeps(&home, CANARY), "");
-        assert!(!logged().contains(CANARY));
+    async fn run_all(self) {
+        self.approve_request().await;
+        self.retry_blocked_request().await;
+        self.deliver_export().await;
+        self.complete_correction().await;
+        self.find_subject().await;
+        self.reset_access_limit().await;
+        self.submit_request().await;
+        self.import_spreadsheet().await;
+        let home = self.fixture.browser.close().await;
+        assert_eq!(files_containing(&home, CANARY), "");
+        assert!(!captured_logs().contains(CANARY));
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_morning_takes_a_keyboard_and_leaves_nothing_of_the_people() {
-    bounded(async { Morning::new(1440, true).await.tell().await }).await;
+async fn journeys_work_by_keyboard_and_leave_no_personal_data() {
+    with_timeout(async { UserJourneys::new(1440, true).await.run_all().await }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_narrow_screen_without_scripts_is_enough_for_it() {
-    bounded(async { Morning::new(320, false).await.tell().await }).await;
+async fn journeys_work_on_narrow_screen_without_scripts() {
+    with_timeout(async { UserJourneys::new(320, false).await.run_all().await }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_approved_in_a_failover_is_approved_once_it_is_over() {
-    bounded(async {
-        let systems = systems();
-        let (browser, ledger) = tokio::join!(Browser::open(), Ledger::with(&systems));
-        let day = Day::new(&ledger).await;
-        let standby = ledger.bed.standby().await;
-        let hosts = [&*ledger.bed.address, &standby.address];
-        let site = Site::open(desk(&ledger, &hosts, lead("ada"))).await;
-        browser.go(&site.address).await;
-        open(&browser, "Verify identity", day.unproven).await;
-        reach(&browser, "Approve").await;
+async fn approval_during_failover_succeeds_after_promotion() {
+    with_timeout(async {
+        let targets = sample_targets();
+        let (browser, ledger) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets));
+        let requests = SampleRequests::seed(&ledger).await;
+        let standby = ledger.postgres.start_standby().await;
+        let hosts = [&*ledger.postgres.address, &standby.address];
+        let server = DeskServer::start(new_desk(&ledger, &hosts, team_lead("ada"))).await;
+        browser.navigate(&server.url).await;
+        open_task(&browser, "Verify identity", requests.unverified).await;
+        tab_to(&browser, "Approve").await;
 
-        ledger.bed.signal(Signal::SIGSTOP);
-        let promoted = async {
-            ledger.bed.kill();
-            let database = standby.as_superuser("postgres");
+        ledger.postgres.signal(Signal::SIGSTOP);
+        let failover = async {
+            ledger.postgres.kill();
+            let database = standby.superuser_config("postgres");
             let standby = crate::postgres_server::connect(&database).await.unwrap();
             standby.execute("SELECT pg_promote()", &[]).await.unwrap();
         };
-        let (_, ()) = tokio::join!(browser.strike(&[ENTER]), promoted);
-        until_says(&browser, "you approved the request").await;
-        browser.picture("story-failover").await;
+        let (_, ()) = tokio::join!(browser.press_keys(&[ENTER]), failover);
+        wait_for_text(&browser, "you approved the request").await;
+        browser.save_screenshot("story-failover").await;
     })
     .await;
 }

@@ -11,67 +11,67 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use kafka_protocol::records::Compression;
 
-use super::{BATCH, System, hand_over, of};
+use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value};
 use crate::connectors::kafka::{self, topic};
-use crate::connectors::kafka_client::{PARTITIONS, record};
-use crate::connectors::suite::World as _;
+use crate::connectors::kafka_client::{PARTITION_COUNT, record};
+use crate::connectors::suite::TargetFixture as _;
 
-struct Kafka(kafka::Kafka, &'static str);
+struct KafkaSystem(kafka::KafkaFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = kafka::Kafka::new().await;
-    hand_over(world.credentials.path(), "events", credentials, name);
-    Box::new(Kafka(world, name))
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = kafka::KafkaFixture::new().await;
+    copy_credentials(fixture.credentials.path(), "events", credentials, name);
+    Box::new(KafkaSystem(fixture, name))
 }
 
-impl Kafka {
+impl KafkaSystem {
     /// Writes one record per subject to the subject's partition. A `value` of `None` writes
     /// tombstones.
-    async fn put(&self, people: &[Identifiers], value: Option<&[u8]>) {
+    async fn produce(&self, subjects: &[Identifiers], value: Option<&[u8]>) {
         let client = self.0.server.client();
-        for partition in 0..PARTITIONS {
-            let own = people.iter().filter(|person| {
-                let id: i64 = of(person, "customerId").parse().unwrap();
-                id % i64::from(PARTITIONS) == i64::from(partition)
+        for partition in 0..PARTITION_COUNT {
+            let in_partition = subjects.iter().filter(|subject| {
+                let id: i64 = identifier_value(subject, "customerId").parse().unwrap();
+                id % i64::from(PARTITION_COUNT) == i64::from(partition)
             });
-            let records: Vec<_> = own
-                .map(|person| record(&format!("customer-{}", of(person, "customerId")), value))
+            let records: Vec<_> = in_partition
+                .map(|subject| record(&format!("customer-{}", identifier_value(subject, "customerId")), value))
                 .collect();
             if !records.is_empty() {
-                let put = client.put("profiles", partition, &records, Compression::None);
+                let put = client.produce("profiles", partition, &records, Compression::None);
                 put.await;
             }
         }
     }
 }
 
-impl System for Kafka {
+impl BenchmarkSystem for KafkaSystem {
     fn target(&self) -> Target {
         let topics = [topic("profiles", Some("customer-{customerId}"))];
         self.0.target(self.1, SaslMechanism::Plain, true, &topics)
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            for some in people.chunks(1_000) {
-                self.put(some, Some(text.as_bytes())).await;
+            for batch in subjects.chunks(1_000) {
+                self.produce(batch, Some(text.as_bytes())).await;
             }
         }
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let begun = Instant::now();
-            for some in people.chunks(BATCH) {
-                self.put(some, None).await;
+            let started_at = Instant::now();
+            for batch in subjects.chunks(BATCH_SIZE) {
+                self.produce(batch, None).await;
             }
-            begun.elapsed()
+            started_at.elapsed()
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
-        async { self.0.server.client().living("profiles").await.len() }.boxed_local()
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
+        async { self.0.server.client().latest_values("profiles").await.len() }.boxed_local()
     }
 }

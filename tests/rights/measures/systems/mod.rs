@@ -22,128 +22,128 @@ use domicile::ledger::workflow_file::Target;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt as _, StreamExt as _, stream};
 
-use crate::servers::folder;
+use crate::servers::temp_dir;
 
 /// A worker's maximum batch size. Baselines that use transactions use the same size per
 /// transaction.
-pub const BATCH: usize = 256;
+pub const BATCH_SIZE: usize = 256;
 /// The number of concurrent requests for systems that need one request per data subject.
-const AT_ONCE: usize = 32;
+const CONCURRENCY: usize = 32;
 
 /// A running system that holds personal data.
-pub trait System {
+pub trait BenchmarkSystem {
     /// Returns the workflow target for this system.
     fn target(&self) -> Target;
     /// Inserts records for `subjects`, each with `text` as its payload.
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()>;
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()>;
     /// Deletes the seeded records with the system's native tool, or with the simplest possible
     /// client. Returns the elapsed time.
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration>;
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration>;
     /// Returns the number of records of all data subjects.
-    fn left(&self) -> LocalBoxFuture<'_, usize>;
+    fn count_records(&self) -> LocalBoxFuture<'_, usize>;
 }
 
 /// Starts a system for the named target and writes the worker's credentials for it into the
 /// directory.
-type Start = for<'a> fn(&'a Path, &'static str) -> LocalBoxFuture<'a, Box<dyn System>>;
+type StartFn = for<'a> fn(&'a Path, &'static str) -> LocalBoxFuture<'a, Box<dyn BenchmarkSystem>>;
 
 /// A kind of system that can be benchmarked.
-pub struct Kind {
+pub struct SystemKind {
     /// The name in the results table.
     pub name: &'static str,
     /// The number of data subjects to erase, chosen so that a run takes about a second.
-    pub people: u32,
+    pub subject_count: u32,
     /// The environment variable that holds the server's directory, if `make setup` does not install
     /// the server.
-    fetched: Option<&'static str>,
-    start: Start,
+    server_dir_var: Option<&'static str>,
+    start: StartFn,
 }
 
-pub const KINDS: [Kind; 10] = [
-    Kind {
+pub const KINDS: [SystemKind; 10] = [
+    SystemKind {
         name: "postgresql",
-        people: 8_192,
-        fetched: None,
+        subject_count: 8_192,
+        server_dir_var: None,
         start: |at, name| postgresql::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "mysql",
-        people: 4_096,
-        fetched: None,
+        subject_count: 4_096,
+        server_dir_var: None,
         start: |at, name| mysql::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "redis",
-        people: 32_768,
-        fetched: None,
+        subject_count: 32_768,
+        server_dir_var: None,
         start: |at, name| redis::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "nats",
-        people: 2_048,
-        fetched: None,
+        subject_count: 2_048,
+        server_dir_var: None,
         start: |at, name| nats::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "s3",
-        people: 512,
-        fetched: None,
+        subject_count: 512,
+        server_dir_var: None,
         start: |at, name| s3::start(at, name, false).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "s3-folders",
-        people: 256,
-        fetched: None,
+        subject_count: 256,
+        server_dir_var: None,
         start: |at, name| s3::start(at, name, true).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "webhook",
-        people: 2_048,
-        fetched: None,
+        subject_count: 2_048,
+        server_dir_var: None,
         start: |at, name| webhook::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "mongodb",
-        people: 4_096,
-        fetched: Some("DOMICILE_TEST_MONGODB"),
+        subject_count: 4_096,
+        server_dir_var: Some("DOMICILE_TEST_MONGODB"),
         start: |at, name| mongodb::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "opensearch",
-        people: 2_048,
-        fetched: Some("DOMICILE_TEST_OPENSEARCH"),
+        subject_count: 2_048,
+        server_dir_var: Some("DOMICILE_TEST_OPENSEARCH"),
         start: |at, name| opensearch::start(at, name).boxed_local(),
     },
-    Kind {
+    SystemKind {
         name: "kafka",
-        people: 2_048,
-        fetched: Some("DOMICILE_TEST_KAFKA"),
+        subject_count: 2_048,
+        server_dir_var: Some("DOMICILE_TEST_KAFKA"),
         start: |at, name| kafka::start(at, name).boxed_local(),
     },
 ];
 
-impl Kind {
+impl SystemKind {
     /// Returns the name of the environment variable that this system needs, if it is unset.
-    pub fn missing(&self) -> Option<&'static str> {
-        self.fetched
+    pub fn missing_env_var(&self) -> Option<&'static str> {
+        self.server_dir_var
             .filter(|variable| std::env::var_os(variable).is_none())
     }
 
     /// Starts a new system whose target is named after the kind.
-    pub async fn start(&self, credentials: &Path) -> Box<dyn System> {
+    pub async fn start(&self, credentials: &Path) -> Box<dyn BenchmarkSystem> {
         (self.start)(credentials, self.name).await
     }
 }
 
 /// Starts a system of the given kind for the target `name`.
-pub async fn start(kind: &str, credentials: &Path, name: &'static str) -> Box<dyn System> {
+pub async fn start(kind: &str, credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
     let kind = KINDS.iter().find(|k| k.name == kind).unwrap();
     (kind.start)(credentials, name).await
 }
 
 /// Copies the credentials that a test fixture wrote for `target` to the directory of the target
 /// `name`.
-fn hand_over(from: &Path, target: &str, credentials: &Path, name: &str) {
+fn copy_credentials(from: &Path, target: &str, credentials: &Path, name: &str) {
     let to = credentials.join(name);
     std::fs::create_dir_all(&to).unwrap();
     for file in std::fs::read_dir(from.join(target)).unwrap() {
@@ -152,38 +152,38 @@ fn hand_over(from: &Path, target: &str, credentials: &Path, name: &str) {
     }
 }
 
-fn of(person: &Identifiers, name: &str) -> String {
-    person.values(name)[0].clone()
+fn identifier_value(subject: &Identifiers, name: &str) -> String {
+    subject.values(name)[0].clone()
 }
 
 /// Returns the identifier `name` of all `subjects` as a comma-separated list.
-fn list(people: &[Identifiers], name: &str) -> String {
-    let all: Vec<String> = people.iter().map(|p| of(p, name)).collect();
-    all.join(",")
+fn join_identifiers(subjects: &[Identifiers], name: &str) -> String {
+    let values: Vec<String> = subjects.iter().map(|p| identifier_value(p, name)).collect();
+    values.join(",")
 }
 
 /// Runs `action` on each item, [`CONCURRENCY`] at a time. The results are unordered.
-async fn for_each<T, F: Future>(
-    all: impl Iterator<Item = T>,
-    what: impl Fn(T) -> F,
+async fn run_concurrently<T, F: Future>(
+    items: impl Iterator<Item = T>,
+    action: impl Fn(T) -> F,
 ) -> Vec<F::Output> {
-    let doing = stream::iter(all.map(what)).buffer_unordered(AT_ONCE);
-    doing.collect().await
+    let results = stream::iter(items.map(action)).buffer_unordered(CONCURRENCY);
+    results.collect().await
 }
 
 /// Runs `command` with `input` on stdin, asserts that it succeeds, and returns the elapsed time.
-async fn timed(mut command: Command, input: &str) -> Duration {
-    let folder = folder();
-    let file = folder.path().join("input");
+async fn time_command(mut command: Command, input: &str) -> Duration {
+    let dir = temp_dir();
+    let file = dir.path().join("input");
     std::fs::write(&file, input).unwrap();
     command.stdin(std::fs::File::open(&file).unwrap());
     command.stdout(Stdio::null());
-    let running = tokio::task::spawn_blocking(move || {
-        let begun = Instant::now();
-        let done = command.output().unwrap();
-        let said = String::from_utf8_lossy(&done.stderr).into_owned();
-        assert!(done.status.success(), "{said}");
-        begun.elapsed()
+    let task = tokio::task::spawn_blocking(move || {
+        let started_at = Instant::now();
+        let output = command.output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(output.status.success(), "{stderr}");
+        started_at.elapsed()
     });
-    running.await.unwrap()
+    task.await.unwrap()
 }

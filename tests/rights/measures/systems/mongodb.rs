@@ -12,32 +12,32 @@ use futures::future::LocalBoxFuture;
 use mongodb::IndexModel;
 use mongodb::bson::{Document, doc};
 
-use super::{BATCH, System, hand_over, of};
-use crate::connectors::mongodb::{self as worlds, MongoDb};
-use crate::connectors::suite::World as _;
+use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value};
+use crate::connectors::mongodb::{self as worlds, MongoDbFixture};
+use crate::connectors::suite::TargetFixture as _;
 
 /// Each entry is (collection, field that identifies the data subject, identifier name).
-const PLACES: [(&str, &str, &str); 2] = [
+const COLLECTIONS: [(&str, &str, &str); 2] = [
     ("orders", "customerId", "customerId"),
     ("mails", "to", "email"),
 ];
 
-struct Mongo(MongoDb, &'static str);
+struct MongoDbSystem(MongoDbFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = MongoDb::new().await;
-    for (collection, field, _) in PLACES {
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = MongoDbFixture::new().await;
+    for (collection, field, _) in COLLECTIONS {
         let index = IndexModel::builder().keys(doc! {field: 1}).build();
-        let collection = world.collection(collection);
+        let collection = fixture.collection(collection);
         collection.create_index(index).await.unwrap();
     }
-    hand_over(world.credentials.path(), "documents", credentials, name);
-    Box::new(Mongo(world, name))
+    copy_credentials(fixture.credentials.path(), "documents", credentials, name);
+    Box::new(MongoDbSystem(fixture, name))
 }
 
-impl System for Mongo {
+impl BenchmarkSystem for MongoDbSystem {
     fn target(&self) -> Target {
-        let rules = PLACES.map(|(collection, field, identifier)| CollectionErasure {
+        let rules = COLLECTIONS.map(|(collection, field, identifier)| CollectionErasure {
             collection: collection.into(),
             fields: [(field.to_owned(), identifier.to_owned())].into(),
             ..CollectionErasure::default()
@@ -47,13 +47,13 @@ impl System for Mongo {
         target
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            for (collection, field, identifier) in PLACES {
-                let each = if collection == "orders" { 3 } else { 1 };
-                let documents = people.iter().flat_map(|person| {
-                    let document = doc! {field: of(person, identifier), "text": text};
-                    std::iter::repeat_n(document, each)
+            for (collection, field, identifier) in COLLECTIONS {
+                let per_subject = if collection == "orders" { 3 } else { 1 };
+                let documents = subjects.iter().flat_map(|subject| {
+                    let document = doc! {field: identifier_value(subject, identifier), "text": text};
+                    std::iter::repeat_n(document, per_subject)
                 });
                 let documents: Vec<Document> = documents.collect();
                 let collection = self.0.collection(collection);
@@ -63,30 +63,30 @@ impl System for Mongo {
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let begun = Instant::now();
-            for some in people.chunks(BATCH) {
-                for (collection, field, identifier) in PLACES {
-                    let all: Vec<String> = some.iter().map(|p| of(p, identifier)).collect();
-                    let gone = doc! {field: {"$in": all}};
+            let started_at = Instant::now();
+            for batch in subjects.chunks(BATCH_SIZE) {
+                for (collection, field, identifier) in COLLECTIONS {
+                    let values: Vec<String> = batch.iter().map(|p| identifier_value(p, identifier)).collect();
+                    let filter = doc! {field: {"$in": values}};
                     let collection = self.0.collection(collection);
-                    collection.delete_many(gone).await.unwrap();
+                    collection.delete_many(filter).await.unwrap();
                 }
             }
-            begun.elapsed()
+            started_at.elapsed()
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
         async {
-            let mut left = 0;
-            for (collection, ..) in PLACES {
+            let mut count = 0;
+            for (collection, ..) in COLLECTIONS {
                 let collection = self.0.collection(collection);
-                left += collection.count_documents(doc! {}).await.unwrap();
+                count += collection.count_documents(doc! {}).await.unwrap();
             }
-            usize::try_from(left).unwrap()
+            usize::try_from(count).unwrap()
         }
         .boxed_local()
     }

@@ -9,25 +9,25 @@ use domicile::ledger::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
-use super::{BATCH, System, hand_over, list, of, timed};
-use crate::connectors::mysql::{self, MariaDb};
+use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, join_identifiers, identifier_value, time_command};
+use crate::connectors::mysql::{self, MariaDbFixture};
 use crate::connectors::postgres::rule;
 
-const TABLES: &str = "
+const SCHEMA_SQL: &str = "
 CREATE TABLE customers (id bigint PRIMARY KEY, email varchar(200), name varchar(200));
 CREATE TABLE orders (n bigint AUTO_INCREMENT PRIMARY KEY, customer_id bigint NOT NULL, what mediumtext,
   FOREIGN KEY (customer_id) REFERENCES customers (id));
 CREATE TABLE mails (n bigint AUTO_INCREMENT PRIMARY KEY, address varchar(200) NOT NULL, body mediumtext, KEY (address))";
 
-struct Mysql(MariaDb, &'static str);
+struct MysqlSystem(MariaDbFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = MariaDb::with(&[], TABLES).await;
-    hand_over(world.credentials.path(), "shop", credentials, name);
-    Box::new(Mysql(world, name))
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = MariaDbFixture::with_schema(&[], SCHEMA_SQL).await;
+    copy_credentials(fixture.credentials.path(), "shop", credentials, name);
+    Box::new(MysqlSystem(fixture, name))
 }
 
-impl System for Mysql {
+impl BenchmarkSystem for MysqlSystem {
     fn target(&self) -> Target {
         let rules = vec![
             rule("customers", "id", "customerId", &[]),
@@ -37,11 +37,11 @@ impl System for Mysql {
         mysql::target(self.1, rules)
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            for some in people.chunks(1_000) {
+            for batch in subjects.chunks(1_000) {
                 let rows = |row: &dyn Fn(&str, &str) -> String| {
-                    let rows = some.iter().map(|p| row(&of(p, "customerId"), &of(p, "email")));
+                    let rows = batch.iter().map(|p| row(&identifier_value(p, "customerId"), &identifier_value(p, "email")));
                     rows.collect::<Vec<_>>().join(",")
                 };
                 let customers = rows(&|id, mail| format!("({id}, '{mail}', 'name')"));
@@ -51,32 +51,32 @@ impl System for Mysql {
                     "INSERT INTO customers VALUES {customers}; INSERT INTO orders (customer_id, what) VALUES {orders}; \
                      INSERT INTO mails (address, body) VALUES {mails}"
                 );
-                self.0.server.sql(&statements).await;
+                self.0.server.execute(&statements).await;
             }
         }
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let parts = people.chunks(BATCH).map(|some| {
-                let ids = list(some, "customerId");
-                let mails = list(some, "email").replace(',', "','");
+            let transactions = subjects.chunks(BATCH_SIZE).map(|batch| {
+                let ids = join_identifiers(batch, "customerId");
+                let mails = join_identifiers(batch, "email").replace(',', "','");
                 format!(
                     "START TRANSACTION;\nDELETE FROM orders WHERE customer_id IN ({ids});\n\
                      DELETE FROM customers WHERE id IN ({ids});\n\
                      DELETE FROM mails WHERE address IN ('{mails}');\nCOMMIT;\n"
                 )
             });
-            timed(self.0.server.client(), &parts.collect::<String>()).await
+            time_command(self.0.server.client_command(), &transactions.collect::<String>()).await
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
         async {
             let sql = "SELECT CAST((SELECT count(*) FROM customers) + (SELECT count(*) FROM orders) + (SELECT count(*) FROM mails) AS CHAR)";
-            self.0.server.column(sql).await[0].parse().unwrap()
+            self.0.server.query_column(sql).await[0].parse().unwrap()
         }
         .boxed_local()
     }

@@ -10,27 +10,27 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use serde_json::json;
 
-use super::{System, for_each, hand_over, of};
+use super::{BenchmarkSystem, run_concurrently, copy_credentials, identifier_value};
 use crate::connectors::nats;
 
-struct Nats(nats::Nats, &'static str);
+struct NatsSystem(nats::NatsFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = nats::Nats::with(nats::orders()).await;
-    hand_over(world.credentials.path(), "orders", credentials, name);
-    Box::new(Nats(world, name))
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = nats::NatsFixture::with_stream(nats::orders_stream_config()).await;
+    copy_credentials(fixture.credentials.path(), "orders", credentials, name);
+    Box::new(NatsSystem(fixture, name))
 }
 
-impl System for Nats {
+impl BenchmarkSystem for NatsSystem {
     fn target(&self) -> Target {
         nats::target(self.1, "ORDERS", &["profile.{customerId}"])
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            let client = &self.0.server.admin().await;
-            for_each(people.iter(), async |person| {
-                let subject = format!("profile.{}", of(person, "customerId"));
+            let client = &self.0.server.connect_as_admin().await;
+            run_concurrently(subjects.iter(), async |identifiers| {
+                let subject = format!("profile.{}", identifier_value(identifiers, "customerId"));
                 nats::publish(client, &subject, text).await;
             })
             .await;
@@ -38,22 +38,22 @@ impl System for Nats {
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let client = &self.0.server.admin().await;
-            let begun = Instant::now();
-            for_each(people.iter(), async |person| {
-                let filter = json!({"filter": format!("profile.{}", of(person, "customerId"))});
-                let answer = nats::ask(client, "STREAM.PURGE.ORDERS", filter).await;
-                assert_eq!(answer["purged"], 1, "{answer}");
+            let client = &self.0.server.connect_as_admin().await;
+            let started_at = Instant::now();
+            run_concurrently(subjects.iter(), async |identifiers| {
+                let filter = json!({"filter": format!("profile.{}", identifier_value(identifiers, "customerId"))});
+                let response = nats::jetstream_request(client, "STREAM.PURGE.ORDERS", filter).await;
+                assert_eq!(response["purged"], 1, "{response}");
             })
             .await;
-            begun.elapsed()
+            started_at.elapsed()
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
-        async { self.0.server.subjects("ORDERS").await.len() }.boxed_local()
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
+        async { self.0.server.stream_subjects("ORDERS").await.len() }.boxed_local()
     }
 }

@@ -10,19 +10,19 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use serde_json::{Value, json};
 
-use super::{BATCH, System, hand_over, of};
-use crate::connectors::opensearch::{self, OpenSearch, rule};
-use crate::connectors::suite::World as _;
+use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value};
+use crate::connectors::opensearch::{self, OpenSearchFixture, rule};
+use crate::connectors::suite::TargetFixture as _;
 
-struct Search(OpenSearch, &'static str);
+struct OpenSearchSystem(OpenSearchFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = OpenSearch::new().await;
-    hand_over(world.credentials.path(), "search", credentials, name);
-    Box::new(Search(world, name))
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = OpenSearchFixture::new().await;
+    copy_credentials(fixture.credentials.path(), "search", credentials, name);
+    Box::new(OpenSearchSystem(fixture, name))
 }
 
-impl System for Search {
+impl BenchmarkSystem for OpenSearchSystem {
     fn target(&self) -> Target {
         let rules = [
             rule("orders-1", &[("customer.id", "customerId")]),
@@ -31,54 +31,54 @@ impl System for Search {
         opensearch::target(self.1, &rules)
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            for some in people.chunks(1_000) {
-                let documents = some.iter().flat_map(|person| {
-                    let order = json!({"customer": {"id": of(person, "customerId")}, "text": text});
-                    let mail = json!({"to": of(person, "email"), "text": text});
+            for batch in subjects.chunks(1_000) {
+                let documents = batch.iter().flat_map(|subject| {
+                    let order = json!({"customer": {"id": identifier_value(subject, "customerId")}, "text": text});
+                    let mail = json!({"to": identifier_value(subject, "email"), "text": text});
                     [
                         ("orders-1", order.clone()),
                         ("orders-1", order),
                         ("mails", mail),
                     ]
                 });
-                self.0.server.put(&documents.collect::<Vec<_>>()).await;
+                self.0.server.index_documents(&documents.collect::<Vec<_>>()).await;
             }
             // Counting refreshes the indices, so the connector and the baseline both start with
             // searchable documents.
-            self.left().await;
+            self.count_records().await;
         }
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let begun = Instant::now();
-            for some in people.chunks(BATCH) {
+            let started_at = Instant::now();
+            for batch in subjects.chunks(BATCH_SIZE) {
                 for (index, field, identifier) in [
                     ("orders-1", "customer.id", "customerId"),
                     ("mails", "to.raw", "email"),
                 ] {
-                    let all: Vec<String> = some.iter().map(|p| of(p, identifier)).collect();
-                    let query = json!({"query": {"terms": {field: all}}});
+                    let values: Vec<String> = batch.iter().map(|p| identifier_value(p, identifier)).collect();
+                    let query = json!({"query": {"terms": {field: values}}});
                     let path = format!("/{index}/_delete_by_query?refresh=true");
-                    self.0.server.ask("POST", &path, &query).await;
+                    self.0.server.request("POST", &path, &query).await;
                 }
             }
-            begun.elapsed()
+            started_at.elapsed()
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
         async {
             let server = &self.0.server;
             server
-                .ask("POST", "/orders-1,mails/_refresh", &Value::Null)
+                .request("POST", "/orders-1,mails/_refresh", &Value::Null)
                 .await;
-            let counted = server.ask("GET", "/orders-1,mails/_count", &Value::Null);
-            usize::try_from(counted.await["count"].as_u64().unwrap()).unwrap()
+            let response = server.request("GET", "/orders-1,mails/_count", &Value::Null);
+            usize::try_from(response.await["count"].as_u64().unwrap()).unwrap()
         }
         .boxed_local()
     }

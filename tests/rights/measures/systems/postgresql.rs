@@ -10,35 +10,35 @@ use domicile::ledger::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
-use super::{BATCH, System, list, of, timed};
-use crate::connectors::postgres::{self, Postgres, rule};
+use super::{BATCH_SIZE, BenchmarkSystem, join_identifiers, identifier_value, time_command};
+use crate::connectors::postgres::{self, PostgresFixture, rule};
 use crate::connectors::redis::write_url;
 use crate::postgres_server::PORT;
-use crate::servers::bin;
+use crate::servers::postgres_bin_dir;
 
-const TABLES: &str = "
+const SCHEMA_SQL: &str = "
 CREATE TABLE customers (id bigint PRIMARY KEY, email text, name text);
 CREATE TABLE orders (n bigserial PRIMARY KEY, customer_id bigint NOT NULL REFERENCES customers, what text);
 CREATE TABLE mails (n bigserial PRIMARY KEY, address text NOT NULL, body text);
 CREATE INDEX ON orders (customer_id);
 CREATE INDEX ON mails (address);";
 
-struct Postgresql(Postgres, &'static str);
+struct PostgresSystem(PostgresFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = postgres::world(TABLES).await;
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = postgres::postgres_with_schema(SCHEMA_SQL).await;
     // The connector uses a password without TLS, to be comparable with `psql` on a Unix socket.
     let role = "CREATE ROLE plain LOGIN PASSWORD 'secret'; GRANT SELECT, DELETE ON customers, orders, mails TO plain";
-    world.server.sql(role).await;
+    fixture.server.execute(role).await;
     let url = format!(
         "postgresql://plain:secret@{}:{PORT}/app?sslmode=disable",
-        world.server.address
+        fixture.server.address
     );
     write_url(credentials, name, &url);
-    Box::new(Postgresql(world, name))
+    Box::new(PostgresSystem(fixture, name))
 }
 
-impl System for Postgresql {
+impl BenchmarkSystem for PostgresSystem {
     fn target(&self) -> Target {
         let rules = vec![
             rule("customers", "id", "customerId", &[]),
@@ -48,14 +48,14 @@ impl System for Postgresql {
         postgres::target(self.1, None, rules)
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            let ids: Vec<i64> = people
+            let ids: Vec<i64> = subjects
                 .iter()
-                .map(|p| of(p, "customerId").parse().unwrap())
+                .map(|p| identifier_value(p, "customerId").parse().unwrap())
                 .collect();
-            let mails: Vec<String> = people.iter().map(|p| of(p, "email")).collect();
-            let admin = self.0.server.admin().await;
+            let mails: Vec<String> = subjects.iter().map(|p| identifier_value(p, "email")).collect();
+            let admin = self.0.server.connect_as_superuser().await;
             for sql in [
                 "INSERT INTO customers SELECT i, m, left($3, 9) FROM unnest($1::bigint[], $2::text[]) AS t (i, m)",
                 "INSERT INTO orders (customer_id, what) SELECT i, $3 FROM unnest($1::bigint[], $2::text[]) AS t (i, m), generate_series(1, 3)",
@@ -69,30 +69,30 @@ impl System for Postgresql {
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let parts = people.chunks(BATCH).map(|some| {
-                let (ids, mails) = (list(some, "customerId"), list(some, "email"));
+            let transactions = subjects.chunks(BATCH_SIZE).map(|batch| {
+                let (ids, mails) = (join_identifiers(batch, "customerId"), join_identifiers(batch, "email"));
                 format!(
                     "BEGIN;\nDELETE FROM orders WHERE customer_id = ANY ('{{{ids}}}');\n\
                      DELETE FROM customers WHERE id = ANY ('{{{ids}}}');\n\
                      DELETE FROM mails WHERE address = ANY ('{{{mails}}}');\nCOMMIT;\n"
                 )
             });
-            let mut psql = Command::new(bin().join("psql"));
+            let mut psql = Command::new(postgres_bin_dir().join("psql"));
             psql.args(["-X", "-q", "-v", "ON_ERROR_STOP=1"])
                 .args(["-U", "postgres", "-d", "app"])
                 .args(["-p", &PORT.to_string(), "-h"])
                 .arg(self.0.server.dir.path());
-            timed(psql, &parts.collect::<String>()).await
+            time_command(psql, &transactions.collect::<String>()).await
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
         async {
             let sql = "SELECT (SELECT count(*) FROM customers) + (SELECT count(*) FROM orders) + (SELECT count(*) FROM mails)";
-            self.0.server.value(sql).await.parse().unwrap()
+            self.0.server.query_value(sql).await.parse().unwrap()
         }
         .boxed_local()
     }

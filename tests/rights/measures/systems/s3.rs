@@ -16,36 +16,36 @@ use md5::{Digest as _, Md5};
 use regex::Regex;
 use rusty_s3::Method;
 
-use super::{BATCH, System, for_each, hand_over, of};
-use crate::connectors::s3::{self, Bucket};
+use super::{BATCH_SIZE, BenchmarkSystem, run_concurrently, copy_credentials, identifier_value};
+use crate::connectors::s3::{self, S3Fixture};
 
-struct Objects {
-    bucket: Bucket,
+struct S3System {
+    bucket: S3Fixture,
     name: &'static str,
-    folders: bool,
+    by_prefix: bool,
 }
 
-pub async fn start(credentials: &Path, name: &'static str, folders: bool) -> Box<dyn System> {
-    let bucket = Bucket::with(&[]).await;
-    hand_over(bucket.credentials.path(), "photos", credentials, name);
-    Box::new(Objects {
+pub async fn start(credentials: &Path, name: &'static str, by_prefix: bool) -> Box<dyn BenchmarkSystem> {
+    let bucket = S3Fixture::with_bucket_headers(&[]).await;
+    copy_credentials(bucket.credentials.path(), "photos", credentials, name);
+    Box::new(S3System {
         bucket,
         name,
-        folders,
+        by_prefix,
     })
 }
 
-fn folder(person: &Identifiers) -> String {
-    format!("uploads/{}/", of(person, "customerId"))
+fn subject_prefix(subject: &Identifiers) -> String {
+    format!("uploads/{}/", identifier_value(subject, "customerId"))
 }
 
-impl Objects {
-    fn of(&self, person: &Identifiers) -> Vec<String> {
-        if self.folders {
-            let folder = folder(person);
-            return (0..10).map(|n| format!("{folder}{n}.jpg")).collect();
+impl S3System {
+    fn object_keys(&self, subject: &Identifiers) -> Vec<String> {
+        if self.by_prefix {
+            let prefix = subject_prefix(subject);
+            return (0..10).map(|n| format!("{prefix}{n}.jpg")).collect();
         }
-        let (id, email) = (of(person, "customerId"), of(person, "email"));
+        let (id, email) = (identifier_value(subject, "customerId"), identifier_value(subject, "email"));
         vec![format!("avatars/{id}.png"), format!("mail/{email}")]
     }
 
@@ -60,25 +60,25 @@ impl Objects {
         let digest = STANDARD.encode(Md5::digest(&body));
         let headers = [("content-md5", digest.as_str())];
         self.bucket
-            .done(Method::Post, "", &[("delete", "")], &headers, &body)
+            .request_ok(Method::Post, "", &[("delete", "")], &headers, &body)
             .await;
     }
 
-    async fn list(&self, folder: &str) -> Vec<String> {
-        let query = [("list-type", "2"), ("prefix", folder)];
-        let list = self.bucket.done(Method::Get, "", &query, &[], "").await;
+    async fn list(&self, prefix: &str) -> Vec<String> {
+        let query = [("list-type", "2"), ("prefix", prefix)];
+        let list = self.bucket.request_ok(Method::Get, "", &query, &[], "").await;
         let key = Regex::new("<Key>(.*?)</Key>").unwrap();
         let objects = key.captures_iter(&list.body).map(|key| key[1].to_owned());
         objects.collect()
     }
 }
 
-impl System for Objects {
+impl BenchmarkSystem for S3System {
     fn target(&self) -> Target {
         let mut target = s3::target(&self.bucket.endpoint());
         target.name = self.name.into();
         if let workflow_file::System::S3(store) = &mut target.system {
-            if self.folders {
+            if self.by_prefix {
                 store.objects.clear();
             } else {
                 store.prefixes.clear();
@@ -87,36 +87,36 @@ impl System for Objects {
         target
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            for_each(people.iter().flat_map(|p| self.of(p)), async |object| {
-                self.bucket.done(Method::Put, &object, &[], &[], text).await;
+            run_concurrently(subjects.iter().flat_map(|p| self.object_keys(p)), async |object| {
+                self.bucket.request_ok(Method::Put, &object, &[], &[], text).await;
             })
             .await;
         }
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
-            let begun = Instant::now();
-            for some in people.chunks(BATCH) {
-                let all: Vec<String> = if self.folders {
-                    let lists = for_each(some.iter(), |p| async { self.list(&folder(p)).await });
+            let started_at = Instant::now();
+            for batch in subjects.chunks(BATCH_SIZE) {
+                let keys: Vec<String> = if self.by_prefix {
+                    let lists = run_concurrently(batch.iter(), |p| async { self.list(&subject_prefix(p)).await });
                     lists.await.concat()
                 } else {
-                    some.iter().flat_map(|p| self.of(p)).collect()
+                    batch.iter().flat_map(|p| self.object_keys(p)).collect()
                 };
-                for objects in all.chunks(1_000) {
+                for objects in keys.chunks(1_000) {
                     self.delete(objects).await;
                 }
             }
-            begun.elapsed()
+            started_at.elapsed()
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
-        async { self.bucket.list().await.len() }.boxed_local()
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
+        async { self.bucket.list_all().await.len() }.boxed_local()
     }
 }

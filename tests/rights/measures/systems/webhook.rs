@@ -10,12 +10,12 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use serde_json::json;
 
-use super::{System, hand_over, of, timed};
-use crate::connectors::webhook::{self, Example};
+use super::{BenchmarkSystem, copy_credentials, identifier_value, time_command};
+use crate::connectors::webhook::{self, WebhookFixture};
 
 /// Loads the service's source up to its HTTP handler and calls `erase` for each email address on
 /// stdin.
-const BY_HAND: &str = r"
+const BASELINE_SCRIPT: &str = r"
 import json, os, sqlite3, sys
 exec(open('service.py').read().split('\nclass Service')[0])
 for email in json.load(sys.stdin):
@@ -23,44 +23,44 @@ for email in json.load(sys.stdin):
         erase(db, [email])
 ";
 
-struct Webhook(Example, &'static str);
+struct WebhookSystem(WebhookFixture, &'static str);
 
-pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn System> {
-    let world = <Example as crate::connectors::suite::World>::new().await;
-    hand_over(world.credentials.path(), "letters", credentials, name);
-    Box::new(Webhook(world, name))
+pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkSystem> {
+    let fixture = <WebhookFixture as crate::connectors::suite::TargetFixture>::new().await;
+    copy_credentials(fixture.credentials.path(), "letters", credentials, name);
+    Box::new(WebhookSystem(fixture, name))
 }
 
-fn emails(people: &[Identifiers]) -> String {
-    let all: Vec<String> = people.iter().map(|p| of(p, "email")).collect();
-    json!(all).to_string()
+fn emails(subjects: &[Identifiers]) -> String {
+    let values: Vec<String> = subjects.iter().map(|p| identifier_value(p, "email")).collect();
+    json!(values).to_string()
 }
 
-impl System for Webhook {
+impl BenchmarkSystem for WebhookSystem {
     fn target(&self) -> Target {
         let mut target = webhook::target(&self.0.url());
         target.name = self.1.into();
         target
     }
 
-    fn fill<'a>(&'a self, people: &'a [Identifiers], _: &'a str) -> LocalBoxFuture<'a, ()> {
+    fn seed<'a>(&'a self, subjects: &'a [Identifiers], _: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
             let insert = "INSERT INTO subscriber SELECT value FROM json_each(?)";
-            self.0.sql(insert, &[&emails(people)]);
+            self.0.sql(insert, &[&emails(subjects)]);
         }
         .boxed_local()
     }
 
-    fn by_hand<'a>(&'a self, people: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
+    fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let mut python = self.0.python();
-            python.args(["-c", BY_HAND]);
-            timed(python, &emails(people)).await
+            python.args(["-c", BASELINE_SCRIPT]);
+            time_command(python, &emails(subjects)).await
         }
         .boxed_local()
     }
 
-    fn left(&self) -> LocalBoxFuture<'_, usize> {
+    fn count_records(&self) -> LocalBoxFuture<'_, usize> {
         async { self.0.sql("SELECT email FROM subscriber", &[]).len() }.boxed_local()
     }
 }
