@@ -8,7 +8,7 @@ use crate::daemon::{self, Daemon};
 use crate::layout::Layout;
 use crate::net;
 use crate::provisioner;
-use crate::run::{run_with, until};
+use crate::run::{run_with_input, wait_until};
 use crate::tools::KUBERNETES;
 use crate::topology::{Cluster, DNS_SERVICE, GATEWAY, KUBERNETES_SERVICE};
 use anyhow::{Context, Result, ensure};
@@ -36,39 +36,39 @@ cluster.local:1053 in-addr.arpa:1053 ip6.arpa:1053 {
 }
 ";
 /// Corefile block that answers NXDOMAIN for all other names.
-const NOTHING_ELSE: &str =
+const NXDOMAIN_FALLBACK: &str =
     ".:1053 {\n    errors\n    template ANY ANY {\n        rcode NXDOMAIN\n    }\n}\n";
 
 /// Returns the CoreDNS configuration. With one cluster per region, external names are forwarded to
 /// the test bed's DNS server.
 fn corefile(cluster: Cluster) -> String {
-    let others = match cluster.region {
-        None => NOTHING_ELSE.to_owned(),
+    let fallback = match cluster.region {
+        None => NXDOMAIN_FALLBACK.to_owned(),
         Some(_) => format!(".:1053 {{\n    errors\n    forward . {GATEWAY}\n}}\n"),
     };
-    format!("{COREFILE}{others}")
+    format!("{COREFILE}{fallback}")
 }
 
 /// Sets the region and zone labels on the cluster's nodes. Fails if a node has not registered yet.
 pub async fn label_nodes(client: &Client, cluster: Cluster) -> Result<()> {
     let api: Api<KubeNode> = Api::all(client.clone());
-    let known = api
+    let registered = api
         .list(&ListParams::default())
         .await
         .context("failed to list the nodes")?;
     for node in cluster.nodes() {
-        let found = known
+        let found = registered
             .items
             .iter()
             .find(|n| n.metadata.name.as_deref() == Some(node.name));
         let found = found.with_context(|| format!("node {} has not registered", node.name))?;
-        let has = found.metadata.labels.clone().unwrap_or_default();
-        let wanted = node.labels();
-        if wanted
+        let current = found.metadata.labels.clone().unwrap_or_default();
+        let desired = node.labels();
+        if desired
             .iter()
-            .any(|(key, value)| has.get(*key) != Some(value))
+            .any(|(key, value)| current.get(*key) != Some(value))
         {
-            let labels: serde_json::Map<_, _> = wanted
+            let labels: serde_json::Map<_, _> = desired
                 .into_iter()
                 .map(|(k, v)| (k.to_owned(), json!(v)))
                 .collect();
@@ -88,14 +88,14 @@ pub async fn ready_nodes(client: &Client) -> Result<Vec<String>> {
         .list(&ListParams::default())
         .await
         .context("failed to list the nodes")?;
-    let ready = |n: &KubeNode| {
+    let is_ready = |n: &KubeNode| {
         let conditions = n.status.as_ref().and_then(|s| s.conditions.as_ref());
         conditions.is_some_and(|c| c.iter().any(|c| c.type_ == "Ready" && c.status == "True"))
     };
     Ok(nodes
         .items
         .into_iter()
-        .filter(ready)
+        .filter(is_ready)
         .filter_map(|n| n.metadata.name)
         .collect())
 }
@@ -168,19 +168,19 @@ fn manifests(cluster: Cluster) -> Vec<Value> {
 }
 
 /// Returns a StorageClass manifest. The class without volume expansion is the cluster's default.
-fn storage_class(name: &str, grows: bool) -> Value {
-    let default = (!grows).to_string();
+fn storage_class(name: &str, expandable: bool) -> Value {
+    let is_default = (!expandable).to_string();
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
-        "metadata": {"name": name, "annotations": {"storageclass.kubernetes.io/is-default-class": default}},
+        "metadata": {"name": name, "annotations": {"storageclass.kubernetes.io/is-default-class": is_default}},
         "provisioner": provisioner::NAME, "volumeBindingMode": "WaitForFirstConsumer",
-        "reclaimPolicy": "Delete", "allowVolumeExpansion": grows,
+        "reclaimPolicy": "Delete", "allowVolumeExpansion": expandable,
     })
 }
 
 /// Applies the CoreDNS and StorageClass manifests with server-side apply.
 pub async fn apply(layout: &Layout) -> Result<()> {
-    let text = json!({"apiVersion": "v1", "kind": "List", "items": manifests(layout.cluster())})
+    let manifest = json!({"apiVersion": "v1", "kind": "List", "items": manifests(layout.cluster())})
         .to_string();
     let kubectl = KUBERNETES.path("kubectl")?.display().to_string();
     let kubeconfig = layout.kubeconfig().display().to_string();
@@ -195,7 +195,7 @@ pub async fn apply(layout: &Layout) -> Result<()> {
         "-f",
         "-",
     ];
-    run_with(&[&[kubectl.as_str()][..], &command].concat(), Some(&text))
+    run_with_input(&[&[kubectl.as_str()][..], &command].concat(), Some(&manifest))
         .await
         .context("failed to apply the DNS and StorageClass manifests")?;
     Ok(())
@@ -208,21 +208,21 @@ pub async fn start_provisioner(layout: &Layout) -> Result<()> {
         name: PROVISIONER.into(),
         netns: None,
         command: vec![
-            layout.program().display().to_string(),
+            layout.testbed_binary().display().to_string(),
             "provisioner".into(),
             "--state".into(),
             state,
         ],
         cgroup: Some(cgroups::SYSTEM.into()),
     };
-    daemon::ensure(layout, &provisioner).await
+    daemon::ensure_running(layout, &provisioner).await
 }
 
 /// Waits up to 90 seconds until CoreDNS is ready on every node and resolves the `kubernetes`
 /// Service.
-pub async fn dns_ready(client: &Client, cluster: Cluster) -> Result<()> {
+pub async fn wait_for_dns(client: &Client, cluster: Cluster) -> Result<()> {
     let api: Api<DaemonSet> = Api::namespaced(client.clone(), "kube-system");
-    until(
+    wait_until(
         "waiting for the cluster DNS",
         Duration::from_secs(90),
         Duration::from_millis(250),
@@ -233,17 +233,17 @@ pub async fn dns_ready(client: &Client, cluster: Cluster) -> Result<()> {
                 .context("failed to read the CoreDNS DaemonSet")?
                 .status
                 .unwrap_or_default();
-            let (ready, wanted) = (
+            let (ready, desired) = (
                 status.number_ready,
                 i32::try_from(cluster.nodes().count()).unwrap_or(i32::MAX),
             );
-            ensure!(ready >= wanted, "{ready} of {wanted} pods are ready");
+            ensure!(ready >= desired, "{ready} of {desired} pods are ready");
             let (name, server) = ("kubernetes.default.svc.cluster.local", DNS_SERVICE);
-            let ask = ["busybox", "nslookup", name, &server.to_string()];
-            let answer = net::inside(&cluster.netns(), &ask).await?;
+            let nslookup = ["busybox", "nslookup", name, &server.to_string()];
+            let output = net::run_in_netns(&cluster.netns(), &nslookup).await?;
             ensure!(
-                answer.contains(&KUBERNETES_SERVICE.to_string()),
-                "the DNS response does not contain the expected address: {answer}"
+                output.contains(&KUBERNETES_SERVICE.to_string()),
+                "the DNS response does not contain the expected address: {output}"
             );
             Ok(())
         },
@@ -256,11 +256,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_have_what_makes_them_ours() {
-        let all = manifests(Cluster::WHOLE);
-        let kinds: Vec<_> = all.iter().filter_map(|m| m["kind"].as_str()).collect();
+    fn manifests_include_dns_and_storage_classes() {
+        let objects = manifests(Cluster::ALL_REGIONS);
+        let kinds: Vec<_> = objects.iter().filter_map(|m| m["kind"].as_str()).collect();
         assert!(kinds.contains(&"StorageClass") && kinds.contains(&"DaemonSet"));
-        let service = all.iter().find(|m| m["kind"] == "Service").unwrap();
+        let service = objects.iter().find(|m| m["kind"] == "Service").unwrap();
         assert_eq!(service["spec"]["clusterIP"], DNS_SERVICE.to_string());
     }
 }

@@ -5,11 +5,11 @@
 //! same names, labels and provider IDs as the test bed's nodes. The daemons stop when the process
 //! that started them exits, unless they were started by `testbed api up`.
 
-use crate::control::{self, Place};
+use crate::control::{self, ControlPlaneConfig};
 use crate::daemon::{self, Daemon};
-use crate::layout::{Layout, cache};
+use crate::layout::{Layout, cache_dir};
 use crate::pki::Pki;
-use crate::run::until;
+use crate::run::wait_until;
 use crate::tools::{ETCD, KUBERNETES, KWOK};
 use crate::topology::{NODES, Node};
 use crate::{addons, tools};
@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-static COUNT: AtomicU32 = AtomicU32::new(0);
+static NEXT_SERVER_ID: AtomicU32 = AtomicU32::new(0);
 
 /// A running API server. Its daemons are killed and its state directory is removed when this value
 /// is dropped or the process dies.
@@ -46,7 +46,7 @@ impl std::fmt::Debug for ApiServer {
 }
 
 /// The daemons, in shutdown order.
-const PARTS: [&str; 5] = [
+const COMPONENTS: [&str; 5] = [
     "kwok",
     "kube-scheduler",
     "kube-controller-manager",
@@ -58,10 +58,10 @@ impl ApiServer {
     /// Starts an API server in a new state directory. If a component fails to start, the error
     /// includes the tail of its log.
     pub async fn start() -> Result<Self> {
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let dir = cache()?
+        let id = NEXT_SERVER_ID.fetch_add(1, Ordering::Relaxed);
+        let dir = cache_dir()?
             .join("api")
-            .join(format!("{}-{number}", std::process::id()));
+            .join(format!("{}-{id}", std::process::id()));
         let layout = Layout::at(&dir);
         let client = match launch(&layout).await {
             Ok(client) => client,
@@ -70,7 +70,7 @@ impl ApiServer {
                 return Err(e);
             }
         };
-        let guard = guard(&layout)?;
+        let guard = spawn_cleanup_guard(&layout)?;
         Ok(Self {
             layout,
             client,
@@ -98,14 +98,14 @@ impl ApiServer {
 
     /// Starts an API server that outlives this process, and returns the path of its kubeconfig.
     pub async fn up(dir: Option<&Path>) -> Result<PathBuf> {
-        let layout = layout(dir)?;
+        let layout = resolve_layout(dir)?;
         launch(&layout).await?;
         Ok(layout.kubeconfig())
     }
 
     /// Stops the API server started by [`Self::up`] and removes its state directory.
     pub async fn down(dir: Option<&Path>) -> Result<()> {
-        stop(&layout(dir)?).await
+        stop(&resolve_layout(dir)?).await
     }
 }
 
@@ -118,19 +118,19 @@ impl Drop for ApiServer {
     }
 }
 
-fn layout(dir: Option<&Path>) -> Result<Layout> {
+fn resolve_layout(dir: Option<&Path>) -> Result<Layout> {
     let dir = match dir {
         Some(d) => std::path::absolute(d)
             .with_context(|| format!("failed to resolve the directory {}", d.display()))?,
-        None => cache()?.join("api/default"),
+        None => cache_dir()?.join("api/default"),
     };
     Ok(Layout::at(&dir))
 }
 
-fn guard(layout: &Layout) -> Result<std::process::Child> {
-    let processes: Vec<_> = PARTS
+fn spawn_cleanup_guard(layout: &Layout) -> Result<std::process::Child> {
+    let processes: Vec<_> = COMPONENTS
         .iter()
-        .filter_map(|p| daemon::record(layout, p))
+        .filter_map(|p| daemon::read_record(layout, p))
         .map(|r| format!("{}:{}", r.pid, r.start))
         .collect();
     // PIDs can be reused, so the script also compares start times, as `DaemonRecord::is_alive`
@@ -153,8 +153,8 @@ fn guard(layout: &Layout) -> Result<std::process::Child> {
 }
 
 async fn stop(layout: &Layout) -> Result<()> {
-    for part in PARTS {
-        daemon::stop(layout, part, Duration::from_secs(1)).await?;
+    for component in COMPONENTS {
+        daemon::stop(layout, component, Duration::from_secs(1)).await?;
     }
     match fs::remove_dir_all(layout.root()) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -166,12 +166,12 @@ async fn stop(layout: &Layout) -> Result<()> {
 
 /// Stays below the ephemeral port range (32768 and up), where a client connection could take the
 /// chosen port before the server binds it.
-const PORTS: std::ops::Range<u16> = 20_000..30_000;
+const PORT_RANGE: std::ops::Range<u16> = 20_000..30_000;
 
 /// Returns the CIDR for fake pods, derived from the API server's port so that each server has its
 /// own. The addresses are on loopback, so a request to a pod reaches either nothing or a test that
 /// simulates the pod.
-fn pod_net(port: u16) -> String {
+fn pod_cidr(port: u16) -> String {
     let [high, low] = port.to_be_bytes();
     format!("127.{high}.{low}.0/24")
 }
@@ -180,15 +180,15 @@ fn pod_net(port: u16) -> String {
 ///
 /// The ports are not probed by binding them: a concurrently forked child would briefly inherit the
 /// socket, and the server's own bind would then fail.
-fn free_ports() -> Result<[u16; 6]> {
-    static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    let taken = taken_ports()?;
-    let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
+fn allocate_ports() -> Result<[u16; 6]> {
+    static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let in_use = ports_in_use()?;
+    let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
     let mut ports = [0; 6];
     for port in &mut ports {
         let free = (0..1000).find_map(|_| {
-            let port = rand::random_range(PORTS);
-            (!taken.contains(&port) && given.insert(port)).then_some(port)
+            let port = rand::random_range(PORT_RANGE);
+            (!in_use.contains(&port) && allocated.insert(port)).then_some(port)
         });
         *port = free.context("failed to find a free port")?;
     }
@@ -196,20 +196,20 @@ fn free_ports() -> Result<[u16; 6]> {
 }
 
 /// Returns the local ports of all TCP sockets listed in `/proc/net`.
-fn taken_ports() -> Result<BTreeSet<u16>> {
-    let mut taken = BTreeSet::new();
-    for list in ["/proc/net/tcp", "/proc/net/tcp6"] {
-        let text = match fs::read_to_string(list) {
+fn ports_in_use() -> Result<BTreeSet<u16>> {
+    let mut in_use = BTreeSet::new();
+    for path in ["/proc/net/tcp", "/proc/net/tcp6"] {
+        let text = match fs::read_to_string(path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-            text => text.with_context(|| format!("failed to read {list}"))?,
+            text => text.with_context(|| format!("failed to read {path}"))?,
         };
         let ports = text.lines().filter_map(|line| {
             let (_, port) = line.split_whitespace().nth(1)?.rsplit_once(':')?;
             u16::from_str_radix(port, 16).ok()
         });
-        taken.extend(ports);
+        in_use.extend(ports);
     }
-    Ok(taken)
+    Ok(in_use)
 }
 
 fn fake_node(node: &Node) -> Result<KubeNode> {
@@ -247,19 +247,19 @@ async fn launch(layout: &Layout) -> Result<Client> {
     {
         Some(ports) => ports,
         None => {
-            let ports = free_ports()?;
+            let ports = allocate_ports()?;
             crate::layout::write_atomically(&ports_file, &serde_json::to_vec(&ports)?)?;
             ports
         }
     };
     let [port, etcd_client, etcd_peer, manager, scheduler, kwok_port] = ports;
-    let place = Place {
+    let config = ControlPlaneConfig {
         bind: "127.0.0.1".into(),
         // The API server refuses to advertise a loopback address to the cluster.
         advertise: crate::topology::CONTROL_PLANE.to_string(),
         port,
         etcd_ports: [etcd_client, etcd_peer],
-        other_ports: [manager, scheduler],
+        controller_ports: [manager, scheduler],
         netns: None,
         cgroup: None,
     };
@@ -270,17 +270,17 @@ async fn launch(layout: &Layout) -> Result<Client> {
             .context("failed to copy the administrator's kubeconfig")?;
     }
     let client = control::client(&layout.kubeconfig()).await?;
-    control::start_storage(layout, &pki, &place).await?;
-    control::ready(layout, &client).await?;
-    control::start_controllers(layout, &pki, &place).await?;
+    control::start_etcd_and_api_server(layout, &pki, &config).await?;
+    control::wait_for_api_server(layout, &client).await?;
+    control::start_controllers(layout, &pki, &config).await?;
     let arguments = format!(
         "--kubeconfig {} --manage-all-nodes --node-lease-duration-seconds 40 --config {} --server-address 127.0.0.1:{kwok_port} --node-ip 127.0.0.1 --cidr {}",
         pki.kubeconfig("admin").display(),
         KWOK.path("stages.yaml")?.display(),
-        pod_net(port),
+        pod_cidr(port),
     );
-    let kwok: Daemon = place.daemon("kwok", &KWOK.path("kwok")?, &arguments);
-    daemon::ensure(layout, &kwok).await?;
+    let kwok: Daemon = config.daemon("kwok", &KWOK.path("kwok")?, &arguments);
+    daemon::ensure_running(layout, &kwok).await?;
     let nodes: Api<KubeNode> = Api::all(client.clone());
     for node in &NODES {
         match nodes
@@ -293,13 +293,13 @@ async fn launch(layout: &Layout) -> Result<Client> {
         }
     }
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), "default");
-    until(
+    wait_until(
         "waiting for the fake nodes",
         Duration::from_secs(60),
         Duration::from_millis(100),
         || async {
-            for part in PARTS {
-                daemon::check(layout, part)?;
+            for component in COMPONENTS {
+                daemon::check_running(layout, component)?;
             }
             let ready = addons::ready_nodes(&client).await?;
             ensure!(
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fake_nodes_look_like_the_real_ones() {
+    fn fake_nodes_match_test_bed_nodes() {
         let node = fake_node(&NODES[3]).unwrap();
         let labels = node.metadata.labels.unwrap();
         assert_eq!(labels["topology.kubernetes.io/region"], "us-east-1");
@@ -335,11 +335,11 @@ mod tests {
     }
 
     #[test]
-    fn ports_differ_and_nobody_has_them() {
+    fn detects_used_ports_and_allocates_distinct_ones() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert!(taken_ports().unwrap().contains(&port));
-        let mut ports = free_ports().unwrap();
+        assert!(ports_in_use().unwrap().contains(&port));
+        let mut ports = allocate_ports().unwrap();
         ports.sort_unstable();
         assert!(ports.windows(2).all(|w| w[0] != w[1]));
     }

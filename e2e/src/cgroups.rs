@@ -22,7 +22,7 @@ struct Hierarchy {
 
 /// Parses the cgroup hierarchies from the contents of `/proc/mounts`.
 fn parse_mounts(mounts: &str) -> Vec<Hierarchy> {
-    let mut found: Vec<Hierarchy> = Vec::new();
+    let mut hierarchies: Vec<Hierarchy> = Vec::new();
     for line in mounts.lines() {
         let mut fields = line.split(' ');
         let (Some(_), Some(mount), Some(kind)) = (fields.next(), fields.next(), fields.next())
@@ -35,11 +35,11 @@ fn parse_mounts(mounts: &str) -> Vec<Hierarchy> {
             _ => continue,
         };
         let mount = PathBuf::from(mount);
-        if mount.starts_with("/sys/fs/cgroup") && !found.iter().any(|h| h.mount == mount) {
-            found.push(Hierarchy { mount, unified });
+        if mount.starts_with("/sys/fs/cgroup") && !hierarchies.iter().any(|h| h.mount == mount) {
+            hierarchies.push(Hierarchy { mount, unified });
         }
     }
-    found
+    hierarchies
 }
 
 fn hierarchies() -> Result<Vec<Hierarchy>> {
@@ -50,23 +50,23 @@ fn hierarchies() -> Result<Vec<Hierarchy>> {
 
 /// Creates the cgroup `domicile-testbed/NAME` in every hierarchy. `name` may be a nested path.
 pub fn create(name: &str) -> Result<()> {
-    for h in hierarchies()? {
-        let mut folder = h.mount.clone();
+    for hierarchy in hierarchies()? {
+        let mut dir = hierarchy.mount.clone();
         for part in std::iter::once(CGROUP).chain(name.split('/')) {
-            let parent = folder.clone();
-            folder.push(part);
-            if h.unified {
-                hand_down(&parent);
+            let parent = dir.clone();
+            dir.push(part);
+            if hierarchy.unified {
+                enable_subtree_controllers(&parent);
             }
-            fs::create_dir_all(&folder)
-                .with_context(|| format!("failed to create the cgroup {}", folder.display()))?;
+            fs::create_dir_all(&dir)
+                .with_context(|| format!("failed to create the cgroup {}", dir.display()))?;
             if part == CGROUP {
-                weigh(&folder)?;
+                set_cpu_weight(&dir)?;
             }
             // A new v1 cpuset is empty and accepts no processes until it has CPUs and memory nodes.
             for file in ["cpuset.cpus", "cpuset.mems"] {
-                let (from, to) = (parent.join(file), folder.join(file));
-                if !h.unified
+                let (from, to) = (parent.join(file), dir.join(file));
+                if !hierarchy.unified
                     && to.exists()
                     && fs::read_to_string(&to).is_ok_and(|v| v.trim().is_empty())
                 {
@@ -86,13 +86,13 @@ pub fn create(name: &str) -> Result<()> {
 ///
 /// With the default weight, the whole cluster gets a fraction of the CPU time of the benchmark
 /// clients, and stalls for tenths of a second in every failover.
-const PARTS: u32 = 8;
+const CPU_WEIGHT_FACTOR: u32 = 8;
 
-fn weigh(folder: &Path) -> Result<()> {
-    for (file, one) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
-        let path = folder.join(file);
+fn set_cpu_weight(dir: &Path) -> Result<()> {
+    for (file, default_weight) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
+        let path = dir.join(file);
         if path.exists() {
-            fs::write(&path, (one * PARTS).to_string())
+            fs::write(&path, (default_weight * CPU_WEIGHT_FACTOR).to_string())
                 .with_context(|| format!("failed to write {}", path.display()))?;
         }
     }
@@ -107,23 +107,23 @@ pub const NETWORK: &str = "network";
 
 /// Enables all controllers of a v2 cgroup for its children. Failures are ignored, because the
 /// kubelet reports any missing controller that it needs.
-fn hand_down(folder: &Path) {
-    let controllers = fs::read_to_string(folder.join("cgroup.controllers")).unwrap_or_default();
-    for c in controllers.split_whitespace() {
-        let _ = fs::write(folder.join("cgroup.subtree_control"), format!("+{c}"));
+fn enable_subtree_controllers(dir: &Path) {
+    let controllers = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
+    for controller in controllers.split_whitespace() {
+        let _ = fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}"));
     }
 }
 
 /// Returns the cgroup for a node's system daemons. They share CPU with that node's containers, as
 /// on a separate machine, so that a node that handles a lost pod does not starve the other nodes.
 #[must_use]
-pub fn system_of(node: &Node) -> String {
+pub fn node_system_cgroup(node: &Node) -> String {
     format!("{}/{SYSTEM}", node.name)
 }
 
 /// Returns the `cgroup.procs` files, one per hierarchy, to which a process writes its PID to join
 /// `group`.
-pub fn procs(group: &str) -> Result<Vec<PathBuf>> {
+pub fn procs_files(group: &str) -> Result<Vec<PathBuf>> {
     Ok(hierarchies()?
         .into_iter()
         .map(|h| h.mount.join(CGROUP).join(group).join("cgroup.procs"))
@@ -131,34 +131,34 @@ pub fn procs(group: &str) -> Result<Vec<PathBuf>> {
 }
 
 /// Returns the cgroup directory `root` and all its descendants, children first.
-fn folders(top: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    if let Ok(entries) = fs::read_dir(top) {
-        for e in entries.flatten() {
-            if e.file_type().is_ok_and(|t| t.is_dir()) {
-                found.extend(folders(&e.path()));
+fn subtree_dirs(root: &Path) -> Vec<PathBuf> {
+    let mut dirs = Vec::new();
+    if let Ok(entries) = fs::read_dir(root) {
+        for entry in entries.flatten() {
+            if entry.file_type().is_ok_and(|t| t.is_dir()) {
+                dirs.extend(subtree_dirs(&entry.path()));
             }
         }
-        found.push(top.to_owned());
+        dirs.push(root.to_owned());
     }
-    found
+    dirs
 }
 
 /// Returns the directories of all existing test bed cgroups, children first.
-pub fn remaining() -> Result<Vec<PathBuf>> {
+pub fn list_all() -> Result<Vec<PathBuf>> {
     Ok(hierarchies()?
         .iter()
-        .flat_map(|h| folders(&h.mount.join(CGROUP)))
+        .flat_map(|h| subtree_dirs(&h.mount.join(CGROUP)))
         .collect())
 }
 
 /// Returns the PIDs of all processes in the test bed's cgroups.
 pub fn processes() -> Result<BTreeSet<i32>> {
-    Ok(remaining()?.iter().flat_map(|f| members(f)).collect())
+    Ok(list_all()?.iter().flat_map(|f| member_pids(f)).collect())
 }
 
-fn members(folder: &Path) -> Vec<i32> {
-    let text = fs::read_to_string(folder.join("cgroup.procs")).unwrap_or_default();
+fn member_pids(dir: &Path) -> Vec<i32> {
+    let text = fs::read_to_string(dir.join("cgroup.procs")).unwrap_or_default();
     text.lines()
         .filter_map(|l| l.trim().parse().ok())
         .filter(|pid| *pid > 0)
@@ -168,24 +168,24 @@ fn members(folder: &Path) -> Vec<i32> {
 /// Kills every test bed process and removes the cgroups. Fails if any remain after ten seconds.
 pub fn destroy() -> Result<()> {
     let start = Instant::now();
-    let me = i32::try_from(std::process::id()).unwrap_or_default();
+    let own_pid = i32::try_from(std::process::id()).unwrap_or_default();
     loop {
-        for folder in remaining()? {
-            set_frozen(&folder, false)?;
+        for dir in list_all()? {
+            set_frozen(&dir, false)?;
         }
-        for pid in processes()?.into_iter().filter(|p| *p != me) {
+        for pid in processes()?.into_iter().filter(|p| *p != own_pid) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         }
-        for folder in remaining()? {
-            let _ = fs::remove_dir(&folder);
+        for dir in list_all()? {
+            let _ = fs::remove_dir(&dir);
         }
-        let left = remaining()?;
-        if left.is_empty() {
+        let remaining_dirs = list_all()?;
+        if remaining_dirs.is_empty() {
             return Ok(());
         }
         if start.elapsed() > Duration::from_secs(10) {
             anyhow::bail!(
-                "failed to remove the cgroups {left:?}; remaining processes: {:?}",
+                "failed to remove the cgroups {remaining_dirs:?}; remaining processes: {:?}",
                 processes()?
             );
         }
@@ -195,30 +195,30 @@ pub fn destroy() -> Result<()> {
 
 /// Returns a pod's cgroup directories, one per hierarchy that has a freezer. If none has a freezer,
 /// returns a single directory from any hierarchy.
-fn pod_folders(uid: &str) -> Result<Vec<PathBuf>> {
+fn pod_dirs(uid: &str) -> Result<Vec<PathBuf>> {
     let name = format!("pod{uid}");
-    let all: Vec<_> = remaining()?
+    let dirs: Vec<_> = list_all()?
         .into_iter()
         .filter(|f| f.file_name().is_some_and(|n| n.to_string_lossy() == name))
         .collect();
-    let freezers: Vec<_> = all
+    let freezers: Vec<_> = dirs
         .iter()
         .filter(|f| freezer_file(f).is_some())
         .cloned()
         .collect();
     Ok(if freezers.is_empty() {
-        all.into_iter().take(1).collect()
+        dirs.into_iter().take(1).collect()
     } else {
         freezers
     })
 }
 
 /// Returns the cgroup's freezer control file, and whether the cgroup is v2.
-fn freezer_file(folder: &Path) -> Option<(PathBuf, bool)> {
-    let (v1, v2) = (folder.join("freezer.state"), folder.join("cgroup.freeze"));
+fn freezer_file(dir: &Path) -> Option<(PathBuf, bool)> {
+    let (v1, v2) = (dir.join("freezer.state"), dir.join("cgroup.freeze"));
     if v1.exists() {
         Some((v1, false))
-    } else if v2.exists() && folder.join("memory.max").exists() {
+    } else if v2.exists() && dir.join("memory.max").exists() {
         // In a hybrid setup, the v2 hierarchy holds no containers.
         Some((v2, true))
     } else {
@@ -226,8 +226,8 @@ fn freezer_file(folder: &Path) -> Option<(PathBuf, bool)> {
     }
 }
 
-fn set_frozen(folder: &Path, frozen: bool) -> Result<()> {
-    let Some((file, unified)) = freezer_file(folder) else {
+fn set_frozen(dir: &Path, frozen: bool) -> Result<()> {
+    let Some((file, unified)) = freezer_file(dir) else {
         return Ok(());
     };
     let value = match (unified, frozen) {
@@ -245,23 +245,23 @@ fn set_frozen(folder: &Path, frozen: bool) -> Result<()> {
 /// Freezes or thaws all processes of a pod, and waits up to ten seconds for the change. Falls back
 /// to SIGSTOP and SIGCONT if there is no freezer.
 pub async fn freeze_pod(uid: &str, frozen: bool) -> Result<()> {
-    let folders_of_pod = pod_folders(uid)?;
+    let dirs = pod_dirs(uid)?;
     anyhow::ensure!(
-        !folders_of_pod.is_empty(),
+        !dirs.is_empty(),
         "pod {uid} is not running (it has no cgroup)"
     );
-    for folder in folders_of_pod {
-        if freezer_file(&folder).is_some() {
+    for dir in dirs {
+        if freezer_file(&dir).is_some() {
             let start = Instant::now();
             loop {
-                set_frozen(&folder, frozen)?;
-                if is_settled(&folder, frozen) {
+                set_frozen(&dir, frozen)?;
+                if has_freezer_state(&dir, frozen) {
                     break;
                 }
                 anyhow::ensure!(
                     start.elapsed() < Duration::from_secs(10),
                     "timed out after 10 s waiting for cgroup {} to freeze or thaw",
-                    folder.display()
+                    dir.display()
                 );
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
@@ -271,7 +271,7 @@ pub async fn freeze_pod(uid: &str, frozen: bool) -> Result<()> {
             } else {
                 Signal::SIGCONT
             };
-            for pid in folders(&folder).iter().flat_map(|f| members(f)) {
+            for pid in subtree_dirs(&dir).iter().flat_map(|f| member_pids(f)) {
                 kill(Pid::from_raw(pid), signal)
                     .with_context(|| format!("failed to send {signal} to process {pid}"))?;
             }
@@ -282,18 +282,18 @@ pub async fn freeze_pod(uid: &str, frozen: bool) -> Result<()> {
 
 /// Returns the PIDs of a pod, including its pause container. Empty if the pod is not running.
 pub fn pod_processes(uid: &str) -> Result<BTreeSet<i32>> {
-    let top = pod_folders(uid)?;
-    Ok(top
+    let roots = pod_dirs(uid)?;
+    Ok(roots
         .iter()
-        .flat_map(|f| folders(f))
-        .flat_map(|f| members(&f))
+        .flat_map(|f| subtree_dirs(f))
+        .flat_map(|f| member_pids(&f))
         .collect())
 }
 
-fn is_settled(folder: &Path, frozen: bool) -> bool {
-    let state = fs::read_to_string(folder.join("freezer.state")).unwrap_or_default();
+fn has_freezer_state(dir: &Path, frozen: bool) -> bool {
+    let state = fs::read_to_string(dir.join("freezer.state")).unwrap_or_default();
     if state.is_empty() {
-        let events = fs::read_to_string(folder.join("cgroup.events")).unwrap_or_default();
+        let events = fs::read_to_string(dir.join("cgroup.events")).unwrap_or_default();
         return events.contains("frozen 1") == frozen;
     }
     (state.trim() == "FROZEN") == frozen
@@ -302,17 +302,17 @@ fn is_settled(folder: &Path, frozen: bool) -> bool {
 /// Returns the UIDs of the frozen pods.
 pub fn frozen_pods() -> Result<BTreeSet<String>> {
     let mut uids = BTreeSet::new();
-    for folder in remaining()? {
-        let Some(name) = folder.file_name().and_then(|n| n.to_str()) else {
+    for dir in list_all()? {
+        let Some(name) = dir.file_name().and_then(|n| n.to_str()) else {
             continue;
         };
         let Some(uid) = name.strip_prefix("pod") else {
             continue;
         };
-        let stopped = match freezer_file(&folder) {
-            Some(_) => is_settled(&folder, true),
+        let stopped = match freezer_file(&dir) {
+            Some(_) => has_freezer_state(&dir, true),
             None => {
-                let pids: Vec<_> = folders(&folder).iter().flat_map(|f| members(f)).collect();
+                let pids: Vec<_> = subtree_dirs(&dir).iter().flat_map(|f| member_pids(f)).collect();
                 !pids.is_empty() && pids.iter().all(|p| is_stopped(*p))
             }
         };
@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_of_hierarchies_are_found() {
+    fn parses_v1_and_v2_hierarchies() {
         let text = "cgroup2 /sys/fs/cgroup cgroup2 rw 0 0\nproc /proc proc rw 0 0\n";
         assert_eq!(
             parse_mounts(text),
@@ -349,8 +349,8 @@ mod tests {
                     cgroup /sys/fs/cgroup/memory cgroup rw,memory 0 0\n\
                     cgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0\n\
                     cgroup /elsewhere/cpu cgroup rw,cpu 0 0\n";
-        let found = parse_mounts(text);
-        assert_eq!(found.len(), 2);
-        assert!(!found[0].unified && found[1].unified);
+        let mounts = parse_mounts(text);
+        assert_eq!(mounts.len(), 2);
+        assert!(!mounts[0].unified && mounts[1].unified);
     }
 }

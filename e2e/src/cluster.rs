@@ -5,16 +5,16 @@
 
 use crate::addons;
 use crate::cgroups;
-use crate::control::{self, Place};
+use crate::control::{self, ControlPlaneConfig};
 use crate::daemon;
 use crate::faults::{Faults, RELAY};
 use crate::images;
-use crate::layout::{Layout, cache, temporary_name, write_atomically};
+use crate::layout::{Layout, cache_dir, temporary_path, write_atomically};
 use crate::leftovers;
 use crate::names;
 use crate::net;
 use crate::node;
-use crate::run::{say, step, until};
+use crate::run::{print_status, step, wait_until};
 use crate::seed;
 use crate::tools::{self, COREDNS, ETCD, HELM, KUBERNETES};
 use crate::topology::{Node, Shape};
@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 
 /// The state of the host before `up`, which `down` restores.
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Before {
+struct HostSnapshot {
     /// Kernel boot ID at the time of the snapshot.
     boot: String,
     /// Original values of the sysctls that kubelets change.
@@ -40,7 +40,7 @@ struct Before {
 }
 
 /// The sysctls that a kubelet changes.
-const SYSCTLS: [&str; 6] = [
+const KUBELET_SYSCTLS: [&str; 6] = [
     "vm/overcommit_memory",
     "vm/panic_on_oom",
     "kernel/panic",
@@ -49,16 +49,16 @@ const SYSCTLS: [&str; 6] = [
     "kernel/keys/root_maxbytes",
 ];
 
-impl Before {
-    fn look() -> Result<Self> {
+impl HostSnapshot {
+    fn capture() -> Result<Self> {
         let read = |key: &&str| {
             let value = fs::read_to_string(format!("/proc/sys/{key}")).ok()?;
             Some(((*key).to_owned(), value.trim().to_owned()))
         };
         Ok(Self {
             boot: daemon::boot_id()?,
-            sysctls: SYSCTLS.iter().filter_map(read).collect(),
-            absent: leftovers::SHARED_FOLDERS
+            sysctls: KUBELET_SYSCTLS.iter().filter_map(read).collect(),
+            absent: leftovers::SHARED_DIRS
                 .iter()
                 .map(PathBuf::from)
                 .filter(|p| !p.exists())
@@ -66,8 +66,8 @@ impl Before {
         })
     }
 
-    fn read(layout: &Layout) -> Option<Self> {
-        serde_json::from_slice(&fs::read(layout.restore()).ok()?).ok()
+    fn load(layout: &Layout) -> Option<Self> {
+        serde_json::from_slice(&fs::read(layout.restore_file()).ok()?).ok()
     }
 }
 
@@ -76,7 +76,7 @@ fn preflight() -> Result<()> {
         nix::unistd::Uid::effective().is_root(),
         "the test bed must run as root"
     );
-    let needed = [
+    let required = [
         "containerd",
         "containerd-shim-runc-v2",
         "ctr",
@@ -90,7 +90,7 @@ fn preflight() -> Result<()> {
         "gcc",
     ];
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let missing: Vec<_> = needed
+    let missing: Vec<_> = required
         .into_iter()
         .filter(|p| !std::env::split_paths(&path).any(|dir| dir.join(p).exists()))
         .collect();
@@ -106,9 +106,9 @@ fn preflight() -> Result<()> {
     Ok(())
 }
 
-async fn exclusive() -> Result<Flock<fs::File>> {
+async fn lock_testbed() -> Result<Flock<fs::File>> {
     tools::lock(
-        &cache()?.join("testbed.lock"),
+        &cache_dir()?.join("testbed.lock"),
         "another 'testbed up' or 'down'",
     )
     .await
@@ -117,44 +117,44 @@ async fn exclusive() -> Result<Flock<fs::File>> {
 /// Copies the `testbed` binary into the state directory, so that a rebuild does not affect the
 /// daemons that run it. If the binary has changed, those daemons are stopped so that `up` restarts
 /// them.
-async fn install_program(layout: &Layout) -> Result<()> {
-    let program = find_program()?;
+async fn install_binary(layout: &Layout) -> Result<()> {
+    let binary = find_binary()?;
     let meta =
-        fs::metadata(&program).with_context(|| format!("failed to stat {}", program.display()))?;
-    let stamp = format!("{} {} {}", meta.ino(), meta.mtime(), meta.len());
-    let stamp_file = layout.root().join("testbed.stamp");
-    if fs::read_to_string(&stamp_file).is_ok_and(|s| s == stamp) && layout.program().exists() {
+        fs::metadata(&binary).with_context(|| format!("failed to stat {}", binary.display()))?;
+    let fingerprint = format!("{} {} {}", meta.ino(), meta.mtime(), meta.len());
+    let fingerprint_file = layout.root().join("testbed.stamp");
+    if fs::read_to_string(&fingerprint_file).is_ok_and(|s| s == fingerprint) && layout.testbed_binary().exists() {
         return Ok(());
     }
-    for layout in clusters(layout) {
+    for layout in cluster_layouts(layout) {
         daemon::stop(&layout, addons::PROVISIONER, Duration::from_secs(2)).await?;
     }
     daemon::stop(layout, RELAY, Duration::from_secs(2)).await?;
-    let temporary = temporary_name(&layout.program());
-    fs::copy(&program, &temporary)
-        .and_then(|_| fs::rename(&temporary, layout.program()))
-        .with_context(|| format!("failed to copy {}", program.display()))?;
-    write_atomically(&stamp_file, stamp.as_bytes())
+    let temporary = temporary_path(&layout.testbed_binary());
+    fs::copy(&binary, &temporary)
+        .and_then(|_| fs::rename(&temporary, layout.testbed_binary()))
+        .with_context(|| format!("failed to copy {}", binary.display()))?;
+    write_atomically(&fingerprint_file, fingerprint.as_bytes())
 }
 
 /// Returns the path of the `testbed` binary: the current executable or, in a test, the binary built
 /// next to it.
-fn find_program() -> Result<PathBuf> {
-    let me = std::env::current_exe()
+fn find_binary() -> Result<PathBuf> {
+    let current_exe = std::env::current_exe()
         .context("failed to determine the path of the current executable")?;
-    if me.file_name().is_some_and(|n| n == "testbed") {
-        return Ok(me);
+    if current_exe.file_name().is_some_and(|n| n == "testbed") {
+        return Ok(current_exe);
     }
-    let beside = me
+    let sibling = current_exe
         .ancestors()
         .skip(1)
         .take(2)
         .map(|dir| dir.join("testbed"))
         .find(|p| p.is_file());
-    beside.with_context(|| {
+    sibling.with_context(|| {
         format!(
             "no 'testbed' binary found next to {}; run scripts/cargo build",
-            me.display()
+            current_exe.display()
         )
     })
 }
@@ -162,9 +162,9 @@ fn find_program() -> Result<PathBuf> {
 /// Downloads or builds the binaries and images that are not cached yet. Errors name the build's log
 /// file.
 pub async fn prepare() -> Result<images::Archives> {
-    let programs = tools::ensure(&[KUBERNETES, ETCD, COREDNS, HELM]);
+    let binaries = tools::ensure(&[KUBERNETES, ETCD, COREDNS, HELM]);
     // Building images mostly waits for packages and disk I/O, so it runs concurrently.
-    tokio::try_join!(programs, images::ensure_packaged())?;
+    tokio::try_join!(binaries, images::ensure_debian_images())?;
     step("binaries and images prepared", images::ensure_all()).await
 }
 
@@ -173,40 +173,40 @@ pub async fn prepare() -> Result<images::Archives> {
 pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     let start = Instant::now();
     preflight()?;
-    let _lock = exclusive().await?;
+    let _lock = lock_testbed().await?;
     let archives = prepare().await?;
 
-    let half_finished = layout.root().exists() && !layout.complete().exists();
-    let restarted =
-        Before::read(layout).is_some_and(|b| daemon::boot_id().is_ok_and(|now| now != b.boot));
-    if half_finished || restarted {
-        let why = if restarted {
+    let interrupted = layout.root().exists() && !layout.completion_marker().exists();
+    let rebooted =
+        HostSnapshot::load(layout).is_some_and(|b| daemon::boot_id().is_ok_and(|now| now != b.boot));
+    if interrupted || rebooted {
+        let origin = if rebooted {
             "from before the last reboot"
         } else {
             "from an interrupted 'testbed up'"
         };
-        say("...", &format!("removing leftovers {why}"), None);
-        clear(layout).await?;
+        print_status("...", &format!("removing leftovers {origin}"), None);
+        tear_down(layout).await?;
     }
     ensure!(
-        !layout.complete().exists() || shape_of(layout) == shape,
+        !layout.completion_marker().exists() || current_shape(layout) == shape,
         "a test bed with a different shape is running; run 'testbed down' first"
     );
     fs::create_dir_all(layout.root())
         .with_context(|| format!("failed to create {}", layout.root().display()))?;
-    if Before::read(layout).is_none() {
+    if HostSnapshot::load(layout).is_none() {
         write_atomically(
-            &layout.restore(),
-            serde_json::to_string_pretty(&Before::look()?)?.as_bytes(),
+            &layout.restore_file(),
+            serde_json::to_string_pretty(&HostSnapshot::capture()?)?.as_bytes(),
         )?;
     }
-    install_program(layout).await?;
+    install_binary(layout).await?;
     let seed = step(
         "images unpacked (once for all nodes)",
         seed::ensure(layout, &archives),
     )
     .await?;
-    write_atomically(&layout.shape(), &serde_json::to_vec(&shape)?)?;
+    write_atomically(&layout.shape_file(), &serde_json::to_vec(&shape)?)?;
     step(
         "network created (router, control planes, six nodes)",
         net::up(shape),
@@ -215,7 +215,7 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     if shape != Shape::One {
         names::start(layout).await?;
     }
-    let clusters = clusters(layout);
+    let clusters = cluster_layouts(layout);
     for layout in &clusters {
         let pki = control::pki(layout);
         pki.ensure()?;
@@ -226,32 +226,32 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     }
     step(
         "etcd and API server ready",
-        each(&clusters, async |layout: &Layout| {
-            let (pki, place) = (control::pki(layout), Place::of(layout.cluster()));
-            control::start_storage(layout, &pki, &place).await?;
+        for_each_cluster(&clusters, async |layout: &Layout| {
+            let (pki, config) = (control::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+            control::start_etcd_and_api_server(layout, &pki, &config).await?;
             let client = control::client(&layout.kubeconfig()).await?;
-            control::ready(layout, &client).await
+            control::wait_for_api_server(layout, &client).await
         }),
     )
     .await?;
     step(
         "controller manager, scheduler, six nodes started",
-        each(&clusters, async |layout: &Layout| {
-            let (pki, place) = (control::pki(layout), Place::of(layout.cluster()));
-            control::start_controllers(layout, &pki, &place).await?;
+        for_each_cluster(&clusters, async |layout: &Layout| {
+            let (pki, config) = (control::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+            control::start_controllers(layout, &pki, &config).await?;
             stream::iter(layout.cluster().nodes())
                 .map(|n| node::start(layout, &pki, n, &seed))
                 .buffer_unordered(3)
                 .try_collect::<Vec<()>>()
                 .await?;
-            control::start_proxy(layout, &pki, &place).await
+            control::start_proxy(layout, &pki, &config).await
         }),
     )
     .await?;
-    let (wait, every) = (Duration::from_secs(90), Duration::from_millis(200));
+    let (timeout, interval) = (Duration::from_secs(90), Duration::from_millis(200));
     step(
         "nodes registered and labeled",
-        each(&clusters, async |layout: &Layout| {
+        for_each_cluster(&clusters, async |layout: &Layout| {
             let client = control::client(&layout.kubeconfig()).await?;
             let pki = control::pki(layout);
             let registered = || async {
@@ -260,7 +260,7 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
                 }
                 addons::label_nodes(&client, layout.cluster()).await
             };
-            until("waiting for all nodes", wait, every, registered).await?;
+            wait_until("waiting for all nodes", timeout, interval, registered).await?;
             addons::apply(layout).await?;
             addons::start_provisioner(layout).await
         }),
@@ -268,8 +268,8 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     .await?;
     step("images loaded on the nodes", async {
         // A node created before an image existed did not get that image from the seed.
-        for archive in archives.all() {
-            load(layout, archive).await?;
+        for archive in archives.paths() {
+            load_image(layout, archive).await?;
         }
         Ok(())
     })
@@ -279,21 +279,21 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     let faults = Faults::read(layout)?;
     faults.apply(layout).await?;
     if faults.nodes.is_empty() && faults.regions.is_empty() {
-        whole(&clusters).await?;
+        wait_for_nodes_and_dns(&clusters).await?;
     } else {
-        say(
+        print_status(
             "note",
             "network partitions are active, so some nodes may not be ready (run 'testbed heal' to remove them)",
             None,
         );
     }
     link_tools(layout)?;
-    write_atomically(&layout.complete(), b"")?;
+    write_atomically(&layout.completion_marker(), b"")?;
     let kubeconfigs = clusters
         .iter()
         .map(|l| l.kubeconfig().display().to_string());
     let kubeconfigs: Vec<String> = kubeconfigs.collect();
-    say(
+    print_status(
         "ok",
         &format!(
             "the test bed is up: export KUBECONFIG={}",
@@ -306,54 +306,54 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
 
 /// Returns how the running test bed divides its regions into clusters.
 #[must_use]
-pub fn shape_of(layout: &Layout) -> Shape {
-    let text = fs::read(layout.shape()).ok();
+pub fn current_shape(layout: &Layout) -> Shape {
+    let text = fs::read(layout.shape_file()).ok();
     text.and_then(|text| serde_json::from_slice(&text).ok())
         .unwrap_or_default()
 }
 
 /// Returns the state directory layout of each Kubernetes cluster.
 #[must_use]
-pub fn clusters(layout: &Layout) -> Vec<Layout> {
-    let all = shape_of(layout).clusters().into_iter();
-    all.map(|cluster| layout.of(cluster)).collect()
+pub fn cluster_layouts(layout: &Layout) -> Vec<Layout> {
+    let clusters = current_shape(layout).clusters().into_iter();
+    clusters.map(|cluster| layout.for_cluster(cluster)).collect()
 }
 
 /// Returns the layout of the cluster that contains `node`.
-pub fn of_node(layout: &Layout, node: &Node) -> Result<Layout> {
-    let mut all = clusters(layout).into_iter();
-    let its = all.find(|layout| layout.cluster().nodes().any(|n| n.name == node.name));
-    its.with_context(|| format!("node {} does not belong to any cluster", node.name))
+pub fn layout_for_node(layout: &Layout, node: &Node) -> Result<Layout> {
+    let mut layouts = cluster_layouts(layout).into_iter();
+    let found = layouts.find(|layout| layout.cluster().nodes().any(|n| n.name == node.name));
+    found.with_context(|| format!("node {} does not belong to any cluster", node.name))
 }
 
 /// Runs `action` for all clusters concurrently.
-async fn each(clusters: &[Layout], work: impl AsyncFn(&Layout) -> Result<()>) -> Result<()> {
-    let all = clusters.iter().map(async |layout| {
-        let done = work(layout).await;
-        done.with_context(|| format!("in the cluster for {}", layout.cluster()))
+async fn for_each_cluster(clusters: &[Layout], action: impl AsyncFn(&Layout) -> Result<()>) -> Result<()> {
+    let futures = clusters.iter().map(async |layout| {
+        let result = action(layout).await;
+        result.with_context(|| format!("in the cluster for {}", layout.cluster()))
     });
-    futures::future::try_join_all(all).await.map(drop)
+    futures::future::try_join_all(futures).await.map(drop)
 }
 
 /// Imports an image archive on every node. Returns the number of nodes that did not have the image
 /// yet.
-pub async fn load(layout: &Layout, archive: &Path) -> Result<usize> {
+pub async fn load_image(layout: &Layout, archive: &Path) -> Result<usize> {
     let mut count = 0;
-    for layout in clusters(layout) {
+    for layout in cluster_layouts(layout) {
         count += images::load(&layout, archive, layout.cluster().nodes()).await?;
     }
     Ok(count)
 }
 
 /// Waits until every node is Ready and cluster DNS resolves names.
-async fn whole(clusters: &[Layout]) -> Result<()> {
-    let (wait, every) = (Duration::from_secs(90), Duration::from_millis(200));
+async fn wait_for_nodes_and_dns(clusters: &[Layout]) -> Result<()> {
+    let (timeout, interval) = (Duration::from_secs(90), Duration::from_millis(200));
     let ready = async |layout: &Layout| {
         let client = control::client(&layout.kubeconfig()).await?;
-        until("waiting for all nodes", wait, every, || async {
+        wait_until("waiting for all nodes", timeout, interval, || async {
             let nodes = layout.cluster().nodes();
-            for part in nodes.flat_map(node::daemons) {
-                daemon::check(layout, &part)?;
+            for component in nodes.flat_map(node::daemon_names) {
+                daemon::check_running(layout, &component)?;
             }
             let ready = addons::ready_nodes(&client).await?;
             ensure!(
@@ -365,12 +365,12 @@ async fn whole(clusters: &[Layout]) -> Result<()> {
         })
         .await
     };
-    step("six nodes ready", each(clusters, ready)).await?;
-    let answers = async |layout: &Layout| {
+    step("six nodes ready", for_each_cluster(clusters, ready)).await?;
+    let dns_is_ready = async |layout: &Layout| {
         let client = control::client(&layout.kubeconfig()).await?;
-        addons::dns_ready(&client, layout.cluster()).await
+        addons::wait_for_dns(&client, layout.cluster()).await
     };
-    step("cluster DNS ready", each(clusters, answers)).await
+    step("cluster DNS ready", for_each_cluster(clusters, dns_is_ready)).await
 }
 
 /// Creates symlinks to kubectl and helm in the state directory's `bin`.
@@ -397,29 +397,29 @@ pub async fn down(layout: &Layout) -> Result<()> {
         nix::unistd::Uid::effective().is_root(),
         "the test bed must run as root"
     );
-    let _lock = exclusive().await?;
-    let cleared = clear(layout).await;
-    let left = leftovers::list(layout).await?;
-    for what in &left {
-        say("LEFT", what, None);
+    let _lock = lock_testbed().await?;
+    let result = tear_down(layout).await;
+    let remaining = leftovers::list(layout).await?;
+    for resource in &remaining {
+        print_status("LEFT", resource, None);
     }
-    cleared?;
-    if !left.is_empty() {
-        bail!("failed to remove {} test bed resources", left.len());
+    result?;
+    if !remaining.is_empty() {
+        bail!("failed to remove {} test bed resources", remaining.len());
     }
-    say("ok", "the test bed was removed completely", None);
+    print_status("ok", "the test bed was removed completely", None);
     Ok(())
 }
 
-async fn clear(layout: &Layout) -> Result<()> {
+async fn tear_down(layout: &Layout) -> Result<()> {
     // All state is discarded, so no graceful shutdown is needed. Stop the daemons that have a PID
     // file first, then kill the rest of the cgroups: shims, containers, and daemons whose PID file
     // was never written.
     step("processes and cgroups", async {
-        let mut layouts = clusters(layout);
+        let mut layouts = cluster_layouts(layout);
         layouts.push(layout.clone());
         for layout in &layouts {
-            let names = daemon::names(layout);
+            let names = daemon::list_names(layout);
             let stops = names
                 .iter()
                 .map(|name| daemon::stop(layout, name, Duration::ZERO));
@@ -436,11 +436,11 @@ async fn clear(layout: &Layout) -> Result<()> {
         leftovers::remove_shared(layout).await
     })
     .await?;
-    if let Some(before) = Before::read(layout) {
-        for (key, value) in before
+    if let Some(snapshot) = HostSnapshot::load(layout) {
+        for (key, value) in snapshot
             .sysctls
             .iter()
-            .filter(|_| daemon::boot_id().is_ok_and(|b| b == before.boot))
+            .filter(|_| daemon::boot_id().is_ok_and(|b| b == snapshot.boot))
         {
             let path = format!("/proc/sys/{key}");
             if fs::read_to_string(&path).is_ok_and(|v| v.trim() != value) {
@@ -448,8 +448,8 @@ async fn clear(layout: &Layout) -> Result<()> {
                     .with_context(|| format!("failed to restore the kernel setting {key}"))?;
             }
         }
-        for folder in &before.absent {
-            let _ = fs::remove_dir(folder); // succeeds only if it is empty
+        for dir in &snapshot.absent {
+            let _ = fs::remove_dir(dir); // succeeds only if it is empty
         }
     }
     let root = layout.root().to_owned();
@@ -465,9 +465,9 @@ async fn clear(layout: &Layout) -> Result<()> {
 /// Returns whether `up` has completed since the last boot and an API server is running.
 #[must_use]
 pub fn is_up(layout: &Layout) -> bool {
-    layout.complete().exists()
-        && Before::read(layout).is_some_and(|b| daemon::boot_id().is_ok_and(|now| now == b.boot))
-        && clusters(layout)
+    layout.completion_marker().exists()
+        && HostSnapshot::load(layout).is_some_and(|b| daemon::boot_id().is_ok_and(|now| now == b.boot))
+        && cluster_layouts(layout)
             .iter()
-            .any(|layout| daemon::alive(layout, "kube-apiserver"))
+            .any(|layout| daemon::is_running(layout, "kube-apiserver"))
 }

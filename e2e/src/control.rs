@@ -8,7 +8,7 @@ use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::layout::Layout;
 use crate::pki::{FRONT_PROXY, Pki};
-use crate::run::{until, words};
+use crate::run::{wait_until, split_args};
 use crate::tools::{ETCD, KUBERNETES};
 use crate::topology::{API_PORT, Cluster, POD_NET, SERVICE_NET};
 use anyhow::{Context, Result};
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The daemons, in startup order.
-pub const PARTS: [&str; 5] = [
+pub const COMPONENTS: [&str; 5] = [
     "etcd",
     "kube-apiserver",
     "kube-controller-manager",
@@ -38,7 +38,7 @@ pub fn pki(layout: &Layout) -> Pki {
 /// The addresses, ports, network namespace and cgroup of a control plane, either the test bed's or
 /// a standalone one with fake nodes.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct ControlPlaneConfig {
     /// The address that the API server listens on.
     pub bind: String,
     /// The address that the API server advertises to the cluster.
@@ -48,23 +48,23 @@ pub struct Place {
     /// etcd's client and peer ports.
     pub etcd_ports: [u16; 2],
     /// The ports of the controller manager and the scheduler.
-    pub other_ports: [u16; 2],
+    pub controller_ports: [u16; 2],
     /// The network namespace. If unset, the host's is used.
     pub netns: Option<String>,
     /// The test bed cgroup that all components run in, if any.
     pub cgroup: Option<String>,
 }
 
-impl Place {
+impl ControlPlaneConfig {
     /// Returns the configuration for a test bed cluster.
     #[must_use]
-    pub fn of(cluster: Cluster) -> Self {
+    pub fn for_cluster(cluster: Cluster) -> Self {
         Self {
             bind: "0.0.0.0".into(),
             advertise: cluster.control_plane().to_string(),
             port: API_PORT,
             etcd_ports: [2379, 2380],
-            other_ports: [10257, 10259],
+            controller_ports: [10257, 10259],
             netns: Some(cluster.netns()),
             cgroup: Some(cgroups::SYSTEM.into()),
         }
@@ -73,9 +73,9 @@ impl Place {
     /// Returns the definition of a daemon that runs in this control plane's network namespace and
     /// cgroup.
     #[must_use]
-    pub fn daemon(&self, name: &str, program: &Path, arguments: &str) -> Daemon {
-        let mut command = vec![program.display().to_string()];
-        command.extend(words(arguments));
+    pub fn daemon(&self, name: &str, binary: &Path, arguments: &str) -> Daemon {
+        let mut command = vec![binary.display().to_string()];
+        command.extend(split_args(arguments));
         Daemon {
             name: name.into(),
             netns: self.netns.clone(),
@@ -88,34 +88,34 @@ impl Place {
     /// kubelet. The scheduler, for example, exits if its cache is inconsistent with the API server
     /// after an outage.
     #[must_use]
-    pub fn kept(&self, name: &str, program: &Path, arguments: &str) -> Daemon {
+    pub fn supervised_daemon(&self, name: &str, binary: &Path, arguments: &str) -> Daemon {
         // `--pdeathsig` kills the child when the shell exits, even if the shell gets SIGKILL.
-        let again = r#"while :; do setpriv --pdeathsig KILL "$@"; sleep 1; done"#;
-        let mut daemon = self.daemon(name, program, arguments);
-        let shell = ["sh", "-c", again, name].map(str::to_owned);
+        let restart_loop = r#"while :; do setpriv --pdeathsig KILL "$@"; sleep 1; done"#;
+        let mut daemon = self.daemon(name, binary, arguments);
+        let shell = ["sh", "-c", restart_loop, name].map(str::to_owned);
         daemon.command.splice(..0, shell);
         daemon
     }
 }
 
-pub async fn start_storage(layout: &Layout, pki: &Pki, place: &Place) -> Result<()> {
-    let [client, peer] = place.etcd_ports;
-    let (c, p) = (
+pub async fn start_etcd_and_api_server(layout: &Layout, pki: &Pki, control_plane: &ControlPlaneConfig) -> Result<()> {
+    let [client, peer] = control_plane.etcd_ports;
+    let (client_url, peer_url) = (
         format!("http://127.0.0.1:{client}"),
         format!("http://127.0.0.1:{peer}"),
     );
     let data = layout.etcd();
     fs::create_dir_all(&data).with_context(|| format!("failed to create {}", data.display()))?;
-    let etcd = place.daemon(
+    let etcd = control_plane.daemon(
         "etcd",
         &ETCD.path("etcd")?,
         &format!(
-            "--data-dir {} --listen-client-urls {c} --advertise-client-urls {c} --listen-peer-urls {p} \
-             --initial-advertise-peer-urls {p} --initial-cluster default={p} --unsafe-no-fsync --log-level warn",
+            "--data-dir {} --listen-client-urls {client_url} --advertise-client-urls {client_url} --listen-peer-urls {peer_url} \
+             --initial-advertise-peer-urls {peer_url} --initial-cluster default={peer_url} --unsafe-no-fsync --log-level warn",
             data.display()
         ),
     );
-    daemon::ensure(layout, &etcd).await?;
+    daemon::ensure_running(layout, &etcd).await?;
     let (ca, crt, key) = (
         pki.certificate("ca"),
         pki.certificate("apiserver"),
@@ -124,11 +124,11 @@ pub async fn start_storage(layout: &Layout, pki: &Pki, place: &Place) -> Result<
     let audit_policy = layout.root().join("audit-policy.json");
     fs::write(&audit_policy, audit_policy_text())
         .with_context(|| format!("failed to write {}", audit_policy.display()))?;
-    let apiserver = place.daemon(
+    let apiserver = control_plane.daemon(
         "kube-apiserver",
         &KUBERNETES.path("kube-apiserver")?,
         &format!(
-            "--etcd-servers {c} --advertise-address {} --bind-address {} --secure-port {} --client-ca-file {} \
+            "--etcd-servers {client_url} --advertise-address {} --bind-address {} --secure-port {} --client-ca-file {} \
              --tls-cert-file {} --tls-private-key-file {} --kubelet-client-certificate {} --kubelet-client-key {} \
              --kubelet-certificate-authority {} --service-account-key-file {} --service-account-signing-key-file {} \
              --service-account-issuer https://kubernetes.default.svc --service-cluster-ip-range {SERVICE_NET} \
@@ -138,16 +138,16 @@ pub async fn start_storage(layout: &Layout, pki: &Pki, place: &Place) -> Result<
              --requestheader-allowed-names {FRONT_PROXY} --requestheader-username-headers X-Remote-User \
              --requestheader-group-headers X-Remote-Group --requestheader-extra-headers-prefix X-Remote-Extra- \
              --audit-policy-file {} --audit-log-path {} --audit-log-maxsize 500",
-            place.advertise,
-            place.bind,
-            place.port,
+            control_plane.advertise,
+            control_plane.bind,
+            control_plane.port,
             ca.display(),
             crt.display(),
             key.display(),
             pki.certificate("kubelet-client").display(),
             pki.key("kubelet-client").display(),
             ca.display(),
-            pki.service_account_public().display(),
+            pki.service_account_public_key().display(),
             pki.key("service-accounts").display(),
             pki.certificate(FRONT_PROXY).display(),
             pki.key(FRONT_PROXY).display(),
@@ -156,7 +156,7 @@ pub async fn start_storage(layout: &Layout, pki: &Pki, place: &Place) -> Result<
             audit_log(layout).display(),
         ),
     );
-    daemon::ensure(layout, &apiserver).await
+    daemon::ensure_running(layout, &apiserver).await
 }
 
 /// Returns the path of the API server's audit log, which has one JSON object per line.
@@ -179,23 +179,23 @@ fn audit_policy_text() -> String {
 }
 
 /// Starts the controller manager and the scheduler.
-pub async fn start_controllers(layout: &Layout, pki: &Pki, place: &Place) -> Result<()> {
-    let config = |name: &str| {
-        let k = pki.kubeconfig(name).display().to_string();
+pub async fn start_controllers(layout: &Layout, pki: &Pki, control_plane: &ControlPlaneConfig) -> Result<()> {
+    let common_args = |name: &str| {
+        let kubeconfig = pki.kubeconfig(name).display().to_string();
         format!(
-            "--kubeconfig {k} --authentication-kubeconfig {k} --authorization-kubeconfig {k} --leader-elect=false --bind-address 127.0.0.1"
+            "--kubeconfig {kubeconfig} --authentication-kubeconfig {kubeconfig} --authorization-kubeconfig {kubeconfig} --leader-elect=false --bind-address 127.0.0.1"
         )
     };
-    let [manager, scheduler] = place.other_ports;
+    let [manager, scheduler] = control_plane.controller_ports;
     let ca = pki.certificate("ca");
-    let d = place.kept(
+    let controller_manager = control_plane.supervised_daemon(
         "kube-controller-manager",
         &KUBERNETES.path("kube-controller-manager")?,
         &format!(
             "{} --secure-port {manager} --service-account-private-key-file {} --root-ca-file {} \
              --cluster-signing-cert-file {} --cluster-signing-key-file {} --use-service-account-credentials \
              --flex-volume-plugin-dir {} --profiling=false",
-            config("controller-manager"),
+            common_args("controller-manager"),
             pki.key("service-accounts").display(),
             ca.display(),
             ca.display(),
@@ -203,14 +203,14 @@ pub async fn start_controllers(layout: &Layout, pki: &Pki, place: &Place) -> Res
             layout.root().join("volume-plugins").display(),
         ),
     );
-    daemon::ensure(layout, &d).await?;
+    daemon::ensure_running(layout, &controller_manager).await?;
     let arguments = format!(
         "{} --secure-port {scheduler} --profiling=false",
-        config("scheduler")
+        common_args("scheduler")
     );
-    daemon::ensure(
+    daemon::ensure_running(
         layout,
-        &place.kept(
+        &control_plane.supervised_daemon(
             "kube-scheduler",
             &KUBERNETES.path("kube-scheduler")?,
             &arguments,
@@ -232,27 +232,27 @@ pub fn proxy_arguments(pki: &Pki, node: &str) -> String {
 }
 
 /// Starts the control plane's kube-proxy.
-pub async fn start_proxy(layout: &Layout, pki: &Pki, place: &Place) -> Result<()> {
+pub async fn start_proxy(layout: &Layout, pki: &Pki, control_plane: &ControlPlaneConfig) -> Result<()> {
     // kube-proxy waits 30 seconds for a Node with its host name, and the control plane is not a
     // Node. It therefore uses the first node's name, which matters only for Services with a local
     // traffic policy.
     let mut nodes = layout.cluster().nodes();
     let first = nodes.next().context("the cluster has no nodes")?;
     let arguments = proxy_arguments(pki, first.name);
-    daemon::ensure(
+    daemon::ensure_running(
         layout,
-        &place.daemon("kube-proxy", &KUBERNETES.path("kube-proxy")?, &arguments),
+        &control_plane.daemon("kube-proxy", &KUBERNETES.path("kube-proxy")?, &arguments),
     )
     .await
 }
 
 /// Creates a client from a kubeconfig file.
 pub async fn client(kubeconfig: &Path) -> Result<Client> {
-    Client::try_from(config(kubeconfig).await?).context("failed to create a Kubernetes client")
+    Client::try_from(client_config(kubeconfig).await?).context("failed to create a Kubernetes client")
 }
 
 /// Loads a client configuration from a kubeconfig file.
-pub async fn config(kubeconfig: &Path) -> Result<kube::Config> {
+pub async fn client_config(kubeconfig: &Path) -> Result<kube::Config> {
     let file = Kubeconfig::read_from(kubeconfig)
         .with_context(|| format!("failed to read {}", kubeconfig.display()))?;
     let mut config =
@@ -266,10 +266,10 @@ pub async fn config(kubeconfig: &Path) -> Result<kube::Config> {
 
 /// Waits up to a minute until the API server's `/readyz` succeeds, and fails early if the API
 /// server or etcd exits. The error includes the tail of the API server's log.
-pub async fn ready(layout: &Layout, client: &Client) -> Result<()> {
-    let look = || async {
-        for part in ["etcd", "kube-apiserver"] {
-            daemon::check(layout, part)?;
+pub async fn wait_for_api_server(layout: &Layout, client: &Client) -> Result<()> {
+    let check_ready = || async {
+        for component in ["etcd", "kube-apiserver"] {
+            daemon::check_running(layout, component)?;
         }
         let request = http::Request::get("/readyz")
             .body(Vec::new())
@@ -280,12 +280,12 @@ pub async fn ready(layout: &Layout, client: &Client) -> Result<()> {
             .context("failed to query /readyz")?;
         Ok(())
     };
-    let waited = until(
+    let result = wait_until(
         "waiting for the API server",
         Duration::from_secs(60),
         Duration::from_millis(100),
-        look,
+        check_ready,
     )
     .await;
-    waited.with_context(|| daemon::tail(layout, "kube-apiserver"))
+    result.with_context(|| daemon::log_tail(layout, "kube-apiserver"))
 }

@@ -12,19 +12,19 @@ use kube::client::Body;
 use serde_json::{Value, json};
 
 use crate::objects;
-pub use cases::{Asks, Trial, read};
+pub use cases::{Impersonation, AdmissionCase, load_admission_cases};
 
 /// How the API server's response compares with the expectation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    Right,
+pub enum AdmissionOutcome {
+    AsExpected,
     /// The expected rejection or warning did not occur, or had a different message.
     Missed(String),
     /// A request that should be admitted was rejected.
-    FalseAlarm(String),
+    FalsePositive(String),
 }
 
-impl Trial {
+impl AdmissionCase {
     /// Creates a request that is sent as the administrator and expected to be admitted.
     #[must_use]
     pub fn new(name: &str, method: &'static str, path: String, body: Value) -> Self {
@@ -33,47 +33,47 @@ impl Trial {
             method,
             path,
             body,
-            asks: None,
-            refused: None,
-            warned: None,
-            first: true,
+            identity: None,
+            expected_rejection: None,
+            expected_warning: None,
+            is_first_variant: true,
         }
     }
 }
 
 /// Sends a request as a dry run and compares the response with the expectation.
-pub async fn run(client: &Client, trial: &Trial) -> Result<Outcome> {
-    let (code, message, warnings) = send(client, trial, true).await?;
-    Ok(judge(trial, code, &message, &warnings))
+pub async fn run(client: &Client, request_case: &AdmissionCase) -> Result<AdmissionOutcome> {
+    let (code, message, warnings) = send(client, request_case, true).await?;
+    Ok(evaluate(request_case, code, &message, &warnings))
 }
 
 /// Sends a request and returns the status code, the message and the warnings.
-pub async fn send(client: &Client, trial: &Trial, dry: bool) -> Result<(u16, String, String)> {
+pub async fn send(client: &Client, request_case: &AdmissionCase, dry_run: bool) -> Result<(u16, String, String)> {
     let mut query = vec!["fieldManager=corpus"];
-    if dry {
+    if dry_run {
         query.push("dryRun=All");
     }
-    if trial.method != "DELETE" {
+    if request_case.method != "DELETE" {
         query.push("fieldValidation=Strict");
     }
     let mut request = http::Request::builder()
-        .method(trial.method)
-        .uri(format!("{}?{}", trial.path, query.join("&")))
+        .method(request_case.method)
+        .uri(format!("{}?{}", request_case.path, query.join("&")))
         .header(
             "Content-Type",
-            match trial.method {
+            match request_case.method {
                 "PATCH" => "application/merge-patch+json",
                 _ => "application/json",
             },
         );
-    if let Some(asks) = &trial.asks {
-        request = request.header("Impersonate-User", &asks.user);
-        for group in &asks.groups {
+    if let Some(identity) = &request_case.identity {
+        request = request.header("Impersonate-User", &identity.user);
+        for group in &identity.groups {
             request = request.header("Impersonate-Group", group);
         }
     }
-    let body = if trial.body.is_null() {
-        if trial.method == "DELETE" && dry {
+    let body = if request_case.body.is_null() {
+        if request_case.method == "DELETE" && dry_run {
             // A DELETE request takes its options from the body.
             let options = json!({ "apiVersion": "v1", "kind": "DeleteOptions", "dryRun": ["All"] });
             serde_json::to_vec(&options)?
@@ -81,13 +81,13 @@ pub async fn send(client: &Client, trial: &Trial, dry: bool) -> Result<(u16, Str
             Vec::new()
         }
     } else {
-        serde_json::to_vec(&trial.body)?
+        serde_json::to_vec(&request_case.body)?
     };
     let request = request.body(Body::from(body)).context("a request")?;
     let response = client
         .send(request)
         .await
-        .with_context(|| trial.name.clone())?;
+        .with_context(|| request_case.name.clone())?;
     let code = response.status().as_u16();
     let warnings: Vec<String> = response
         .headers()
@@ -95,27 +95,27 @@ pub async fn send(client: &Client, trial: &Trial, dry: bool) -> Result<(u16, Str
         .iter()
         .map(|w| String::from_utf8_lossy(w.as_bytes()).into_owned())
         .collect();
-    let answer = response.into_body().collect_bytes().await?;
-    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
-    let message = answer["message"].as_str().unwrap_or_default().to_owned();
+    let status = response.into_body().collect_bytes().await?;
+    let status: Value = serde_json::from_slice(&status).unwrap_or_default();
+    let message = status["message"].as_str().unwrap_or_default().to_owned();
     Ok((code, message, warnings.join("; ")))
 }
 
-fn judge(trial: &Trial, code: u16, message: &str, warnings: &str) -> Outcome {
+fn evaluate(request_case: &AdmissionCase, code: u16, message: &str, warnings: &str) -> AdmissionOutcome {
     let accepted = (200..300).contains(&code);
-    match &trial.refused {
-        Some(_) if accepted => Outcome::Missed("accepted".to_owned()),
-        Some(words) if !message.contains(words.as_str()) => {
-            Outcome::Missed(format!("refused for another reason ({code}): {message}"))
+    match &request_case.expected_rejection {
+        Some(_) if accepted => AdmissionOutcome::Missed("accepted".to_owned()),
+        Some(expected) if !message.contains(expected.as_str()) => {
+            AdmissionOutcome::Missed(format!("refused for another reason ({code}): {message}"))
         }
-        Some(_) => Outcome::Right,
-        None if !accepted => Outcome::FalseAlarm(format!("refused ({code}): {message}")),
-        None => match &trial.warned {
+        Some(_) => AdmissionOutcome::AsExpected,
+        None if !accepted => AdmissionOutcome::FalsePositive(format!("refused ({code}): {message}")),
+        None => match &request_case.expected_warning {
             // The Warning header wraps the text in quotes, so match a substring.
-            Some(words) if !warnings.contains(words.as_str()) => {
-                Outcome::Missed(format!("not warned of: {warnings}"))
+            Some(expected) if !warnings.contains(expected.as_str()) => {
+                AdmissionOutcome::Missed(format!("not warned of: {warnings}"))
             }
-            _ => Outcome::Right,
+            _ => AdmissionOutcome::AsExpected,
         },
     }
 }
@@ -125,51 +125,51 @@ mod tests {
     use std::collections::BTreeSet;
     use std::path::Path;
 
-    use super::cases::{Group, case_trials};
+    use super::cases::{CaseFile, expand_case};
     use super::*;
 
-    fn all() -> Vec<Trial> {
-        read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/residency")).unwrap()
+    fn load_corpus() -> Vec<AdmissionCase> {
+        load_admission_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/residency")).unwrap()
     }
 
     /// Enforces the project's coverage target, and catches a file that is no longer loaded.
     #[test]
-    fn there_are_enough_of_both() {
-        let trials = all();
-        let refused = trials.iter().filter(|t| t.refused.is_some()).count();
-        let lawful = trials.len() - refused;
+    fn corpus_has_enough_rejected_and_admitted_requests() {
+        let requests = load_corpus();
+        let rejected = requests.iter().filter(|t| t.expected_rejection.is_some()).count();
+        let admitted = requests.len() - rejected;
         assert!(
-            refused >= 140 && lawful >= 100,
-            "{refused} rejected, {lawful} admitted"
+            rejected >= 140 && admitted >= 100,
+            "{rejected} rejected, {admitted} admitted"
         );
     }
 
     #[test]
-    fn no_case_is_there_twice() {
-        let trials = all();
-        let names: BTreeSet<&String> = trials.iter().map(|t| &t.name).collect();
-        let requests: BTreeSet<String> = trials
+    fn corpus_has_no_duplicates() {
+        let corpus = load_corpus();
+        let names: BTreeSet<&String> = corpus.iter().map(|t| &t.name).collect();
+        let requests: BTreeSet<String> = corpus
             .iter()
-            .map(|t| format!("{} {} {} {:?}", t.method, t.path, t.body, t.asks))
+            .map(|t| format!("{} {} {} {:?}", t.method, t.path, t.body, t.identity))
             .collect();
-        assert_eq!((names.len(), requests.len()), (trials.len(), trials.len()));
+        assert_eq!((names.len(), requests.len()), (corpus.len(), corpus.len()));
     }
 
     /// A message as short as "forbidden" would match any rejection.
     #[test]
-    fn every_refusal_gives_its_reason() {
-        for trial in all() {
-            if let Some(words) = &trial.refused {
-                assert!(words.split(' ').count() >= 3, "{}: {words}", trial.name);
+    fn expected_rejection_messages_are_specific() {
+        for request_case in load_corpus() {
+            if let Some(expected) = &request_case.expected_rejection {
+                assert!(expected.split(' ').count() >= 3, "{}: {expected}", request_case.name);
             }
         }
     }
 
     #[test]
-    fn a_case_says_one_thing_and_leaves_no_gap() {
-        let read = |text: &str| {
-            let group: Group = serde_yaml::from_str(text).unwrap();
-            case_trials(&group, &group.cases[0])
+    fn expands_variables_and_rejects_malformed_cases() {
+        let parse = |text: &str| {
+            let group: CaseFile = serde_yaml::from_str(text).unwrap();
+            expand_case(&group, &group.cases[0])
         };
         let text = "
 channel: c
@@ -181,37 +181,37 @@ cases:
   with: [{NS: a}, {NS: b}]
   refused: pod of $NS
 ";
-        let trials = read(text).unwrap();
-        assert_eq!(trials.len(), 2);
-        assert_eq!(trials[1].path, "/api/v1/namespaces/b/pods");
-        assert_eq!(trials[1].refused.as_deref(), Some("pod of b"));
-        assert!(read(&text.replace("[{NS: a}, {NS: b}]", "[]")).is_err());
-        assert!(read(&text.replace("create: pod", "delete: /x\n  create: pod")).is_err());
-        assert!(read(&text.replace("create: pod", "create: pods")).is_err());
+        let requests = parse(text).unwrap();
+        assert_eq!(requests.len(), 2);
+        assert_eq!(requests[1].path, "/api/v1/namespaces/b/pods");
+        assert_eq!(requests[1].expected_rejection.as_deref(), Some("pod of b"));
+        assert!(parse(&text.replace("[{NS: a}, {NS: b}]", "[]")).is_err());
+        assert!(parse(&text.replace("create: pod", "delete: /x\n  create: pod")).is_err());
+        assert!(parse(&text.replace("create: pod", "create: pods")).is_err());
     }
 
     #[test]
-    fn the_judge_knows_a_miss_from_a_false_alarm() {
-        let group: Group = serde_yaml::from_str(
+    fn distinguishes_misses_from_false_positives() {
+        let group: CaseFile = serde_yaml::from_str(
             "{channel: c, about: a, cases: [{name: n, delete: /x, refused: not here at all}, {name: m, delete: /y, warned: careful with it}]}",
         )
         .unwrap();
-        let trial = |n: usize| case_trials(&group, &group.cases[n]).unwrap().remove(0);
-        let missed = |o: Outcome| matches!(o, Outcome::Missed(_));
-        assert!(missed(judge(&trial(0), 200, "", "")));
-        assert!(missed(judge(&trial(0), 403, "for another reason", "")));
+        let request_case = |n: usize| expand_case(&group, &group.cases[n]).unwrap().remove(0);
+        let is_missed = |o: AdmissionOutcome| matches!(o, AdmissionOutcome::Missed(_));
+        assert!(is_missed(evaluate(&request_case(0), 200, "", "")));
+        assert!(is_missed(evaluate(&request_case(0), 403, "for another reason", "")));
         assert_eq!(
-            judge(&trial(0), 403, "x is not here at all", ""),
-            Outcome::Right
+            evaluate(&request_case(0), 403, "x is not here at all", ""),
+            AdmissionOutcome::AsExpected
         );
-        assert!(missed(judge(&trial(1), 200, "", "")));
+        assert!(is_missed(evaluate(&request_case(1), 200, "", "")));
         assert_eq!(
-            judge(&trial(1), 200, "", "299 - \"careful with it\""),
-            Outcome::Right
+            evaluate(&request_case(1), 200, "", "299 - \"careful with it\""),
+            AdmissionOutcome::AsExpected
         );
         assert!(matches!(
-            judge(&trial(1), 403, "no", ""),
-            Outcome::FalseAlarm(_)
+            evaluate(&request_case(1), 403, "no", ""),
+            AdmissionOutcome::FalsePositive(_)
         ));
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::cgroups;
 use crate::layout::{Layout, write_atomically};
-use crate::run::Hopeless;
+use crate::run::PermanentError;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -30,7 +30,7 @@ pub struct Daemon {
 
 /// The contents of a daemon's PID file.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]
-pub struct Record {
+pub struct DaemonRecord {
     pub pid: i32,
     /// Start time of the process, in clock ticks since boot.
     pub start: u64,
@@ -41,7 +41,7 @@ pub struct Record {
 
 /// Parses the start time from the contents of `/proc/PID/stat`. Returns `None` for a zombie or dead
 /// process.
-fn start_time(stat: &str) -> Option<u64> {
+fn parse_start_time(stat: &str) -> Option<u64> {
     // The command name in parentheses can contain any character, so count fields from the last
     // parenthesis.
     let mut fields = stat.rsplit_once(") ")?.1.split(' ');
@@ -53,8 +53,8 @@ fn start_time(stat: &str) -> Option<u64> {
 
 /// Returns the start time of a running process, in clock ticks since boot.
 #[must_use]
-pub fn started(pid: i32) -> Option<u64> {
-    start_time(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+pub fn process_start_time(pid: i32) -> Option<u64> {
+    parse_start_time(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
 /// Returns the kernel's ID for the current boot.
@@ -66,30 +66,30 @@ pub fn boot_id() -> Result<String> {
         .to_owned())
 }
 
-impl Record {
+impl DaemonRecord {
     /// Returns whether the recorded process is still running.
     #[must_use]
-    pub fn alive(&self) -> bool {
-        boot_id().is_ok_and(|b| b == self.boot) && started(self.pid) == Some(self.start)
+    pub fn is_alive(&self) -> bool {
+        boot_id().is_ok_and(|b| b == self.boot) && process_start_time(self.pid) == Some(self.start)
     }
 
     /// Sends SIGTERM, and SIGKILL after `grace_period`. Does nothing if the process has already
     /// exited, and fails if it survives both signals.
-    pub async fn stop(&self, patience: Duration) -> Result<()> {
-        for (signal, patience) in [
-            (Signal::SIGTERM, patience),
+    pub async fn stop(&self, grace_period: Duration) -> Result<()> {
+        for (signal, grace_period) in [
+            (Signal::SIGTERM, grace_period),
             (Signal::SIGKILL, Duration::from_secs(5)),
         ] {
-            if !self.alive() {
+            if !self.is_alive() {
                 return Ok(());
             }
             let _ = kill(Pid::from_raw(self.pid), signal);
             let start = Instant::now();
-            while self.alive() && start.elapsed() < patience {
+            while self.is_alive() && start.elapsed() < grace_period {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
-        if self.alive() {
+        if self.is_alive() {
             bail!(
                 "failed to terminate process {} ({})",
                 self.pid,
@@ -111,18 +111,18 @@ pub fn log_path(layout: &Layout, name: &str) -> PathBuf {
 
 /// Reads a daemon's PID file. The process may have exited since.
 #[must_use]
-pub fn record(layout: &Layout, name: &str) -> Option<Record> {
+pub fn read_record(layout: &Layout, name: &str) -> Option<DaemonRecord> {
     serde_json::from_slice(&fs::read(record_path(layout, name)).ok()?).ok()
 }
 
 #[must_use]
-pub fn alive(layout: &Layout, name: &str) -> bool {
-    record(layout, name).is_some_and(|r| r.alive())
+pub fn is_running(layout: &Layout, name: &str) -> bool {
+    read_record(layout, name).is_some_and(|r| r.is_alive())
 }
 
 /// Returns the sorted names of all daemons that have a PID file.
 #[must_use]
-pub fn names(layout: &Layout) -> Vec<String> {
+pub fn list_names(layout: &Layout) -> Vec<String> {
     let Ok(entries) = fs::read_dir(layout.pids()) else {
         return Vec::new();
     };
@@ -141,15 +141,15 @@ pub fn names(layout: &Layout) -> Vec<String> {
 
 /// Starts a daemon unless it is already running with the same command. A daemon with the same name
 /// but another command is stopped first.
-pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
+pub async fn ensure_running(layout: &Layout, daemon: &Daemon) -> Result<()> {
     let mut command = Vec::new();
     if let Some(ns) = &daemon.netns {
         // `ip netns exec` would mount its own /sys, which hides the cgroups.
         command.extend(["nsenter".to_owned(), format!("--net=/run/netns/{ns}")]);
     }
     command.extend(daemon.command.iter().cloned());
-    if let Some(old) = record(layout, &daemon.name) {
-        if old.alive() && old.command == command {
+    if let Some(old) = read_record(layout, &daemon.name) {
+        if old.is_alive() && old.command == command {
             return Ok(());
         }
         old.stop(Duration::from_secs(10)).await?;
@@ -168,22 +168,22 @@ pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
 
     // The shell joins the cgroups before it execs the daemon, so that no child of the daemon can
     // start outside them.
-    let mut join = String::new();
+    let mut join_cgroups = String::new();
     if let Some(group) = &daemon.cgroup {
         cgroups::create(group)?;
-        for file in cgroups::procs(group)? {
-            join.push_str(&format!("echo $$ >'{}' || exit 125; ", file.display()));
+        for file in cgroups::procs_files(group)? {
+            join_cgroups.push_str(&format!("echo $$ >'{}' || exit 125; ", file.display()));
         }
     }
     // Close inherited file descriptors. Otherwise the daemon would hold the caller's locks for its
     // whole lifetime.
-    let close =
+    let close_fds =
         "for fd in /proc/$$/fd/*; do fd=${fd##*/}; if ((fd > 2)); then exec {fd}>&-; fi; done; ";
     let child = tokio::process::Command::new("setsid")
         .args([
             "bash",
             "-c",
-            &format!("{join}{close}exec \"$@\""),
+            &format!("{join_cgroups}{close_fds}exec \"$@\""),
             "testbed",
         ])
         .args(&command)
@@ -197,14 +197,14 @@ pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
         .id()
         .and_then(|p| i32::try_from(p).ok())
         .context("the started process has no PID")?;
-    let start = started(pid).with_context(|| {
+    let start = process_start_time(pid).with_context(|| {
         format!(
             "{} exited immediately\n{}",
             daemon.name,
-            tail(layout, &daemon.name)
+            log_tail(layout, &daemon.name)
         )
     })?;
-    let record = Record {
+    let record = DaemonRecord {
         pid,
         start,
         boot: boot_id()?,
@@ -217,9 +217,9 @@ pub async fn ensure(layout: &Layout, daemon: &Daemon) -> Result<()> {
 }
 
 /// Stops a daemon and removes its PID file.
-pub async fn stop(layout: &Layout, name: &str, patience: Duration) -> Result<()> {
-    if let Some(r) = record(layout, name) {
-        r.stop(patience).await?;
+pub async fn stop(layout: &Layout, name: &str, grace_period: Duration) -> Result<()> {
+    if let Some(r) = read_record(layout, name) {
+        r.stop(grace_period).await?;
     }
     match fs::remove_file(record_path(layout, name)) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
@@ -230,16 +230,16 @@ pub async fn stop(layout: &Layout, name: &str, patience: Duration) -> Result<()>
 }
 
 /// Fails with a non-retryable error that includes the tail of the log if the daemon is not running.
-pub fn check(layout: &Layout, name: &str) -> Result<()> {
-    if alive(layout, name) {
+pub fn check_running(layout: &Layout, name: &str) -> Result<()> {
+    if is_running(layout, name) {
         return Ok(());
     }
-    Err(Hopeless(format!("{name} has exited; {}", tail(layout, name))).into())
+    Err(PermanentError(format!("{name} has exited; {}", log_tail(layout, name))).into())
 }
 
 /// Returns the path and the last lines of a daemon's log, for error messages.
 #[must_use]
-pub fn tail(layout: &Layout, name: &str) -> String {
+pub fn log_tail(layout: &Layout, name: &str) -> String {
     last_lines(&log_path(layout, name), 12)
 }
 
@@ -250,66 +250,66 @@ pub fn last_lines(path: &Path, count: usize) -> String {
         .map(|b| String::from_utf8_lossy(&b).into_owned())
         .unwrap_or_default();
     let lines: Vec<_> = text.lines().rev().take(count).collect();
-    let shown = lines
+    let quoted = lines
         .into_iter()
         .rev()
         .map(|l| format!("  | {l}\n"))
         .collect::<String>();
-    format!("last lines of {}:\n{shown}", path.display())
+    format!("last lines of {}:\n{quoted}", path.display())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::run::until;
+    use crate::run::wait_until;
     use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 
     #[test]
-    fn start_times_are_read_past_strange_names() {
+    fn parses_start_time_despite_parentheses_in_name() {
         let tail = "S 1 1 1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 8675309 1 2";
-        assert_eq!(start_time(&format!("42 (a ) b) {tail}")), Some(8_675_309));
+        assert_eq!(parse_start_time(&format!("42 (a ) b) {tail}")), Some(8_675_309));
         assert_eq!(
-            start_time(&format!("42 (x) {}", tail.replace('S', "Z"))),
+            parse_start_time(&format!("42 (x) {}", tail.replace('S', "Z"))),
             None
         );
-        assert_eq!(start_time("nonsense"), None);
+        assert_eq!(parse_start_time("nonsense"), None);
     }
 
     #[tokio::test]
-    async fn a_daemon_starts_once_is_known_again_and_ends() {
-        let folder = tempfile::tempdir().unwrap();
-        let layout = Layout::at(folder.path());
+    async fn ensure_running_restarts_only_on_command_change() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::at(dir.path());
         let mut daemon = Daemon {
             name: "sleeper".into(),
             netns: None,
             command: vec!["sleep".into(), "600".into()],
             cgroup: None,
         };
-        ensure(&layout, &daemon).await.unwrap();
-        let first = record(&layout, "sleeper").unwrap();
-        assert!(first.alive());
-        ensure(&layout, &daemon).await.unwrap();
-        assert_eq!(record(&layout, "sleeper").unwrap(), first);
+        ensure_running(&layout, &daemon).await.unwrap();
+        let first = read_record(&layout, "sleeper").unwrap();
+        assert!(first.is_alive());
+        ensure_running(&layout, &daemon).await.unwrap();
+        assert_eq!(read_record(&layout, "sleeper").unwrap(), first);
 
         daemon.command = vec!["sleep".into(), "601".into()];
-        ensure(&layout, &daemon).await.unwrap();
-        assert!(!first.alive());
-        let second = record(&layout, "sleeper").unwrap();
-        assert!(second.alive());
+        ensure_running(&layout, &daemon).await.unwrap();
+        assert!(!first.is_alive());
+        let second = read_record(&layout, "sleeper").unwrap();
+        assert!(second.is_alive());
 
         stop(&layout, "sleeper", Duration::from_secs(2))
             .await
             .unwrap();
-        assert!(!second.alive());
-        assert!(names(&layout).is_empty());
+        assert!(!second.is_alive());
+        assert!(list_names(&layout).is_empty());
     }
 
     #[tokio::test]
-    async fn a_daemon_keeps_nothing_open_of_who_started_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let layout = Layout::at(folder.path());
+    async fn daemon_does_not_inherit_file_descriptors() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::at(dir.path());
         // Clear FD_CLOEXEC, as for a lock that a shell passes to its children.
-        let lock = fs::File::create(folder.path().join("lock")).unwrap();
+        let lock = fs::File::create(dir.path().join("lock")).unwrap();
         fcntl(&lock, FcntlArg::F_SETFD(FdFlag::empty())).unwrap();
         let daemon = Daemon {
             name: "sleeper".into(),
@@ -317,13 +317,13 @@ mod tests {
             command: vec!["sleep".into(), "602".into()],
             cgroup: None,
         };
-        ensure(&layout, &daemon).await.unwrap();
-        let pid = record(&layout, "sleeper").unwrap().pid;
-        let (patience, every) = (Duration::from_secs(10), Duration::from_millis(10));
-        until(
+        ensure_running(&layout, &daemon).await.unwrap();
+        let pid = read_record(&layout, "sleeper").unwrap().pid;
+        let (grace_period, interval) = (Duration::from_secs(10), Duration::from_millis(10));
+        wait_until(
             "waiting for sleep to run with three open files",
-            patience,
-            every,
+            grace_period,
+            interval,
             || async {
                 let name = fs::read_to_string(format!("/proc/{pid}/comm"))?;
                 let open = fs::read_dir(format!("/proc/{pid}/fd"))?.count();
@@ -337,15 +337,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reused_number_is_left_alone() {
-        let me = i32::try_from(std::process::id()).unwrap();
-        let stranger = Record {
-            pid: me,
+    async fn does_not_signal_reused_pid() {
+        let own_pid = i32::try_from(std::process::id()).unwrap();
+        let stale_record = DaemonRecord {
+            pid: own_pid,
             start: 1,
             boot: boot_id().unwrap(),
             command: vec![],
         };
-        assert!(!stranger.alive());
-        stranger.stop(Duration::from_millis(1)).await.unwrap(); // a signal would kill this test
+        assert!(!stale_record.is_alive());
+        stale_record.stop(Duration::from_millis(1)).await.unwrap(); // a signal would kill this test
     }
 }

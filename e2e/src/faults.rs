@@ -8,7 +8,7 @@ use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::layout::{Layout, write_atomically};
 use crate::net;
-use crate::run::{run_with, sh, succeeds, until};
+use crate::run::{run_with_input, run_line, succeeds, wait_until};
 use crate::topology::{Cluster, Node, ROUTER_NS, Region};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
@@ -25,36 +25,36 @@ pub const DELAY_LINK: &str = "dmc-delay";
 pub const RELAY: &str = "relay";
 const TABLE: &str = "domicile_testbed";
 const DELAY_MARK: &str = "0x2e57";
-const DELAY_ROUTES: &str = "101";
+const DELAY_ROUTE_TABLE: &str = "101";
 
 /// The directions in which a partitioned node's packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Cut {
+pub struct Partition {
     /// Drops packets to the node.
     pub inward: bool,
     /// Drops packets from the node.
     pub outward: bool,
 }
 
-impl Cut {
+impl Partition {
     /// Drops packets in both directions.
-    pub const BOTH: Cut = Cut {
+    pub const BOTH: Partition = Partition {
         inward: true,
         outward: true,
     };
     /// Drops only inbound packets.
-    pub const IN: Cut = Cut {
+    pub const IN: Partition = Partition {
         inward: true,
         outward: false,
     };
     /// Drops only outbound packets.
-    pub const OUT: Cut = Cut {
+    pub const OUT: Partition = Partition {
         inward: false,
         outward: true,
     };
 }
 
-impl std::fmt::Display for Cut {
+impl std::fmt::Display for Partition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match (self.inward, self.outward) {
             (true, true) => "in+out",
@@ -69,26 +69,26 @@ impl std::fmt::Display for Cut {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Faults {
     /// Partitioned nodes, by name.
-    pub nodes: BTreeMap<String, Cut>,
+    pub nodes: BTreeMap<String, Partition>,
     /// Partitioned regions, by name.
     pub regions: BTreeSet<String>,
     /// One-way latency in milliseconds, keyed by the two region names in alphabetical order.
     pub latencies: BTreeMap<String, u64>,
 }
 
-fn pair(a: Region, b: Region) -> String {
+fn latency_key(a: Region, b: Region) -> String {
     let (first, second) = if a.name <= b.name { (a, b) } else { (b, a) };
     format!("{first} {second}")
 }
 
-fn set(networks: &[String]) -> String {
+fn nft_set(networks: &[String]) -> String {
     format!("{{ {} }}", networks.join(", "))
 }
 
 impl Faults {
     /// Reads the active faults from the state file.
     pub fn read(layout: &Layout) -> Result<Self> {
-        match fs::read(layout.faults()) {
+        match fs::read(layout.faults_file()) {
             Ok(text) => serde_json::from_slice(&text).context("failed to read the active faults"),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
             Err(e) => Err(e).context("failed to read the active faults"),
@@ -98,7 +98,7 @@ impl Faults {
     /// Returns the one-way latency between two regions.
     #[must_use]
     pub fn latency(&self, from: Region, to: Region) -> Duration {
-        Duration::from_millis(self.latencies.get(&pair(from, to)).copied().unwrap_or(0))
+        Duration::from_millis(self.latencies.get(&latency_key(from, to)).copied().unwrap_or(0))
     }
 
     /// Sets the latency between two different regions. Zero removes it.
@@ -107,9 +107,9 @@ impl Faults {
             bail!("latency requires two different regions, but both are {a}");
         }
         if milliseconds == 0 {
-            self.latencies.remove(&pair(a, b));
+            self.latencies.remove(&latency_key(a, b));
         } else {
-            self.latencies.insert(pair(a, b), milliseconds);
+            self.latencies.insert(latency_key(a, b), milliseconds);
         }
         Ok(())
     }
@@ -118,74 +118,74 @@ impl Faults {
     /// faults.
     #[must_use]
     pub fn rules(&self) -> String {
-        let mut cuts = String::new();
-        for (name, cut) in &self.nodes {
+        let mut drop_rules = String::new();
+        for (name, partition) in &self.nodes {
             let Some(node) = Node::find(name) else {
                 continue;
             };
-            let own = set(&node.networks());
-            if cut.inward {
+            let networks = nft_set(&node.networks());
+            if partition.inward {
                 let _ = writeln!(
-                    cuts,
-                    "    ip daddr {own} counter drop comment \"{name} in\""
+                    drop_rules,
+                    "    ip daddr {networks} counter drop comment \"{name} in\""
                 );
             }
-            if cut.outward {
+            if partition.outward {
                 let _ = writeln!(
-                    cuts,
-                    "    ip saddr {own} counter drop comment \"{name} out\""
+                    drop_rules,
+                    "    ip saddr {networks} counter drop comment \"{name} out\""
                 );
             }
         }
         for region in self.regions.iter().filter_map(|r| Region::find(r)) {
-            let own = set(&region.networks());
+            let networks = nft_set(&region.networks());
             let _ = writeln!(
-                cuts,
-                "    ip saddr {own} ip daddr != {own} counter drop comment \"{region} out\""
+                drop_rules,
+                "    ip saddr {networks} ip daddr != {networks} counter drop comment \"{region} out\""
             );
             let _ = writeln!(
-                cuts,
-                "    ip saddr != {own} ip daddr {own} counter drop comment \"{region} in\""
+                drop_rules,
+                "    ip saddr != {networks} ip daddr {networks} counter drop comment \"{region} in\""
             );
         }
-        let mut delays = String::new();
+        let mut delay_rules = String::new();
         for names in self.latencies.keys() {
             let regions: Vec<_> = names.split(' ').filter_map(Region::find).collect();
             let [a, b] = regions[..] else { continue };
             for (from, to) in [(a, b), (b, a)] {
                 let _ = writeln!(
-                    delays,
+                    delay_rules,
                     "    iifname != \"{DELAY_LINK}\" ip saddr {} ip daddr {} meta mark set {DELAY_MARK} comment \"{from} {to}\"",
-                    set(&from.networks()),
-                    set(&to.networks())
+                    nft_set(&from.networks()),
+                    nft_set(&to.networks())
                 );
             }
         }
         format!(
             "table ip {TABLE} {{}}\ndelete table ip {TABLE}\ntable ip {TABLE} {{\n\
-             \x20 chain cuts {{\n    type filter hook forward priority filter; policy accept;\n{cuts}  }}\n\
-             \x20 chain delays {{\n    type filter hook prerouting priority mangle; policy accept;\n{delays}  }}\n}}\n"
+             \x20 chain cuts {{\n    type filter hook forward priority filter; policy accept;\n{drop_rules}  }}\n\
+             \x20 chain delays {{\n    type filter hook prerouting priority mangle; policy accept;\n{delay_rules}  }}\n}}\n"
         )
     }
 
     /// Replaces the active faults with these, and starts or stops the relay as needed.
     pub async fn apply(&self, layout: &Layout) -> Result<()> {
         // All clusters share one network.
-        let layout = &layout.of(Cluster::WHOLE);
+        let layout = &layout.for_cluster(Cluster::ALL_REGIONS);
         write_atomically(
-            &layout.faults(),
+            &layout.faults_file(),
             serde_json::to_string_pretty(self)?.as_bytes(),
         )?;
         if !self.latencies.is_empty() {
             start_relay(layout).await?;
         }
-        let enter = format!("--net=/run/netns/{ROUTER_NS}");
-        run_with(&["nsenter", &enter, "nft", "-f", "-"], Some(&self.rules()))
+        let netns_arg = format!("--net=/run/netns/{ROUTER_NS}");
+        run_with_input(&["nsenter", &netns_arg, "nft", "-f", "-"], Some(&self.rules()))
             .await
             .context("failed to apply the nftables rules")?;
         if self.latencies.is_empty() {
-            let _ = sh(&format!(
-                "ip -n {ROUTER_NS} rule del fwmark {DELAY_MARK} lookup {DELAY_ROUTES}"
+            let _ = run_line(&format!(
+                "ip -n {ROUTER_NS} rule del fwmark {DELAY_MARK} lookup {DELAY_ROUTE_TABLE}"
             ))
             .await;
             daemon::stop(layout, RELAY, Duration::from_secs(2)).await?;
@@ -195,13 +195,13 @@ impl Faults {
 }
 
 async fn start_relay(layout: &Layout) -> Result<()> {
-    let before = daemon::record(layout, RELAY);
-    let program = layout.program().display().to_string();
+    let previous = daemon::read_record(layout, RELAY);
+    let binary = layout.testbed_binary().display().to_string();
     let relay = Daemon {
         name: RELAY.into(),
         netns: Some(ROUTER_NS.into()),
         command: vec![
-            program,
+            binary,
             "relay".into(),
             "--state".into(),
             layout.root().display().to_string(),
@@ -209,13 +209,13 @@ async fn start_relay(layout: &Layout) -> Result<()> {
         // The relay has its own cgroup, so that busy nodes do not slow down the network.
         cgroup: Some(cgroups::NETWORK.into()),
     };
-    daemon::ensure(layout, &relay).await?;
-    until(
+    daemon::ensure_running(layout, &relay).await?;
+    wait_until(
         "waiting for the latency relay's network interface",
         Duration::from_secs(5),
         Duration::from_millis(20),
         || async {
-            daemon::check(layout, RELAY)?;
+            daemon::check_running(layout, RELAY)?;
             anyhow::ensure!(
                 succeeds(&[
                     "ip",
@@ -227,7 +227,7 @@ async fn start_relay(layout: &Layout) -> Result<()> {
                     "dev",
                     DELAY_LINK,
                     "table",
-                    DELAY_ROUTES
+                    DELAY_ROUTE_TABLE
                 ])
                 .await,
                 "{DELAY_LINK} is not up"
@@ -236,11 +236,11 @@ async fn start_relay(layout: &Layout) -> Result<()> {
         },
     )
     .await?;
-    net::rule(&format!("fwmark {DELAY_MARK}"), DELAY_ROUTES).await?;
-    match (before, daemon::record(layout, RELAY)) {
+    net::ensure_routing_rule(&format!("fwmark {DELAY_MARK}"), DELAY_ROUTE_TABLE).await?;
+    match (previous, daemon::read_record(layout, RELAY)) {
         // A relay that was already running reloads the latencies on SIGHUP.
-        (Some(old), Some(now)) if old == now => {
-            kill(Pid::from_raw(now.pid), Signal::SIGHUP)
+        (Some(old), Some(current)) if old == current => {
+            kill(Pid::from_raw(current.pid), Signal::SIGHUP)
                 .context("failed to send SIGHUP to the latency relay")?;
             Ok(())
         }
@@ -254,51 +254,51 @@ mod tests {
     use crate::topology::REGIONS;
 
     #[test]
-    fn a_cut_covers_the_node_and_its_pods_in_the_asked_directions() {
-        let mut f = Faults::default();
-        f.nodes.insert("w2".into(), Cut::IN);
-        let rules = f.rules();
+    fn node_partition_covers_node_and_pods_per_direction() {
+        let mut faults = Faults::default();
+        faults.nodes.insert("w2".into(), Partition::IN);
+        let rules = faults.rules();
         assert!(
             rules.contains("ip daddr { 198.18.1.2, 198.19.2.0/24 } counter drop"),
             "{rules}"
         );
         assert!(!rules.contains("ip saddr"));
-        f.nodes.insert("w2".into(), Cut::OUT);
-        let rules = f.rules();
+        faults.nodes.insert("w2".into(), Partition::OUT);
+        let rules = faults.rules();
         assert!(rules.contains("ip saddr { 198.18.1.2, 198.19.2.0/24 } counter drop"));
         assert!(!rules.contains("ip daddr"));
     }
 
     #[test]
-    fn a_cut_region_loses_only_what_crosses_its_border() {
-        let mut f = Faults::default();
-        f.regions.insert("us-east".into());
-        let own = "{ 198.18.1.4, 198.19.4.0/24, 198.18.1.5, 198.19.5.0/24, 198.18.0.12, 198.18.130.0/24 }";
-        let rules = f.rules();
+    fn region_partition_drops_only_cross_region_traffic() {
+        let mut faults = Faults::default();
+        faults.regions.insert("us-east".into());
+        let networks = "{ 198.18.1.4, 198.19.4.0/24, 198.18.1.5, 198.19.5.0/24, 198.18.0.12, 198.18.130.0/24 }";
+        let rules = faults.rules();
         assert!(
-            rules.contains(&format!("ip saddr {own} ip daddr != {own} counter drop")),
+            rules.contains(&format!("ip saddr {networks} ip daddr != {networks} counter drop")),
             "{rules}"
         );
-        assert!(rules.contains(&format!("ip saddr != {own} ip daddr {own} counter drop")));
+        assert!(rules.contains(&format!("ip saddr != {networks} ip daddr {networks} counter drop")));
         assert_eq!(rules.matches(" drop ").count(), 2);
     }
 
     #[test]
-    fn a_latency_is_the_same_both_ways_and_zero_removes_it() {
+    fn latency_is_symmetric_and_zero_removes_it() {
         let [west, east, eu] = REGIONS;
-        let mut f = Faults::default();
-        f.set_latency(west, east, 40).unwrap();
-        assert_eq!(f.latency(east, west), Duration::from_millis(40));
-        assert_eq!(f.latency(west, eu), Duration::ZERO);
-        assert_eq!(f.rules().matches("meta mark set").count(), 2);
-        f.set_latency(east, west, 0).unwrap();
-        assert_eq!(f, Faults::default());
-        assert!(!f.rules().contains("mark set"));
-        assert!(f.set_latency(west, west, 5).is_err());
+        let mut faults = Faults::default();
+        faults.set_latency(west, east, 40).unwrap();
+        assert_eq!(faults.latency(east, west), Duration::from_millis(40));
+        assert_eq!(faults.latency(west, eu), Duration::ZERO);
+        assert_eq!(faults.rules().matches("meta mark set").count(), 2);
+        faults.set_latency(east, west, 0).unwrap();
+        assert_eq!(faults, Faults::default());
+        assert!(!faults.rules().contains("mark set"));
+        assert!(faults.set_latency(west, west, 5).is_err());
     }
 
     #[test]
-    fn no_faults_mean_an_empty_table() {
+    fn no_faults_produce_empty_table() {
         let rules = Faults::default().rules();
         assert!(
             rules.starts_with("table ip domicile_testbed {}\ndelete table ip domicile_testbed\n")

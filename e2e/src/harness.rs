@@ -22,30 +22,30 @@ use crate::testbed::TestBed;
 /// us-west and us-east.
 pub const POLICY: &str = "e2e-records";
 /// Timeout for operations that have no more specific one.
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A connection to a test bed on which Domicile and the test residency policy are installed.
 #[derive(Clone, Debug)]
 pub struct Harness {
-    pub bed: TestBed,
+    pub testbed: TestBed,
 }
 
 impl Harness {
     /// Attaches to the running test bed and applies the test residency policy. Fails if Domicile is
     /// not installed.
     pub async fn attach() -> Result<Self> {
-        Self::of(TestBed::attach().await?).await
+        Self::new(TestBed::attach().await?).await
     }
 
     /// Like [`Self::attach`], for the cluster of `region` in a multi-cluster test bed.
-    pub async fn attach_in(region: &str) -> Result<Self> {
-        Self::of(TestBed::attach_in(region).await?).await
+    pub async fn attach_in_region(region: &str) -> Result<Self> {
+        Self::new(TestBed::attach_in_region(region).await?).await
     }
 
-    async fn of(bed: TestBed) -> Result<Self> {
-        let harness = Self { bed };
+    async fn new(testbed: TestBed) -> Result<Self> {
+        let harness = Self { testbed };
         harness
-            .bed
+            .testbed
             .apply(
                 &json!({
                     "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy",
@@ -70,20 +70,20 @@ impl Harness {
     /// Returns a client with cluster administrator permissions.
     #[must_use]
     pub fn client(&self) -> Client {
-        self.bed.client()
+        self.testbed.client()
     }
 
     /// Creates an empty namespace that enforces the `restricted` Pod Security Standard. An existing
     /// namespace of that name is deleted first.
-    pub async fn namespace(&self, name: &str) -> Result<Scope> {
+    pub async fn fresh_namespace(&self, name: &str) -> Result<TestNamespace> {
         self.scope(name).remove().await?;
-        self.keep_namespace(name).await
+        self.ensure_namespace(name).await
     }
 
     /// Returns a handle to a namespace without creating or changing it.
     #[must_use]
-    pub fn scope(&self, name: &str) -> Scope {
-        Scope {
+    pub fn scope(&self, name: &str) -> TestNamespace {
+        TestNamespace {
             harness: self.clone(),
             namespace: name.to_owned(),
         }
@@ -91,24 +91,24 @@ impl Harness {
 
     /// Creates or updates a namespace that enforces the `restricted` Pod Security Standard, keeping
     /// its contents.
-    pub async fn keep_namespace(&self, name: &str) -> Result<Scope> {
+    pub async fn ensure_namespace(&self, name: &str) -> Result<TestNamespace> {
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace",
             "metadata": { "name": name, "labels": { "pod-security.kubernetes.io/enforce": "restricted" } },
         });
-        self.bed.apply(&namespace.to_string()).await?;
+        self.testbed.apply(&namespace.to_string()).await?;
         Ok(self.scope(name))
     }
 
     /// Waits until all terminating namespaces have been deleted.
-    pub async fn until_namespaces_end(&self) -> Result<()> {
+    pub async fn wait_for_terminating_namespaces(&self) -> Result<()> {
         let namespaces: Api<Namespace> = Api::all(self.client());
-        let all = namespaces.list(&ListParams::default()).await?;
-        for ending in all
+        let namespace_list = namespaces.list(&ListParams::default()).await?;
+        for terminating in namespace_list
             .iter()
             .filter(|n| n.metadata.deletion_timestamp.is_some())
         {
-            namespace_gone(namespaces.clone(), &ending.name_any()).await?;
+            wait_for_namespace_deletion(namespaces.clone(), &terminating.name_any()).await?;
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Harness {
 
 /// A write request recorded in the API server's audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Write {
+pub struct AuditedWrite {
     pub user: String,
     /// The API verb, such as `create`, `update`, `patch` or `delete`.
     pub verb: String,
@@ -129,8 +129,8 @@ pub struct Write {
 impl Harness {
     /// Returns the writes that the operator's and the instances' ServiceAccounts have made since
     /// `since`, according to the API server's audit log. Includes writes that changed nothing.
-    pub fn writes(&self, begin: jiff::Timestamp) -> Result<Vec<Write>> {
-        let path = audit_log(self.bed.layout());
+    pub fn writes_since(&self, since: jiff::Timestamp) -> Result<Vec<AuditedWrite>> {
+        let path = audit_log(self.testbed.layout());
         let log = std::fs::read_to_string(&path)
             .with_context(|| format!("failed to read {}", path.display()))?;
         let mut writes = Vec::new();
@@ -147,12 +147,12 @@ impl Harness {
                     .to_owned()
             };
             let user = text("/user/username");
-            let ours = user.starts_with("system:serviceaccount:domicile-system:")
+            let is_domicile = user.starts_with("system:serviceaccount:domicile-system:")
                 || (user.starts_with("system:serviceaccount:") && user.ends_with("-instance"));
-            let at: jiff::Timestamp = text("/requestReceivedTimestamp").parse()?;
-            if ours && at >= begin {
+            let received_at: jiff::Timestamp = text("/requestReceivedTimestamp").parse()?;
+            if is_domicile && received_at >= since {
                 let (resource, object) = (text("/objectRef/resource"), text("/objectRef/name"));
-                writes.push(Write {
+                writes.push(AuditedWrite {
                     user,
                     verb: text("/verb"),
                     resource,
@@ -166,12 +166,12 @@ impl Harness {
 
 /// A handle for test operations in one namespace.
 #[derive(Clone, Debug)]
-pub struct Scope {
+pub struct TestNamespace {
     harness: Harness,
     pub namespace: String,
 }
 
-fn stores() -> ApiResource {
+fn store_resource() -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(
         "domicile.dev",
         "v1alpha1",
@@ -181,14 +181,14 @@ fn stores() -> ApiResource {
 
 /// Returns the `(status, reason, message)` of the object's condition of the given type.
 #[must_use]
-pub fn condition(object: &DynamicObject, kind: &str) -> Option<(String, String, String)> {
+pub fn condition(object: &DynamicObject, condition_type: &str) -> Option<(String, String, String)> {
     let conditions = object.data["status"]["conditions"].as_array()?;
-    let found = conditions.iter().find(|c| c["type"] == kind)?;
-    let text = |key: &str| found[key].as_str().unwrap_or_default().to_owned();
+    let entry = conditions.iter().find(|c| c["type"] == condition_type)?;
+    let text = |key: &str| entry[key].as_str().unwrap_or_default().to_owned();
     Some((text("status"), text("reason"), text("message")))
 }
 
-impl Scope {
+impl TestNamespace {
     /// Returns the API for objects of kind `K` in this namespace.
     #[must_use]
     pub fn api<K>(&self) -> Api<K>
@@ -207,17 +207,17 @@ impl Scope {
     /// Returns the API for this namespace's stores.
     #[must_use]
     pub fn stores(&self) -> Api<DynamicObject> {
-        Api::namespaced_with(self.harness.client(), &self.namespace, &stores())
+        Api::namespaced_with(self.harness.client(), &self.namespace, &store_resource())
     }
 
     /// Returns the manifest of a small store whose volumes are deleted with it. `customize` is
     /// applied last.
     #[must_use]
-    pub fn manifest(
+    pub fn store_manifest(
         &self,
         name: &str,
         placement: &[(&str, i32)],
-        change: impl FnOnce(&mut Value),
+        customize: impl FnOnce(&mut Value),
     ) -> Value {
         let placement: Vec<Value> = placement
             .iter()
@@ -235,14 +235,14 @@ impl Scope {
                 "resources": { "requests": { "cpu": "250m", "memory": "64Mi" } },
             },
         });
-        change(&mut store);
+        customize(&mut store);
         store
     }
 
     /// Applies a manifest with server-side apply.
     pub async fn apply(&self, manifest: &Value) -> Result<()> {
         self.harness
-            .bed
+            .testbed
             .apply(&manifest.to_string())
             .await
             .map(drop)
@@ -250,27 +250,27 @@ impl Scope {
 
     /// Waits until a store satisfies `predicate`. On timeout, the error includes the store's last
     /// status.
-    pub async fn wait(
+    pub async fn wait_for_store(
         &self,
         name: &str,
-        patience: Duration,
-        wanted: impl Fn(&DynamicObject) -> bool,
+        timeout: Duration,
+        predicate: impl Fn(&DynamicObject) -> bool,
     ) -> Result<DynamicObject> {
-        let mut last = None;
-        let found = tokio::time::timeout(
-            patience,
+        let mut last_observed = None;
+        let result = tokio::time::timeout(
+            timeout,
             wait_for(self.stores(), name, |store| {
-                last = Some(store.clone());
-                wanted(store)
+                last_observed = Some(store.clone());
+                predicate(store)
             }),
         )
         .await;
-        match found {
-            Ok(found) => found,
+        match result {
+            Ok(result) => result,
             Err(_) => bail!(
-                "store {}/{name} did not reach the expected state within {patience:?}: {}",
+                "store {}/{name} did not reach the expected state within {timeout:?}: {}",
                 self.namespace,
-                last.map_or_else(
+                last_observed.map_or_else(
                     || "the store does not exist".to_owned(),
                     |s| s.data["status"].to_string()
                 )
@@ -280,37 +280,37 @@ impl Scope {
 
     /// Waits until a store's condition has the given status and reason for the current generation.
     /// An empty `reason` matches any reason.
-    pub async fn wait_condition(
+    pub async fn wait_for_condition(
         &self,
         store: &str,
-        kind: &str,
+        condition_type: &str,
         status: &str,
         reason: &str,
     ) -> Result<DynamicObject> {
-        self.wait(store, PATIENCE, |object| {
-            let current =
+        self.wait_for_store(store, DEFAULT_TIMEOUT, |object| {
+            let is_current =
                 object.data["status"]["observedGeneration"].as_i64() == object.metadata.generation;
-            current
-                && condition(object, kind)
+            is_current
+                && condition(object, condition_type)
                     .is_some_and(|(s, r, _)| s == status && (reason.is_empty() || r == reason))
         })
         .await
     }
 
     /// Waits until a store's `Ready` condition is true.
-    pub async fn wait_ready(&self, store: &str) -> Result<DynamicObject> {
-        self.wait_condition(store, "Ready", "True", "").await
+    pub async fn wait_for_ready(&self, store: &str) -> Result<DynamicObject> {
+        self.wait_for_condition(store, "Ready", "True", "").await
     }
 
     /// Runs a command in a pod and returns its standard output.
     pub async fn exec(&self, pod: &str, command: &[&str]) -> Result<String> {
-        self.harness.bed.exec(&self.namespace, pod, command).await
+        self.harness.testbed.exec(&self.namespace, pod, command).await
     }
 
     /// Returns the name of the primary from the store's status.
     pub async fn primary(&self, store: &str) -> Result<String> {
-        let found = self.stores().get(store).await?;
-        let primary = found.data["status"]["primary"].as_str();
+        let object = self.stores().get(store).await?;
+        let primary = object.data["status"]["primary"].as_str();
         Ok(primary.context("no primary")?.to_owned())
     }
 
@@ -332,7 +332,7 @@ impl Scope {
         ];
         Ok(self
             .harness
-            .bed
+            .testbed
             .exec(&self.namespace, instance, &psql)
             .await?
             .trim()
@@ -341,13 +341,13 @@ impl Scope {
 
     /// Starts a client pod in `region`, with the store's application Secret mounted where the
     /// connection URI expects it.
-    pub async fn client(&self, name: &str, region: &str, store: &str) -> Result<()> {
+    pub async fn start_client(&self, name: &str, region: &str, store: &str) -> Result<()> {
         let secret = format!("{store}-app");
-        self.client_with(name, region, store, &secret).await
+        self.start_client_with_secret(name, region, store, &secret).await
     }
 
     /// Like [`Self::start_client`], with a different connection Secret of the store.
-    pub async fn client_with(
+    pub async fn start_client_with_secret(
         &self,
         name: &str,
         region: &str,
@@ -373,7 +373,7 @@ impl Scope {
         let running = wait_for(self.api::<Pod>(), name, |pod| {
             pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running")
         });
-        tokio::time::timeout(PATIENCE, running)
+        tokio::time::timeout(DEFAULT_TIMEOUT, running)
             .await
             .with_context(|| format!("timed out waiting for client pod {name} to start"))??;
         Ok(())
@@ -391,7 +391,7 @@ impl Scope {
         ];
         Ok(self
             .harness
-            .bed
+            .testbed
             .exec(&self.namespace, client, &psql)
             .await?
             .trim()
@@ -399,33 +399,33 @@ impl Scope {
     }
 
     /// Deletes a pod and waits until a replacement with the same name is ready.
-    pub async fn replace_pod(&self, name: &str, grace: Option<u32>) -> Result<Pod> {
+    pub async fn replace_pod(&self, name: &str, grace_seconds: Option<u32>) -> Result<Pod> {
         let pods = self.api::<Pod>();
-        let old = pods.get(name).await?.uid();
+        let old_uid = pods.get(name).await?.uid();
         let params = DeleteParams {
-            grace_period_seconds: grace,
+            grace_period_seconds: grace_seconds,
             ..DeleteParams::default()
         };
         pods.delete(name, &params).await?;
         tokio::time::timeout(
-            PATIENCE,
+            DEFAULT_TIMEOUT,
             wait_for(pods, name, |pod| {
                 let conditions = pod
                     .status
                     .iter()
                     .flat_map(|s| s.conditions.iter().flatten());
-                pod.uid() != old && { conditions }.any(|c| c.type_ == "Ready" && c.status == "True")
+                pod.uid() != old_uid && { conditions }.any(|c| c.type_ == "Ready" && c.status == "True")
             }),
         )
         .await
         .with_context(|| {
-            format!("pod {name} was not replaced by a ready pod within {PATIENCE:?}")
+            format!("pod {name} was not replaced by a ready pod within {DEFAULT_TIMEOUT:?}")
         })?
     }
 
     /// Returns the sorted names of the objects of kind `K` that are labeled as belonging to
     /// `store`.
-    pub async fn owned<K>(&self, store: &str) -> Result<Vec<String>>
+    pub async fn owned_names<K>(&self, store: &str) -> Result<Vec<String>>
     where
         K: kube::Resource<Scope = kube::core::NamespaceResourceScope>
             + Clone
@@ -433,16 +433,16 @@ impl Scope {
             + serde::de::DeserializeOwned,
         K::DynamicType: Default,
     {
-        let ours = ListParams::default().labels(&format!("domicile.dev/store={store}"));
-        let mut all: Vec<String> = self
+        let selector = ListParams::default().labels(&format!("domicile.dev/store={store}"));
+        let mut names: Vec<String> = self
             .api::<K>()
-            .list(&ours)
+            .list(&selector)
             .await?
             .iter()
             .map(ResourceExt::name_any)
             .collect();
-        all.sort();
-        Ok(all)
+        names.sort();
+        Ok(names)
     }
 
     /// Applies a merge patch to a store.
@@ -460,15 +460,15 @@ impl Scope {
             ..DeleteParams::default()
         };
         self.stores().delete(name, &params).await?;
-        let gone = gone(self.stores(), name);
-        tokio::time::timeout(PATIENCE, gone)
+        let deleted = wait_for_deletion(self.stores(), name);
+        tokio::time::timeout(DEFAULT_TIMEOUT, deleted)
             .await
-            .with_context(|| format!("store {name} was not deleted within {PATIENCE:?}"))?
+            .with_context(|| format!("store {name} was not deleted within {DEFAULT_TIMEOUT:?}"))?
     }
 
     /// Starts deleting the namespace without waiting. [`Harness::wait_for_terminating_namespaces`]
     /// later checks that the deletion completes.
-    pub async fn leave(&self) -> Result<()> {
+    pub async fn remove_in_background(&self) -> Result<()> {
         let namespaces: Api<Namespace> = Api::all(self.harness.client());
         namespaces
             .delete(&self.namespace, &DeleteParams::default())
@@ -482,19 +482,19 @@ impl Scope {
         if namespaces.get_opt(&self.namespace).await?.is_none() {
             return Ok(());
         }
-        self.leave().await?;
-        namespace_gone(namespaces, &self.namespace).await
+        self.remove_in_background().await?;
+        wait_for_namespace_deletion(namespaces, &self.namespace).await
     }
 }
 
-async fn namespace_gone(namespaces: Api<Namespace>, name: &str) -> Result<()> {
-    tokio::time::timeout(PATIENCE, gone(namespaces, name))
+async fn wait_for_namespace_deletion(namespaces: Api<Namespace>, name: &str) -> Result<()> {
+    tokio::time::timeout(DEFAULT_TIMEOUT, wait_for_deletion(namespaces, name))
         .await
-        .with_context(|| format!("namespace {name} was not deleted within {PATIENCE:?}"))?
+        .with_context(|| format!("namespace {name} was not deleted within {DEFAULT_TIMEOUT:?}"))?
 }
 
 /// Watches an object until it satisfies `predicate`. Has no timeout, and retries watch errors.
-pub async fn wait_for<K>(api: Api<K>, name: &str, mut wanted: impl FnMut(&K) -> bool) -> Result<K>
+pub async fn wait_for<K>(api: Api<K>, name: &str, mut predicate: impl FnMut(&K) -> bool) -> Result<K>
 where
     K: kube::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
 {
@@ -502,7 +502,7 @@ where
     let mut events = std::pin::pin!(events);
     loop {
         match events.try_next().await {
-            Ok(Some(Some(object))) if wanted(&object) => return Ok(object),
+            Ok(Some(Some(object))) if predicate(&object) => return Ok(object),
             Ok(Some(_)) => {}
             Ok(None) => bail!("the watch of {name} ended"),
             // Some tests make the API server temporarily unavailable.
@@ -512,7 +512,7 @@ where
 }
 
 /// Watches an object until it no longer exists. Has no timeout, and retries watch errors.
-pub async fn gone<K>(api: Api<K>, name: &str) -> Result<()>
+pub async fn wait_for_deletion<K>(api: Api<K>, name: &str) -> Result<()>
 where
     K: kube::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
 {
@@ -541,9 +541,9 @@ pub struct Instance {
 /// Returns a store's `status.instances`, sorted by name. Fails if the list is empty or an entry is
 /// incomplete.
 pub fn instances(store: &DynamicObject) -> Result<Vec<Instance>> {
-    let mut all: Vec<Instance> = serde_json::from_value(store.data["status"]["instances"].clone())
+    let mut entries: Vec<Instance> = serde_json::from_value(store.data["status"]["instances"].clone())
         .context("the status lists no instances")?;
-    ensure!(!all.is_empty(), "the status lists no instances");
-    all.sort();
-    Ok(all)
+    ensure!(!entries.is_empty(), "the status lists no instances");
+    entries.sort();
+    Ok(entries)
 }

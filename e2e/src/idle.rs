@@ -8,65 +8,65 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::figures::{Figure, publish};
+use crate::figures::{BenchResult, publish};
 use crate::harness::Harness;
-use crate::processes::{Process, ours};
+use crate::processes::{ProcessUsage, domicile_processes};
 
 /// Time for a new store to finish its initial checkpoints, reports and attestations after it
 /// becomes ready.
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE_TIME: Duration = Duration::from_secs(30);
 
-fn watched() -> Result<BTreeMap<i32, Process>> {
-    let mut all = ours()?;
-    all.retain(|p| ["instance", "watchdog"].contains(&p.command.as_str()));
-    Ok(all.into_iter().map(|p| (p.pid, p)).collect())
+fn manager_processes() -> Result<BTreeMap<i32, ProcessUsage>> {
+    let mut processes = domicile_processes()?;
+    processes.retain(|p| ["instance", "watchdog"].contains(&p.command.as_str()));
+    Ok(processes.into_iter().map(|p| (p.pid, p)).collect())
 }
 
 /// Samples the instance managers and watchdogs of a three-instance store `runs` times, for
 /// `run_duration` each. Fails if one of these processes starts or exits during a run.
-pub async fn bench(runs: usize, each: Duration) -> Result<()> {
+pub async fn bench(runs: usize, run_duration: Duration) -> Result<()> {
     let harness = Harness::attach().await?;
     ensure!(
-        watched()?.is_empty(),
+        manager_processes()?.is_empty(),
         "other stores are running on this machine; remove them first (make down)"
     );
-    let scope = harness.namespace("bench-idle").await?;
+    let scope = harness.fresh_namespace("bench-idle").await?;
     scope
-        .apply(&scope.manifest("idle", &[("us-west", 2), ("us-east", 1)], |_| {}))
+        .apply(&scope.store_manifest("idle", &[("us-west", 2), ("us-east", 1)], |_| {}))
         .await?;
-    scope.wait_ready("idle").await?;
-    tokio::time::sleep(SETTLE).await;
+    scope.wait_for_ready("idle").await?;
+    tokio::time::sleep(SETTLE_TIME).await;
 
     let mut samples: BTreeMap<String, Vec<f64>> = BTreeMap::new();
     for run in 1..=runs {
-        let (before, begin) = (watched()?, Instant::now());
-        tokio::time::sleep(each).await;
-        let (after, took) = (watched()?, begin.elapsed());
+        let (before, start) = (manager_processes()?, Instant::now());
+        tokio::time::sleep(run_duration).await;
+        let (after, elapsed) = (manager_processes()?, start.elapsed());
         ensure!(
             before.keys().eq(after.keys()),
             "run {run}: processes started or exited during the measurement, so the store was not idle"
         );
-        for (pid, now) in &after {
-            let computed = now.computed.saturating_sub(before[pid].computed);
-            let percent = 100.0 * computed.as_secs_f64() / took.as_secs_f64();
-            let mut add = |what: &str, value| {
-                let name = format!("{what}/{}", now.command);
+        for (pid, process) in &after {
+            let cpu_time = process.cpu_time.saturating_sub(before[pid].cpu_time);
+            let percent = 100.0 * cpu_time.as_secs_f64() / elapsed.as_secs_f64();
+            let mut add = |metric: &str, value| {
+                let name = format!("{metric}/{}", process.command);
                 samples.entry(name).or_default().push(value);
             };
             add("processor", percent);
-            add("memory", now.resident);
+            add("memory", process.rss_mib);
         }
         println!("run {run}: {} processes", after.len());
     }
-    let figure = |(name, all): (&String, &Vec<f64>)| {
+    let to_metric = |(name, values): (&String, &Vec<f64>)| {
         let unit = if name.starts_with("memory/") {
             "MiB"
         } else {
             "% of a core"
         };
-        Figure::new(name, unit, all)
+        BenchResult::new(name, unit, values)
     };
-    let figures = samples.iter().map(figure).collect::<Result<Vec<_>>>()?;
-    publish("idle", &figures)?;
+    let metrics = samples.iter().map(to_metric).collect::<Result<Vec<_>>>()?;
+    publish("idle", &metrics)?;
     scope.remove().await
 }

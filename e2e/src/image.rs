@@ -4,7 +4,7 @@
 //! `docker load` and `podman load` all accept it. The output is reproducible: the same input always
 //! gives the same bytes.
 
-use crate::layout::temporary_name;
+use crate::layout::temporary_path;
 use crate::tools::hex;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 /// The runtime configuration of an image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Config {
+pub struct ImageConfig {
     pub entrypoint: Vec<String>,
     /// Default arguments (`Cmd`), which a pod can override.
     pub command: Vec<String>,
@@ -31,7 +31,7 @@ pub struct Config {
 
 /// The name and digest of the image in an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Summary {
+pub struct ImageSummary {
     /// The fully qualified name, such as `docker.io/library/postgres:17`.
     pub name: String,
     /// The manifest digest, as a registry would report it.
@@ -40,15 +40,15 @@ pub struct Summary {
 
 /// An entry of an image layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub enum LayerEntry {
     /// A directory: path and mode.
-    Folder(String, u32),
+    Directory(String, u32),
     /// A file: path, mode and content.
     File(String, u32, Vec<u8>),
     /// A file copied from the host: path, mode and source path.
-    Copy(String, u32, PathBuf),
+    HostFile(String, u32, PathBuf),
     /// A symbolic link: path and target.
-    Link(String, String),
+    Symlink(String, String),
 }
 
 /// Adds the default registry and tag to an image name, as containerd does.
@@ -71,7 +71,7 @@ pub fn full_name(name: &str) -> String {
 }
 
 /// Writes a layer as a tar file. All entries are owned by root and have a zero modification time.
-pub fn write_layer(out: &Path, entries: &[Entry]) -> Result<()> {
+pub fn write_layer(out: &Path, entries: &[LayerEntry]) -> Result<()> {
     let file =
         fs::File::create(out).with_context(|| format!("failed to create {}", out.display()))?;
     let mut tar = tar::Builder::new(std::io::BufWriter::new(file));
@@ -79,25 +79,25 @@ pub fn write_layer(out: &Path, entries: &[Entry]) -> Result<()> {
         let mut header = tar::Header::new_gnu();
         header.set_mtime(0);
         match entry {
-            Entry::Folder(path, mode) => {
+            LayerEntry::Directory(path, mode) => {
                 header.set_entry_type(tar::EntryType::Directory);
                 header.set_mode(*mode);
                 header.set_size(0);
                 tar.append_data(&mut header, format!("{path}/"), std::io::empty())?;
             }
-            Entry::File(path, mode, content) => {
+            LayerEntry::File(path, mode, content) => {
                 header.set_mode(*mode);
                 header.set_size(content.len() as u64);
                 tar.append_data(&mut header, path, content.as_slice())?;
             }
-            Entry::Copy(path, mode, from) => {
-                let source = fs::File::open(from)
-                    .with_context(|| format!("failed to open {}", from.display()))?;
+            LayerEntry::HostFile(path, mode, source_path) => {
+                let source = fs::File::open(source_path)
+                    .with_context(|| format!("failed to open {}", source_path.display()))?;
                 header.set_mode(*mode);
                 header.set_size(source.metadata()?.len());
                 tar.append_data(&mut header, path, source)?;
             }
-            Entry::Link(path, target) => {
+            LayerEntry::Symlink(path, target) => {
                 header.set_entry_type(tar::EntryType::Symlink);
                 header.set_mode(0o777);
                 header.set_size(0);
@@ -113,27 +113,27 @@ pub fn write_layer(out: &Path, entries: &[Entry]) -> Result<()> {
 /// Returns the layer entries for an image with one static binary: the binary, a non-root user,
 /// `/tmp`, and the host's CA certificates if it has any.
 #[must_use]
-pub fn program_layer(program: &Path, path: &str) -> Vec<Entry> {
+pub fn binary_layer(binary: &Path, path: &str) -> Vec<LayerEntry> {
     let mut entries = vec![
-        Entry::Folder("etc".into(), 0o755),
-        Entry::File(
+        LayerEntry::Directory("etc".into(), 0o755),
+        LayerEntry::File(
             "etc/passwd".into(),
             0o644,
             b"root:x:0:0:root:/:/sbin/nologin\nnonroot:x:65532:65532:nonroot:/:/sbin/nologin\n"
                 .to_vec(),
         ),
-        Entry::File(
+        LayerEntry::File(
             "etc/group".into(),
             0o644,
             b"root:x:0:\nnonroot:x:65532:\n".to_vec(),
         ),
-        Entry::Folder("tmp".into(), 0o1777),
+        LayerEntry::Directory("tmp".into(), 0o1777),
     ];
     let certificates = PathBuf::from("/etc/ssl/certs/ca-certificates.crt");
     if certificates.exists() {
-        entries.push(Entry::Folder("etc/ssl".into(), 0o755));
-        entries.push(Entry::Folder("etc/ssl/certs".into(), 0o755));
-        entries.push(Entry::Copy(
+        entries.push(LayerEntry::Directory("etc/ssl".into(), 0o755));
+        entries.push(LayerEntry::Directory("etc/ssl/certs".into(), 0o755));
+        entries.push(LayerEntry::HostFile(
             "etc/ssl/certs/ca-certificates.crt".into(),
             0o644,
             certificates,
@@ -149,13 +149,13 @@ pub fn program_layer(program: &Path, path: &str) -> Vec<Entry> {
     entries.extend(
         parents
             .into_iter()
-            .map(|p| Entry::Folder(p.display().to_string(), 0o755)),
+            .map(|p| LayerEntry::Directory(p.display().to_string(), 0o755)),
     );
-    entries.push(Entry::Copy(path.to_owned(), 0o755, program.to_owned()));
+    entries.push(LayerEntry::HostFile(path.to_owned(), 0o755, binary.to_owned()));
     entries
 }
 
-fn digest_of(path: &Path) -> Result<(String, u64)> {
+fn digest_and_size(path: &Path) -> Result<(String, u64)> {
     let mut file =
         fs::File::open(path).with_context(|| format!("failed to open {}", path.display()))?;
     let (mut hash, mut size, mut buffer) = (Sha256::new(), 0_u64, vec![0; 1 << 20]);
@@ -181,7 +181,7 @@ fn architecture() -> &'static str {
     }
 }
 
-fn config_json(config: &Config, layer: &str) -> Value {
+fn config_json(config: &ImageConfig, layer: &str) -> Value {
     let mut inner = serde_json::Map::new();
     for (key, list) in [
         ("Entrypoint", &config.entrypoint),
@@ -209,9 +209,9 @@ fn config_json(config: &Config, layer: &str) -> Value {
 }
 
 /// Atomically writes the archive of a single-layer image. `layer` is an uncompressed tar file.
-pub fn write(out: &Path, name: &str, layer: &Path, config: &Config) -> Result<Summary> {
+pub fn write(out: &Path, name: &str, layer: &Path, config: &ImageConfig) -> Result<ImageSummary> {
     let name = full_name(name);
-    let (layer_digest, layer_size) = digest_of(layer)?;
+    let (layer_digest, layer_size) = digest_and_size(layer)?;
     let config = serde_json::to_vec(&config_json(config, &layer_digest))?;
     let config_digest = hex(&Sha256::digest(&config));
     let manifest = serde_json::to_vec(&json!({
@@ -239,54 +239,54 @@ pub fn write(out: &Path, name: &str, layer: &Path, config: &Config) -> Result<Su
         }],
     }))?;
     let blob = |digest: &str| format!("blobs/sha256/{digest}");
-    let docker = serde_json::to_vec(&json!([{
+    let docker_manifest = serde_json::to_vec(&json!([{
         "Config": blob(&config_digest), "RepoTags": [name], "Layers": [blob(&layer_digest)],
     }]))?;
 
-    if let Some(folder) = out.parent().filter(|f| !f.as_os_str().is_empty()) {
-        fs::create_dir_all(folder)
-            .with_context(|| format!("failed to create {}", folder.display()))?;
+    if let Some(dir) = out.parent().filter(|f| !f.as_os_str().is_empty()) {
+        fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
     }
-    let temporary = temporary_name(out);
+    let temporary = temporary_path(out);
     write_layer(
         &temporary,
         &[
-            Entry::File("index.json".into(), 0o644, index),
-            Entry::File("manifest.json".into(), 0o644, docker),
-            Entry::File(
+            LayerEntry::File("index.json".into(), 0o644, index),
+            LayerEntry::File("manifest.json".into(), 0o644, docker_manifest),
+            LayerEntry::File(
                 "oci-layout".into(),
                 0o644,
                 br#"{"imageLayoutVersion":"1.0.0"}"#.to_vec(),
             ),
-            Entry::Folder("blobs".into(), 0o755),
-            Entry::Folder("blobs/sha256".into(), 0o755),
-            Entry::File(blob(&config_digest), 0o644, config),
-            Entry::File(blob(&manifest_digest), 0o644, manifest),
-            Entry::Copy(blob(&layer_digest), 0o644, layer.to_owned()),
+            LayerEntry::Directory("blobs".into(), 0o755),
+            LayerEntry::Directory("blobs/sha256".into(), 0o755),
+            LayerEntry::File(blob(&config_digest), 0o644, config),
+            LayerEntry::File(blob(&manifest_digest), 0o644, manifest),
+            LayerEntry::HostFile(blob(&layer_digest), 0o644, layer.to_owned()),
         ],
     )?;
     fs::rename(&temporary, out)
         .with_context(|| format!("failed to move {} into place", out.display()))?;
-    Ok(Summary {
+    Ok(ImageSummary {
         name,
         digest: format!("sha256:{manifest_digest}"),
     })
 }
 
 /// Writes the archive of an image that contains one static binary at `path`.
-pub fn write_program(
+pub fn write_binary_image(
     out: &Path,
     name: &str,
-    program: &Path,
+    binary: &Path,
     path: &str,
-    config: &Config,
-) -> Result<Summary> {
-    if let Some(folder) = out.parent().filter(|f| !f.as_os_str().is_empty()) {
-        fs::create_dir_all(folder)
-            .with_context(|| format!("failed to create {}", folder.display()))?;
+    config: &ImageConfig,
+) -> Result<ImageSummary> {
+    if let Some(dir) = out.parent().filter(|f| !f.as_os_str().is_empty()) {
+        fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
     }
-    let layer = temporary_name(&out.with_extension("layer"));
-    let result = write_layer(&layer, &program_layer(program, path))
+    let layer = temporary_path(&out.with_extension("layer"));
+    let result = write_layer(&layer, &binary_layer(binary, path))
         .and_then(|()| write(out, name, &layer, config));
     let _ = fs::remove_file(&layer);
     result
@@ -294,7 +294,7 @@ pub fn write_program(
 
 /// Returns the name and digest of the image in an archive, or `None` if the archive has no OCI
 /// index that names exactly one image.
-pub fn inspect(archive: &Path) -> Result<Option<Summary>> {
+pub fn inspect(archive: &Path) -> Result<Option<ImageSummary>> {
     let file =
         fs::File::open(archive).with_context(|| format!("failed to open {}", archive.display()))?;
     let mut tar = tar::Archive::new(file);
@@ -313,9 +313,9 @@ pub fn inspect(archive: &Path) -> Result<Option<Summary>> {
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
-        let [only] = manifests else { return Ok(None) };
-        let name = only["annotations"]["io.containerd.image.name"].as_str();
-        return Ok(name.zip(only["digest"].as_str()).map(|(n, d)| Summary {
+        let [manifest] = manifests else { return Ok(None) };
+        let name = manifest["annotations"]["io.containerd.image.name"].as_str();
+        return Ok(name.zip(manifest["digest"].as_str()).map(|(n, d)| ImageSummary {
             name: n.into(),
             digest: d.into(),
         }));
@@ -328,7 +328,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_completed_as_containerd_does() {
+    fn qualifies_names_like_containerd() {
         assert_eq!(full_name("postgres:17"), "docker.io/library/postgres:17");
         assert_eq!(
             full_name("domicile/operator"),
@@ -339,22 +339,22 @@ mod tests {
     }
 
     #[test]
-    fn the_same_input_gives_the_same_bytes_and_digests_fit_their_content() {
-        let folder = tempfile::tempdir().unwrap();
-        let program = folder.path().join("program");
-        fs::write(&program, b"\x7fELF pretend").unwrap();
-        let config = Config {
+    fn archive_is_reproducible_and_digests_match_blobs() {
+        let dir = tempfile::tempdir().unwrap();
+        let binary = dir.path().join("program");
+        fs::write(&binary, b"\x7fELF pretend").unwrap();
+        let config = ImageConfig {
             entrypoint: vec!["/bin/program".into()],
             user: "65532".into(),
-            ..Config::default()
+            ..ImageConfig::default()
         };
-        let (a, b) = (folder.path().join("a.tar"), folder.path().join("b.tar"));
-        let one = write_program(&a, "demo:1", &program, "/bin/program", &config).unwrap();
-        let two = write_program(&b, "demo:1", &program, "/bin/program", &config).unwrap();
+        let (a, b) = (dir.path().join("a.tar"), dir.path().join("b.tar"));
+        let first = write_binary_image(&a, "demo:1", &binary, "/bin/program", &config).unwrap();
+        let second = write_binary_image(&b, "demo:1", &binary, "/bin/program", &config).unwrap();
         assert_eq!(fs::read(&a).unwrap(), fs::read(&b).unwrap());
-        assert_eq!(one, two);
-        assert_eq!(inspect(&a).unwrap(), Some(one.clone()));
-        assert_eq!(one.name, "docker.io/library/demo:1");
+        assert_eq!(first, second);
+        assert_eq!(inspect(&a).unwrap(), Some(first.clone()));
+        assert_eq!(first.name, "docker.io/library/demo:1");
 
         let mut blobs = 0;
         let mut tar = tar::Archive::new(fs::File::open(&a).unwrap());
@@ -370,19 +370,19 @@ mod tests {
         }
         assert_eq!(blobs, 3);
         // No temporary files remain.
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
     }
 
     #[test]
-    fn a_layer_has_folders_before_what_is_in_them() {
-        let entries = program_layer(Path::new("/bin/true"), "/usr/local/bin/domicile");
+    fn layer_lists_directories_before_their_contents() {
+        let entries = binary_layer(Path::new("/bin/true"), "/usr/local/bin/domicile");
         let names: Vec<_> = entries
             .iter()
             .map(|e| match e {
-                Entry::Folder(p, _)
-                | Entry::File(p, _, _)
-                | Entry::Copy(p, _, _)
-                | Entry::Link(p, _) => p.as_str(),
+                LayerEntry::Directory(p, _)
+                | LayerEntry::File(p, _, _)
+                | LayerEntry::HostFile(p, _, _)
+                | LayerEntry::Symlink(p, _) => p.as_str(),
             })
             .collect();
         let tail = &names[names.len() - 4..];

@@ -2,9 +2,9 @@
 //!
 //! All images are built locally, because the test bed has no container registry.
 
-use crate::image::{self, Config, Entry, Summary};
-use crate::layout::{Layout, cache, temporary_name};
-use crate::run::{last_line, run, run_long, succeeds};
+use crate::image::{self, ImageConfig, LayerEntry, ImageSummary};
+use crate::layout::{Layout, cache_dir, temporary_path};
+use crate::run::{last_line, run, run_with_progress, succeeds};
 use crate::tools::{COREDNS, METRICS_SERVER, Tool, build_lock, hex};
 use crate::topology::Node;
 use anyhow::{Context, Result, ensure};
@@ -27,12 +27,12 @@ pub const REDIS: &str = "redis:8";
 /// NATS, used as a target of privacy requests.
 pub const NATS: &str = "nats:2";
 /// OpenSearch, used as a target of privacy requests. This image is large.
-pub const SEARCH: &str = "opensearchproject/opensearch:3.5.0";
+pub const OPENSEARCH: &str = "opensearchproject/opensearch:3.5.0";
 
 const PAUSE_SOURCE: &str = include_str!("../tools/pause/pause.c");
 
 /// The `mmdebstrap` arguments shared by all Debian-based images.
-const DEBIAN_RECIPE: &[&str] = &[
+const MMDEBSTRAP_ARGS: &[&str] = &[
     "--mode=root",
     "--format=tar",
     "--variant=minbase",
@@ -50,7 +50,7 @@ const DEBIAN_RECIPE: &[&str] = &[
 /// The images mirror the official `postgres` image: UID and GID 999, binaries in `PATH`,
 /// libnss-wrapper for other users, and no initialized cluster. The JIT libraries (160 MB) are
 /// omitted, since PostgreSQL runs without them.
-const POSTGRES_RECIPE: &[&str] = &[
+const POSTGRES_MMDEBSTRAP_ARGS: &[&str] = &[
     "--dpkgopt=path-exclude=/usr/lib/llvm*",
     "--dpkgopt=path-exclude=/usr/lib/*/libLLVM*",
     "--dpkgopt=path-exclude=/usr/lib/*/libz3*",
@@ -68,14 +68,14 @@ const POSTGRES_RECIPE: &[&str] = &[
 
 /// Returns the cache path of an archive, keyed by a hash of its build inputs and the CPU
 /// architecture.
-fn hashed(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
+fn archive_path(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part.len().to_le_bytes());
         hash.update(part);
     }
     hash.update(std::env::consts::ARCH);
-    Ok(cache()?
+    Ok(cache_dir()?
         .join("img")
         .join(format!("{name}-{}.tar", &hex(&hash.finalize())[..12])))
 }
@@ -85,44 +85,44 @@ fn hashed(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
 pub struct Archives(Vec<PathBuf>);
 
 impl Archives {
-    pub fn all(&self) -> impl Iterator<Item = &Path> {
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
         self.0.iter().map(PathBuf::as_path)
     }
 }
 
 /// Builds the Debian-based images that are not cached yet.
-pub async fn ensure_packaged() -> Result<Vec<PathBuf>> {
+pub async fn ensure_debian_images() -> Result<Vec<PathBuf>> {
     let _lock = build_lock().await?;
-    packaged().await
+    build_server_images().await
 }
 
 /// Builds PostgreSQL, PgBouncer, Redis and NATS as one layer under four names, so that the layer is
 /// built once and stored once per node.
-async fn packaged() -> Result<Vec<PathBuf>> {
-    let server = |program: &str| Config {
-        command: vec![program.into()],
+async fn build_server_images() -> Result<Vec<PathBuf>> {
+    let server_config = |binary: &str| ImageConfig {
+        command: vec![binary.into()],
         env: vec!["PATH=/usr/sbin:/usr/bin:/bin".into()],
         user: "65534".into(),
-        ..Config::default()
+        ..ImageConfig::default()
     };
     let images = [
-        ("postgres:17", postgres(17)),
-        (REDIS, server("redis-server")),
-        (NATS, server("nats-server")),
-        ("pgbouncer:1", server("pgbouncer")),
+        ("postgres:17", postgres_config(17)),
+        (REDIS, server_config("redis-server")),
+        (NATS, server_config("nats-server")),
+        ("pgbouncer:1", server_config("pgbouncer")),
     ];
     let packages = "--include=pgbouncer,postgresql-17,libnss-wrapper,redis-server,nats-server";
-    debian(&images, &postgres_recipe(packages, "trixie")).await
+    build_debian_images(&images, &postgres_mmdebstrap_args(packages, "trixie")).await
 }
 
 /// Returns the archive of `postgres:15`, the oldest supported version, which also has an older C
 /// library. Builds it on first use.
-pub async fn older_postgres() -> Result<PathBuf> {
+pub async fn ensure_oldest_postgres() -> Result<PathBuf> {
     let _lock = build_lock().await?;
     let packages = "--include=postgresql-15,libnss-wrapper";
-    let recipe = postgres_recipe(packages, "bookworm");
-    let made = debian(&[("postgres:15", postgres(15))], &recipe).await?;
-    made.into_iter()
+    let args = postgres_mmdebstrap_args(packages, "bookworm");
+    let archives = build_debian_images(&[("postgres:15", postgres_config(15))], &args).await?;
+    archives.into_iter()
         .next()
         .context("the build produced no image")
 }
@@ -131,61 +131,61 @@ pub async fn older_postgres() -> Result<PathBuf> {
 /// cache.
 pub async fn ensure_all() -> Result<Archives> {
     let _lock = build_lock().await?;
-    let mut all = vec![pause().await?, busybox().await?, program(&COREDNS, DNS)?];
-    all.extend(packaged().await?);
-    Ok(Archives(all))
+    let mut archives = vec![build_pause().await?, build_busybox().await?, build_tool_image(&COREDNS, DNS)?];
+    archives.extend(build_server_images().await?);
+    Ok(Archives(archives))
 }
 
 /// Builds the metrics server image unless it is cached. Its binary must already be in the cache.
-pub async fn metrics() -> Result<PathBuf> {
+pub async fn ensure_metrics_server() -> Result<PathBuf> {
     let _lock = build_lock().await?;
-    program(&METRICS_SERVER, METRICS)
+    build_tool_image(&METRICS_SERVER, METRICS)
 }
 
-async fn pause() -> Result<PathBuf> {
-    let out = hashed("pause", &[PAUSE_SOURCE.as_bytes()])?;
+async fn build_pause() -> Result<PathBuf> {
+    let out = archive_path("pause", &[PAUSE_SOURCE.as_bytes()])?;
     if !out.exists() {
-        let (source, program) = (
-            temporary_name(&out.with_extension("c")),
-            temporary_name(&out.with_extension("bin")),
+        let (source, binary) = (
+            temporary_path(&out.with_extension("c")),
+            temporary_path(&out.with_extension("bin")),
         );
         fs::create_dir_all(out.parent().unwrap_or(Path::new("/")))?;
         fs::write(&source, PAUSE_SOURCE).context("failed to write pause.c")?;
-        let (from, to) = (source.display().to_string(), program.display().to_string());
+        let (from, to) = (source.display().to_string(), binary.display().to_string());
         run(&["gcc", "-static", "-Os", "-s", "-x", "c", "-o", &to, &from]).await?;
-        let config = Config {
+        let config = ImageConfig {
             entrypoint: vec!["/pause".into()],
             user: "65535".into(),
-            ..Config::default()
+            ..ImageConfig::default()
         };
-        image::write_program(&out, PAUSE, &program, "/pause", &config)?;
+        image::write_binary_image(&out, PAUSE, &binary, "/pause", &config)?;
         let _ = fs::remove_file(source);
-        let _ = fs::remove_file(program);
+        let _ = fs::remove_file(binary);
     }
     Ok(out)
 }
 
-async fn busybox() -> Result<PathBuf> {
-    let program = Path::new("/bin/busybox");
-    let content = fs::read(program)
+async fn build_busybox() -> Result<PathBuf> {
+    let binary = Path::new("/bin/busybox");
+    let content = fs::read(binary)
         .context("failed to read /bin/busybox (run scripts/setup to install it)")?;
-    let out = hashed("busybox", &[&content])?;
+    let out = archive_path("busybox", &[&content])?;
     if !out.exists() {
-        let mut entries = image::program_layer(program, "/bin/busybox");
+        let mut entries = image::binary_layer(binary, "/bin/busybox");
         for applet in run(&["/bin/busybox", "--list"])
             .await?
             .lines()
             .filter(|a| *a != "busybox")
         {
-            entries.push(Entry::Link(format!("bin/{applet}"), "busybox".into()));
+            entries.push(LayerEntry::Symlink(format!("bin/{applet}"), "busybox".into()));
         }
-        let layer = temporary_name(&out.with_extension("layer"));
+        let layer = temporary_path(&out.with_extension("layer"));
         fs::create_dir_all(out.parent().unwrap_or(Path::new("/")))?;
         image::write_layer(&layer, &entries)?;
-        let config = Config {
+        let config = ImageConfig {
             command: vec!["sh".into()],
             env: vec!["PATH=/bin".into()],
-            ..Config::default()
+            ..ImageConfig::default()
         };
         image::write(&out, BUSYBOX, &layer, &config)?;
         let _ = fs::remove_file(layer);
@@ -194,51 +194,51 @@ async fn busybox() -> Result<PathBuf> {
 }
 
 /// Builds an image whose entrypoint is the binary that has the tool's name.
-fn program(tool: &Tool, image: &str) -> Result<PathBuf> {
+fn build_tool_image(tool: &Tool, image: &str) -> Result<PathBuf> {
     let name = tool.name();
-    let out = hashed(name, &[tool.key().as_bytes()])?;
+    let out = archive_path(name, &[tool.cache_key().as_bytes()])?;
     if !out.exists() {
-        let config = Config {
+        let config = ImageConfig {
             entrypoint: vec![format!("/{name}")],
             user: "65532".into(),
-            ..Config::default()
+            ..ImageConfig::default()
         };
-        image::write_program(&out, image, &tool.path(name)?, &format!("/{name}"), &config)?;
+        image::write_binary_image(&out, image, &tool.path(name)?, &format!("/{name}"), &config)?;
     }
     Ok(out)
 }
 
 /// Builds an OpenSearch image on Debian's Java runtime, with OpenSearch at the same path as in the
 /// official image. `conda_env` is a conda-forge environment that contains the `opensearch` package.
-pub async fn search(folder: &Path) -> Result<PathBuf> {
-    let from = folder.join("libexec/opensearch");
-    ensure!(from.exists(), "{} does not exist", from.display());
+pub async fn ensure_opensearch(conda_env: &Path) -> Result<PathBuf> {
+    let source_dir = conda_env.join("libexec/opensearch");
+    ensure!(source_dir.exists(), "{} does not exist", source_dir.display());
     let _lock = build_lock().await?;
-    let config = Config {
+    let config = ImageConfig {
         env: vec![
             "PATH=/usr/bin:/bin".into(),
             "JAVA_HOME=/usr/lib/jvm/default-java".into(),
         ],
         user: "1000".into(),
-        ..Config::default()
+        ..ImageConfig::default()
     };
-    let copy = format!(
+    let copy_hook = format!(
         "--customize-hook=to=\"$1/usr/share/opensearch\"; mkdir -p \"$to\" && cp -a '{}/.' \"$to\" && \
          mkdir -p \"$to/data\" \"$to/plugins\" && chown -R 1000:1000 \"$to\"",
-        from.display()
+        source_dir.display()
     );
     // The Java package creates links in the man page directory, which the image excludes.
-    let manuals = "--essential-hook=mkdir -p \"$1/usr/share/man/man1\"";
-    let recipe = ["--include=default-jre-headless", manuals, &copy, "trixie"];
-    let made = debian(&[(SEARCH, config)], &recipe).await?;
-    made.into_iter()
+    let man_dir_hook = "--essential-hook=mkdir -p \"$1/usr/share/man/man1\"";
+    let args = ["--include=default-jre-headless", man_dir_hook, &copy_hook, "trixie"];
+    let archives = build_debian_images(&[(OPENSEARCH, config)], &args).await?;
+    archives.into_iter()
         .next()
         .context("the build produced no image")
 }
 
 /// Returns the runtime configuration of a PostgreSQL image.
-fn postgres(major: u32) -> Config {
-    Config {
+fn postgres_config(major: u32) -> ImageConfig {
+    ImageConfig {
         command: vec!["postgres".into()],
         env: vec![
             format!(
@@ -249,23 +249,23 @@ fn postgres(major: u32) -> Config {
             "PGDATA=/var/lib/postgresql/data".to_owned(),
         ],
         stop_signal: "SIGINT".into(),
-        ..Config::default()
+        ..ImageConfig::default()
     }
 }
 
-fn postgres_recipe<'a>(packages: &'a str, release: &'a str) -> Vec<&'a str> {
-    [POSTGRES_RECIPE, &[packages, release]].concat()
+fn postgres_mmdebstrap_args<'a>(packages: &'a str, release: &'a str) -> Vec<&'a str> {
+    [POSTGRES_MMDEBSTRAP_ARGS, &[packages, release]].concat()
 }
 
 /// Builds one Debian root file system and writes an archive of it for each of `images`, unless all
 /// are cached.
-async fn debian(images: &[(&str, Config)], own: &[&str]) -> Result<Vec<PathBuf>> {
-    let recipe = [DEBIAN_RECIPE, own].concat();
-    let text = recipe.join("\n");
+async fn build_debian_images(images: &[(&str, ImageConfig)], extra_args: &[&str]) -> Result<Vec<PathBuf>> {
+    let args = [MMDEBSTRAP_ARGS, extra_args].concat();
+    let text = args.join("\n");
     let archives = images.iter().map(|(name, _)| {
         let short = name.split(':').next().unwrap_or(name);
         let short = short.rsplit('/').next().unwrap_or(short);
-        hashed(short, &[text.as_bytes()])
+        archive_path(short, &[text.as_bytes()])
     });
     let archives: Vec<PathBuf> = archives.collect::<Result<_>>()?;
     if archives.iter().all(|a| a.exists()) {
@@ -276,24 +276,24 @@ async fn debian(images: &[(&str, Config)], own: &[&str]) -> Result<Vec<PathBuf>>
         "mmdebstrap is not installed; run scripts/setup"
     );
     let names: Vec<_> = images.iter().map(|(name, _)| *name).collect();
-    let what = format!("building the image {}", names.join(", "));
+    let description = format!("building the image {}", names.join(", "));
     let log = names[0].replace([':', '/'], "-");
-    let log = cache()?.join(format!("log/image-{log}.log"));
-    let root = temporary_name(&archives[0].with_extension("layer.tar"));
-    fs::create_dir_all(root.parent().unwrap_or(Path::new("/")))?;
+    let log = cache_dir()?.join(format!("log/image-{log}.log"));
+    let rootfs = temporary_path(&archives[0].with_extension("layer.tar"));
+    fs::create_dir_all(rootfs.parent().unwrap_or(Path::new("/")))?;
     let mut command = Command::new("mmdebstrap");
     command
-        .args(recipe)
-        .arg(&root)
+        .args(args)
+        .arg(&rootfs)
         .env("LC_ALL", "C.UTF-8")
         .env("DEBIAN_FRONTEND", "noninteractive");
     // Use a fixed timestamp, so that the same packages produce the same image.
     command.env("SOURCE_DATE_EPOCH", "1700000000");
-    run_long(&what, &mut command, &log, last_line).await?;
+    run_with_progress(&description, &mut command, &log, last_line).await?;
     for ((name, config), archive) in images.iter().zip(&archives) {
-        image::write(archive, name, &root, config)?;
+        image::write(archive, name, &rootfs, config)?;
     }
-    let _ = fs::remove_file(root);
+    let _ = fs::remove_file(rootfs);
     Ok(archives)
 }
 
@@ -303,13 +303,13 @@ pub async fn import(
     layout: &Layout,
     node: &Node,
     archive: &Path,
-    summary: Option<&Summary>,
+    summary: Option<&ImageSummary>,
 ) -> Result<bool> {
     let socket = layout.containerd_socket(node.name).display().to_string();
     let ctr = ["ctr", "-a", &socket, "-n", "k8s.io", "images"];
     if let Some(s) = summary {
-        let listed = run(&[&ctr[..], &["ls", &format!("name=={}", s.name)]].concat()).await?;
-        if listed.contains(&s.digest) {
+        let listing = run(&[&ctr[..], &["ls", &format!("name=={}", s.name)]].concat()).await?;
+        if listing.contains(&s.digest) {
             return Ok(false);
         }
     }

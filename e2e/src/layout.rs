@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 pub const STATE_ENV: &str = "DOMICILE_TESTBED_DIR";
 
 /// The subdirectory that holds the state directories of per-region clusters.
-const CLUSTERS: &str = "clusters";
+const CLUSTERS_DIR: &str = "clusters";
 
 /// The state directory of a test bed, or of one of its clusters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl Layout {
             .map_or_else(|| PathBuf::from("/var/lib/domicile-testbed"), PathBuf::from);
         Self {
             root,
-            cluster: Cluster::WHOLE,
+            cluster: Cluster::ALL_REGIONS,
         }
     }
 
@@ -38,21 +38,21 @@ impl Layout {
     pub fn at(root: &Path) -> Self {
         let name = root.file_name().and_then(|name| name.to_str());
         let parent = root.parent().and_then(Path::file_name);
-        let region = name.filter(|_| parent == Some(CLUSTERS.as_ref()));
-        let cluster = region.and_then(Region::find).map(Cluster::of);
+        let region = name.filter(|_| parent == Some(CLUSTERS_DIR.as_ref()));
+        let cluster = region.and_then(Region::find).map(Cluster::for_region);
         Self {
             root: root.to_owned(),
-            cluster: cluster.unwrap_or(Cluster::WHOLE),
+            cluster: cluster.unwrap_or(Cluster::ALL_REGIONS),
         }
     }
 
     /// Returns the layout of one of this test bed's clusters.
     #[must_use]
-    pub fn of(&self, cluster: Cluster) -> Self {
-        let bed = self.bed();
+    pub fn for_cluster(&self, cluster: Cluster) -> Self {
+        let testbed_root = self.testbed_root();
         let root = match cluster.region {
-            Some(region) => bed.join(CLUSTERS).join(region.name),
-            None => bed.to_owned(),
+            Some(region) => testbed_root.join(CLUSTERS_DIR).join(region.name),
+            None => testbed_root.to_owned(),
         };
         Self { root, cluster }
     }
@@ -64,15 +64,15 @@ impl Layout {
     }
 
     /// Returns the state directory of the whole test bed.
-    fn bed(&self) -> &Path {
-        let up = if self.cluster.region.is_some() { 2 } else { 0 };
-        self.root.ancestors().nth(up).unwrap_or(&self.root)
+    fn testbed_root(&self) -> &Path {
+        let levels_up = if self.cluster.region.is_some() { 2 } else { 0 };
+        self.root.ancestors().nth(levels_up).unwrap_or(&self.root)
     }
 
     /// The file that records how the regions are divided into clusters.
     #[must_use]
-    pub fn shape(&self) -> PathBuf {
-        self.bed().join("shape.json")
+    pub fn shape_file(&self) -> PathBuf {
+        self.testbed_root().join("shape.json")
     }
 
     #[must_use]
@@ -130,31 +130,31 @@ impl Layout {
 
     /// The file that records the active network partitions and latencies.
     #[must_use]
-    pub fn faults(&self) -> PathBuf {
-        self.bed().join("faults.json")
+    pub fn faults_file(&self) -> PathBuf {
+        self.testbed_root().join("faults.json")
     }
 
     /// The file that records the host state that `up` found and `down` restores.
     #[must_use]
-    pub fn restore(&self) -> PathBuf {
-        self.bed().join("restore.json")
+    pub fn restore_file(&self) -> PathBuf {
+        self.testbed_root().join("restore.json")
     }
 
     /// The copy of the `testbed` binary that the test bed's own daemons run.
     #[must_use]
-    pub fn program(&self) -> PathBuf {
-        self.bed().join("testbed")
+    pub fn testbed_binary(&self) -> PathBuf {
+        self.testbed_root().join("testbed")
     }
 
     /// The marker file that shows that `up` has finished.
     #[must_use]
-    pub fn complete(&self) -> PathBuf {
-        self.bed().join("complete")
+    pub fn completion_marker(&self) -> PathBuf {
+        self.testbed_root().join("complete")
     }
 }
 
 /// Returns the cache directory for built binaries and images, which survives `down`.
-pub fn cache() -> Result<PathBuf> {
+pub fn cache_dir() -> Result<PathBuf> {
     let base = match std::env::var_os("XDG_CACHE_HOME").filter(|v| !v.is_empty()) {
         Some(dir) => PathBuf::from(dir),
         None => PathBuf::from(
@@ -168,12 +168,12 @@ pub fn cache() -> Result<PathBuf> {
 /// Writes a file through a temporary file and a rename, so that readers never see partial content.
 /// Creates missing parent directories.
 pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
-    let folder = path
+    let dir = path
         .parent()
         .with_context(|| format!("{} has no parent directory", path.display()))?;
-    std::fs::create_dir_all(folder)
-        .with_context(|| format!("failed to create {}", folder.display()))?;
-    let temporary = temporary_name(path);
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("failed to create {}", dir.display()))?;
+    let temporary = temporary_path(path);
     std::fs::write(&temporary, content)
         .and_then(|()| std::fs::rename(&temporary, path))
         .with_context(|| format!("failed to write {}", path.display()))
@@ -181,7 +181,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
 
 /// Returns a temporary path next to `path` that is unique to this process.
 #[must_use]
-pub fn temporary_name(path: &Path) -> PathBuf {
+pub fn temporary_path(path: &Path) -> PathBuf {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".tmp{}", std::process::id()));
     path.with_file_name(name)

@@ -19,7 +19,7 @@ const CONTAINER_LOGS: &str = "/var/log/containers";
 const DEVICE_PLUGINS: &str = "/var/lib/kubelet/device-plugins";
 
 /// Directories that the components create outside the state directory, innermost first.
-pub const SHARED_FOLDERS: [&str; 8] = [
+pub const SHARED_DIRS: [&str; 8] = [
     SHIM_SOCKETS,
     "/run/containerd",
     CNI_RESULTS,
@@ -32,15 +32,15 @@ pub const SHARED_FOLDERS: [&str; 8] = [
 
 /// Parses text in the format of `/proc/self/mountinfo` and returns the mount points under `dir`,
 /// most recent first.
-fn mounts_below(mountinfo: &str, folder: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<_> = mountinfo
+fn mounts_below(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
+    let mut mount_points: Vec<_> = mountinfo
         .lines()
         .filter_map(|line| line.split(' ').nth(4))
         .map(|point| PathBuf::from(unescape(point)))
-        .filter(|point| point.starts_with(folder))
+        .filter(|point| point.starts_with(dir))
         .collect();
-    found.reverse();
-    found
+    mount_points.reverse();
+    mount_points
 }
 
 /// Decodes the three-digit octal escapes that the kernel uses for whitespace and backslashes.
@@ -91,8 +91,8 @@ pub fn unmount(layout: &Layout) -> Result<()> {
     anyhow::bail!("failed to unmount {:?}", mounts(layout)?)
 }
 
-fn files(folder: &str) -> Vec<PathBuf> {
-    fs::read_dir(folder)
+fn list_dir(dir: &str) -> Vec<PathBuf> {
+    fs::read_dir(dir)
         .into_iter()
         .flatten()
         .flatten()
@@ -101,35 +101,35 @@ fn files(folder: &str) -> Vec<PathBuf> {
 }
 
 /// Returns the shim and kubelet sockets that no longer have a listener.
-fn dead_sockets() -> Vec<PathBuf> {
-    let dead = |p: &PathBuf| {
+fn stale_sockets() -> Vec<PathBuf> {
+    let is_stale = |p: &PathBuf| {
         std::os::unix::net::UnixStream::connect(p)
             .is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)
     };
-    let sockets = files(SHIM_SOCKETS).into_iter().chain(files(DEVICE_PLUGINS));
-    sockets.filter(dead).collect()
+    let sockets = list_dir(SHIM_SOCKETS).into_iter().chain(list_dir(DEVICE_PLUGINS));
+    sockets.filter(is_stale).collect()
 }
 
 /// Returns the cached CNI results of pods whose network namespaces were in the state directory.
 fn cni_results(layout: &Layout) -> Vec<PathBuf> {
     let root = format!("\"{}/", layout.root().display());
-    let ours = |p: &PathBuf| fs::read_to_string(p).is_ok_and(|text| text.contains(&root));
-    files(CNI_RESULTS).into_iter().filter(ours).collect()
+    let belongs_to_testbed = |p: &PathBuf| fs::read_to_string(p).is_ok_and(|text| text.contains(&root));
+    list_dir(CNI_RESULTS).into_iter().filter(belongs_to_testbed).collect()
 }
 
 fn log_links(layout: &Layout) -> Vec<PathBuf> {
-    let ours = |p: &PathBuf| fs::read_link(p).is_ok_and(|target| target.starts_with(layout.root()));
-    files(CONTAINER_LOGS).into_iter().filter(ours).collect()
+    let belongs_to_testbed = |p: &PathBuf| fs::read_link(p).is_ok_and(|target| target.starts_with(layout.root()));
+    list_dir(CONTAINER_LOGS).into_iter().filter(belongs_to_testbed).collect()
 }
 
 async fn routes() -> Result<Vec<String>> {
-    let shown = run(&["ip", "-o", "route", "show", SUPERNET]).await?;
-    Ok(shown.lines().map(str::to_owned).collect())
+    let output = run(&["ip", "-o", "route", "show", SUPERNET]).await?;
+    Ok(output.lines().map(str::to_owned).collect())
 }
 
 /// Removes the files and routes that the components left outside the state directory.
 pub async fn remove_shared(layout: &Layout) -> Result<()> {
-    for path in dead_sockets()
+    for path in stale_sockets()
         .into_iter()
         .chain(cni_results(layout))
         .chain(log_links(layout))
@@ -137,8 +137,8 @@ pub async fn remove_shared(layout: &Layout) -> Result<()> {
         fs::remove_file(&path).with_context(|| format!("failed to remove {}", path.display()))?;
     }
     for route in routes().await? {
-        let words: Vec<_> = route.split_whitespace().collect();
-        run(&[&["ip", "route", "del"], &words[..]].concat()).await?;
+        let route_args: Vec<_> = route.split_whitespace().collect();
+        run(&[&["ip", "route", "del"], &route_args[..]].concat()).await?;
     }
     Ok(())
 }
@@ -146,7 +146,7 @@ pub async fn remove_shared(layout: &Layout) -> Result<()> {
 /// Describes the component processes whose arguments refer to this state directory, in any cgroup.
 fn processes(layout: &Layout) -> Vec<String> {
     let root = layout.root().display().to_string();
-    let ours = [
+    let component_names = [
         "etcd",
         "kube-",
         "kubelet",
@@ -155,8 +155,8 @@ fn processes(layout: &Layout) -> Vec<String> {
         "runc",
         "sh",
     ];
-    let me = std::process::id();
-    let mut found = Vec::new();
+    let own_pid = std::process::id();
+    let mut leftovers = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let Some(pid) = entry
             .file_name()
@@ -166,67 +166,67 @@ fn processes(layout: &Layout) -> Vec<String> {
             continue;
         };
         let raw = fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        let line: Vec<_> = raw
+        let argv: Vec<_> = raw
             .split(|b| *b == 0)
             .map(String::from_utf8_lossy)
             .collect();
-        let program = line
+        let binary = argv
             .first()
             .and_then(|p| p.rsplit('/').next())
             .unwrap_or_default();
-        let named = ours
+        let is_component = component_names
             .iter()
-            .any(|o| program == *o || (*o != "sh" && program.starts_with(o)));
-        if pid != me
-            && named
-            && line
+            .any(|o| binary == *o || (*o != "sh" && binary.starts_with(o)));
+        if pid != own_pid
+            && is_component
+            && argv
                 .iter()
                 .skip(1)
-                .any(|word| word.contains(&format!("{root}/")))
+                .any(|arg| arg.contains(&format!("{root}/")))
         {
-            found.push(format!("process {pid}: {}", line.join(" ").trim()));
+            leftovers.push(format!("process {pid}: {}", argv.join(" ").trim()));
         }
     }
-    found
+    leftovers
 }
 
 /// Describes every test bed resource that exists on the host. The list should be empty after
 /// `down`.
 pub async fn list(layout: &Layout) -> Result<Vec<String>> {
-    let mut found = processes(layout);
-    found.extend(
+    let mut leftovers = processes(layout);
+    leftovers.extend(
         cgroups::processes()?
             .into_iter()
             .map(|p| format!("process {p} in a test bed cgroup")),
     );
-    found.extend(
+    leftovers.extend(
         mounts(layout)?
             .into_iter()
             .map(|p| format!("mount {}", p.display())),
     );
-    found.extend(
+    leftovers.extend(
         net::namespaces()
             .into_iter()
             .map(|n| format!("network namespace {n}")),
     );
-    found.extend(net::links().into_iter().map(|l| format!("link {l}")));
-    found.extend(routes().await?.into_iter().map(|r| format!("route {r}")));
-    found.extend(
-        cgroups::remaining()?
+    leftovers.extend(net::links().into_iter().map(|l| format!("link {l}")));
+    leftovers.extend(routes().await?.into_iter().map(|r| format!("route {r}")));
+    leftovers.extend(
+        cgroups::list_all()?
             .into_iter()
             .map(|p| format!("cgroup {}", p.display())),
     );
-    for path in dead_sockets()
+    for path in stale_sockets()
         .into_iter()
         .chain(cni_results(layout))
         .chain(log_links(layout))
     {
-        found.push(format!("file {}", path.display()));
+        leftovers.push(format!("file {}", path.display()));
     }
     if layout.root().exists() {
-        found.push(format!("directory {}", layout.root().display()));
+        leftovers.push(format!("directory {}", layout.root().display()));
     }
-    Ok(found)
+    Ok(leftovers)
 }
 
 #[cfg(test)]
@@ -234,14 +234,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mounts_come_innermost_first_and_only_ours() {
+    fn lists_only_mounts_under_directory_innermost_first() {
         let text = "1 0 8:1 / / rw - ext4 /dev/vda rw\n\
                     2 1 0:5 / /state/nodes/w1 rw - tmpfs tmpfs rw\n\
                     3 1 0:5 / /state/nodes/w1/a\\040b rw - tmpfs tmpfs rw\n\
                     4 1 0:5 / /statement rw - tmpfs tmpfs rw\n";
-        let found = mounts_below(text, Path::new("/state"));
+        let mount_points = mounts_below(text, Path::new("/state"));
         assert_eq!(
-            found,
+            mount_points,
             [
                 PathBuf::from("/state/nodes/w1/a b"),
                 PathBuf::from("/state/nodes/w1")

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use crate::images;
-use crate::run::until;
+use crate::run::wait_until;
 use crate::testbed::TestBed;
 use crate::tools::{self, METRICS_SERVER};
 use crate::topology::NODES;
@@ -19,9 +19,9 @@ use crate::topology::NODES;
 const NAME: &str = "metrics-server";
 const PORT: u16 = 10250;
 /// The shortest supported scrape interval. A rate needs two scrapes.
-const EVERY: &str = "10s";
+const METRIC_RESOLUTION: &str = "10s";
 /// Time for the server to start and scrape every kubelet twice.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn manifests() -> Vec<Value> {
     let labels = json!({"k8s-app": NAME});
@@ -76,7 +76,7 @@ fn manifests() -> Vec<Value> {
                                 format!("--secure-port={PORT}"),
                                 "--kubelet-preferred-address-types=InternalIP",
                                 "--kubelet-certificate-authority=/cluster/ca.crt",
-                                format!("--metric-resolution={EVERY}"),
+                                format!("--metric-resolution={METRIC_RESOLUTION}"),
                                 "--kubelet-request-timeout=5s",
                             ],
                             "ports": [{"name": "https", "containerPort": PORT}],
@@ -116,26 +116,26 @@ fn manifests() -> Vec<Value> {
     ]
 }
 
-fn list() -> String {
+fn manifest_list() -> String {
     json!({"apiVersion": "v1", "kind": "List", "items": manifests()}).to_string()
 }
 
 /// Installs the metrics server, building it if necessary, and waits until it reports every node.
-pub async fn install(bed: &TestBed) -> Result<()> {
+pub async fn install(testbed: &TestBed) -> Result<()> {
     tools::ensure(&[METRICS_SERVER]).await?;
-    bed.load(&images::metrics().await?).await?;
-    bed.apply(&list()).await?;
-    until(
+    testbed.load_image(&images::ensure_metrics_server().await?).await?;
+    testbed.apply(&manifest_list()).await?;
+    wait_until(
         "waiting for the metrics server",
-        PATIENCE,
+        STARTUP_TIMEOUT,
         Duration::from_millis(500),
         || async {
             let path = "/apis/metrics.k8s.io/v1beta1/nodes";
-            let answer: Value = serde_json::from_str(&bed.kubectl(&["get", "--raw", path]).await?)?;
-            let known = answer["items"].as_array().map_or(0, Vec::len);
+            let response: Value = serde_json::from_str(&testbed.kubectl(&["get", "--raw", path]).await?)?;
+            let reported = response["items"].as_array().map_or(0, Vec::len);
             ensure!(
-                known >= NODES.len(),
-                "metrics are available for {known} of {} nodes",
+                reported >= NODES.len(),
+                "metrics are available for {reported} of {} nodes",
                 NODES.len()
             );
             Ok(())
@@ -145,16 +145,16 @@ pub async fn install(bed: &TestBed) -> Result<()> {
 }
 
 /// Uninstalls the metrics server.
-pub async fn remove(bed: &TestBed) -> Result<()> {
+pub async fn remove(testbed: &TestBed) -> Result<()> {
     // Delete the APIService first. While it exists without a backend, namespace deletion hangs.
-    bed.kubectl(&[
+    testbed.kubectl(&[
         "delete",
         "--ignore-not-found",
         "apiservice",
         "v1beta1.metrics.k8s.io",
     ])
     .await?;
-    bed.delete(&list()).await
+    testbed.delete(&manifest_list()).await
 }
 
 #[cfg(test)]
@@ -162,14 +162,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_api_leads_to_the_service_and_the_service_to_the_pods() {
-        let all = manifests();
-        let of = |kind: &str| all.iter().find(|m| m["kind"] == kind).unwrap();
-        let (api, service, pods) = (of("APIService"), of("Service"), of("Deployment"));
+    fn api_service_references_service_that_selects_pods() {
+        let objects = manifests();
+        let by_kind = |kind: &str| objects.iter().find(|m| m["kind"] == kind).unwrap();
+        let (api, service, deployment) = (by_kind("APIService"), by_kind("Service"), by_kind("Deployment"));
         assert_eq!(api["spec"]["service"]["name"], service["metadata"]["name"]);
         assert_eq!(
             service["spec"]["selector"],
-            pods["spec"]["template"]["metadata"]["labels"]
+            deployment["spec"]["template"]["metadata"]["labels"]
         );
     }
 }

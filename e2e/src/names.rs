@@ -17,7 +17,7 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client, ResourceExt as _};
 
-use crate::balancers::address_of;
+use crate::balancers::ingress_address;
 use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::layout::{Layout, write_atomically};
@@ -25,27 +25,27 @@ use crate::tools::{self, COREDNS};
 use crate::topology::{Cluster, REGIONS, ROUTER_NS};
 
 /// The name of the DNS server daemon.
-pub const NAMES: &str = "names";
+pub const DNS_DAEMON: &str = "names";
 /// The annotation that gives a Service an external hostname.
-pub const HOSTNAME: &str = "external-dns.alpha.kubernetes.io/hostname";
-const SLICES_OF: &str = "kubernetes.io/service-name";
+pub const HOSTNAME_ANNOTATION: &str = "external-dns.alpha.kubernetes.io/hostname";
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// IP addresses by hostname.
 type Records = BTreeMap<String, BTreeSet<String>>;
 
-fn zone(layout: &Layout) -> PathBuf {
-    layout.of(Cluster::WHOLE).root().join("zone")
+fn zone_path(layout: &Layout) -> PathBuf {
+    layout.for_cluster(Cluster::ALL_REGIONS).root().join("zone")
 }
 
-fn own(layout: &Layout) -> PathBuf {
+fn records_path(layout: &Layout) -> PathBuf {
     layout.root().join("names.json")
 }
 
 /// Starts the DNS server, which reloads the zone file every second.
 pub async fn start(layout: &Layout) -> Result<()> {
-    let zone = zone(layout);
+    let zone = zone_path(layout);
     if !zone.exists() {
-        write_atomically(&zone, written(&Records::new(), 1).as_bytes())?;
+        write_atomically(&zone, render_zone(&Records::new(), 1).as_bytes())?;
     }
     let config = layout.root().join("names.conf");
     let text = format!(
@@ -54,7 +54,7 @@ pub async fn start(layout: &Layout) -> Result<()> {
     );
     write_atomically(&config, text.as_bytes())?;
     let server = Daemon {
-        name: NAMES.into(),
+        name: DNS_DAEMON.into(),
         netns: Some(ROUTER_NS.into()),
         command: vec![
             COREDNS.path("coredns")?.display().to_string(),
@@ -63,79 +63,79 @@ pub async fn start(layout: &Layout) -> Result<()> {
         ],
         cgroup: Some(cgroups::SYSTEM.into()),
     };
-    daemon::ensure(layout, &server).await
+    daemon::ensure_running(layout, &server).await
 }
 
 /// Watches a cluster's Services and EndpointSlices and publishes their records, until the future is
 /// dropped or an error occurs.
 pub async fn serve(client: Client, layout: &Layout) -> Result<()> {
-    if layout.cluster() == Cluster::WHOLE {
+    if layout.cluster() == Cluster::ALL_REGIONS {
         // With a single cluster, there are no external clients.
         return std::future::pending().await;
     }
     let services: Api<Service> = Api::all(client.clone());
     let slices: Api<EndpointSlice> = Api::all(client);
-    let seen = watcher(services.clone(), watcher::Config::default());
-    let moved = watcher(slices.clone(), watcher::Config::default());
-    let seen = seen.default_backoff().touched_objects().map_ok(drop);
-    let moved = moved.default_backoff().touched_objects().map_ok(drop);
-    let mut changes = stream::select(seen, moved).boxed();
+    let service_events = watcher(services.clone(), watcher::Config::default());
+    let slice_events = watcher(slices.clone(), watcher::Config::default());
+    let service_events = service_events.default_backoff().touched_objects().map_ok(drop);
+    let slice_events = slice_events.default_backoff().touched_objects().map_ok(drop);
+    let mut changes = stream::select(service_events, slice_events).boxed();
     while changes.try_next().await?.is_some() {
-        let all = ListParams::default();
-        let (services, slices) = tokio::try_join!(services.list(&all), slices.list(&all))?;
-        publish(layout, &records(&services.items, &slices.items)).await?;
+        let params = ListParams::default();
+        let (services, slices) = tokio::try_join!(services.list(&params), slices.list(&params))?;
+        publish(layout, &build_records(&services.items, &slices.items)).await?;
     }
     Ok(())
 }
 
-fn records(services: &[Service], slices: &[EndpointSlice]) -> Records {
-    let mut all = Records::new();
+fn build_records(services: &[Service], slices: &[EndpointSlice]) -> Records {
+    let mut records = Records::new();
     for service in services {
-        let Some(name) = service.annotations().get(HOSTNAME) else {
+        let Some(name) = service.annotations().get(HOSTNAME_ANNOTATION) else {
             continue;
         };
         let headless = service.spec.as_ref().and_then(|s| s.cluster_ip.as_deref()) == Some("None");
-        let its = |slice: &&EndpointSlice| {
+        let belongs_to_service = |slice: &&EndpointSlice| {
             headless
                 && slice.namespace() == service.namespace()
-                && slice.labels().get(SLICES_OF) == Some(&service.name_any())
+                && slice.labels().get(SERVICE_NAME_LABEL) == Some(&service.name_any())
         };
         let pods = slices
             .iter()
-            .filter(its)
+            .filter(belongs_to_service)
             .flat_map(|s| s.endpoints.iter().flatten());
         let pods = pods.flat_map(|endpoint| endpoint.addresses.clone());
-        let balancer = address_of(service).map(|address| address.to_string());
+        let balancer = ingress_address(service).map(|address| address.to_string());
         let addresses: BTreeSet<String> = pods.chain(balancer).collect();
         if !addresses.is_empty() {
-            all.entry(name.clone()).or_default().extend(addresses);
+            records.entry(name.clone()).or_default().extend(addresses);
         }
     }
-    all
+    records
 }
 
 async fn publish(layout: &Layout, records: &Records) -> Result<()> {
-    let (own, text) = (own(layout), serde_json::to_vec(records)?);
-    if fs::read(&own).is_ok_and(|before| before == text) {
+    let (own_path, text) = (records_path(layout), serde_json::to_vec(records)?);
+    if fs::read(&own_path).is_ok_and(|previous| previous == text) {
         return Ok(());
     }
-    let zone = zone(layout);
+    let zone = zone_path(layout);
     let _lock = tools::lock(&zone.with_extension("lock"), "another cluster's DNS update").await?;
-    write_atomically(&own, &text)?;
-    let mut all = Records::new();
+    write_atomically(&own_path, &text)?;
+    let mut merged = Records::new();
     for region in REGIONS {
-        let file = self::own(&layout.of(Cluster::of(region)));
-        let known = fs::read(file).ok();
-        let known = known.and_then(|text| serde_json::from_slice::<Records>(&text).ok());
-        all.extend(known.unwrap_or_default());
+        let file = self::records_path(&layout.for_cluster(Cluster::for_region(region)));
+        let cluster_records = fs::read(file).ok();
+        let cluster_records = cluster_records.and_then(|text| serde_json::from_slice::<Records>(&text).ok());
+        merged.extend(cluster_records.unwrap_or_default());
     }
-    let before = fs::read_to_string(&zone).unwrap_or_default();
-    let serial = before.split(' ').nth(6).and_then(|s| s.parse().ok());
-    write_atomically(&zone, written(&all, serial.unwrap_or(0_u32) + 1).as_bytes())
+    let previous = fs::read_to_string(&zone).unwrap_or_default();
+    let serial = previous.split(' ').nth(6).and_then(|s| s.parse().ok());
+    write_atomically(&zone, render_zone(&merged, serial.unwrap_or(0_u32) + 1).as_bytes())
 }
 
 /// Renders the zone file. All records have a TTL of one second.
-fn written(records: &Records, serial: u32) -> String {
+fn render_zone(records: &Records, serial: u32) -> String {
     let mut text = format!(". 1 IN SOA names. nobody. {serial} 1 1 1 1\n. 1 IN NS names.\n");
     for (name, addresses) in records {
         for address in addresses {
@@ -151,10 +151,10 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_lead_to_balancers_and_to_pods_of_headless_services() {
+    fn resolves_load_balancers_and_headless_service_pods() {
         let service = |name: &str, spec: serde_json::Value, ip: Option<&str>| {
             serde_json::from_value::<Service>(json!({
-                "metadata": { "name": name, "namespace": "n", "annotations": { HOSTNAME: format!("{name}.example.com") } },
+                "metadata": { "name": name, "namespace": "n", "annotations": { HOSTNAME_ANNOTATION: format!("{name}.example.com") } },
                 "spec": spec, "status": { "loadBalancer": { "ingress": ip.map(|ip| [json!({ "ip": ip })]) } },
             }))
             .unwrap()
@@ -164,14 +164,14 @@ mod tests {
             service("b", json!({ "clusterIP": "None" }), None),
             service("c", json!({ "type": "LoadBalancer" }), None),
         ];
-        let slice = |of: &str| {
+        let slice = |service_name: &str| {
             serde_json::from_value::<EndpointSlice>(json!({
-                "metadata": { "name": of, "namespace": "n", "labels": { SLICES_OF: of } },
+                "metadata": { "name": service_name, "namespace": "n", "labels": { SERVICE_NAME_LABEL: service_name } },
                 "addressType": "IPv4", "endpoints": [{ "addresses": ["198.19.1.7"] }],
             }))
             .unwrap()
         };
-        let zone = written(&records(&services, &[slice("a"), slice("b")]), 4);
+        let zone = render_zone(&build_records(&services, &[slice("a"), slice("b")]), 4);
         assert!(zone.starts_with(". 1 IN SOA names. nobody. 4 "), "{zone}");
         assert!(
             zone.ends_with(

@@ -4,7 +4,7 @@
 //! This module manages namespaces, links, addresses and routes. Injected packet loss and latency
 //! are in `faults`.
 
-use crate::run::{run, run_with, sh, succeeds};
+use crate::run::{run, run_with_input, run_line, succeeds};
 use crate::topology::{
     CONTROL_PLANE, CONTROL_PLANE_NS, GATEWAY, HOST, HOST_LINK, NODES, Node, PREFIX, REGIONS,
     ROUTER, ROUTER_NS, Region, SERVICE_NET, SUPERNET, Shape,
@@ -16,11 +16,11 @@ use std::path::Path;
 /// The router's end of the link to the host.
 const UPLINK: &str = "dmc-up";
 /// The nftables table that isolates clusters from each other.
-const APART: &str = "domicile_apart";
+const ISOLATION_TABLE: &str = "domicile_apart";
 /// The routing table for traffic from the host, which can address Services.
-const FROM_HOST: &str = "100";
+const HOST_ROUTING_TABLE: &str = "100";
 
-fn sysctls(settings: &[(&str, &str)]) -> String {
+fn sysctl_script(settings: &[(&str, &str)]) -> String {
     settings
         .iter()
         .map(|(key, value)| format!("echo {value} >/proc/sys/{key}; "))
@@ -28,42 +28,42 @@ fn sysctls(settings: &[(&str, &str)]) -> String {
 }
 
 /// Runs a command in a network namespace and returns its standard output.
-pub async fn inside(ns: &str, command: &[&str]) -> Result<String> {
+pub async fn run_in_netns(ns: &str, command: &[&str]) -> Result<String> {
     let enter = format!("--net=/run/netns/{ns}");
     run(&[&["nsenter", &enter], command].concat()).await
 }
 
-async fn namespace(name: &str) -> Result<()> {
+async fn ensure_netns(name: &str) -> Result<()> {
     if !succeeds(&["ip", "-n", name, "link", "show", "lo"]).await {
         // An interrupted `ip netns add` can leave an entry with no namespace behind it.
         let _ = run(&["ip", "netns", "del", name]).await;
         run(&["ip", "netns", "add", name]).await?;
     }
-    let script = sysctls(&[
+    let script = sysctl_script(&[
         ("net/ipv4/ip_forward", "1"),
         ("net/ipv4/conf/all/rp_filter", "0"),
         ("net/ipv4/conf/default/rp_filter", "0"),
         ("net/ipv4/conf/all/send_redirects", "0"),
         ("net/ipv4/conf/default/send_redirects", "0"),
     ]);
-    inside(name, &["sh", "-ec", &format!("{script} ip link set lo up")]).await?;
+    run_in_netns(name, &["sh", "-ec", &format!("{script} ip link set lo up")]).await?;
     Ok(())
 }
 
 /// Creates a network namespace and links it to the router.
-async fn member(ns: &str, address: Ipv4Addr) -> Result<()> {
-    namespace(ns).await?;
+async fn connect_netns(ns: &str, address: Ipv4Addr) -> Result<()> {
+    ensure_netns(ns).await?;
     let link = ns;
-    let whole = succeeds(&["ip", "-n", ROUTER_NS, "link", "show", link]).await
+    let is_linked = succeeds(&["ip", "-n", ROUTER_NS, "link", "show", link]).await
         && succeeds(&["ip", "-n", ns, "link", "show", "eth0"]).await;
-    if !whole {
+    if !is_linked {
         let _ = run(&["ip", "-n", ROUTER_NS, "link", "del", link]).await;
-        sh(&format!(
+        run_line(&format!(
             "ip link add {link} netns {ROUTER_NS} type veth peer name eth0 netns {ns}"
         ))
         .await?;
     }
-    for line in [
+    for command in [
         format!("ip -n {ns} addr replace {address}/32 dev eth0"),
         format!("ip -n {ns} link set eth0 up"),
         format!("ip -n {ROUTER_NS} link set {link} up"),
@@ -72,56 +72,56 @@ async fn member(ns: &str, address: Ipv4Addr) -> Result<()> {
         format!("ip -n {ns} route replace {GATEWAY}/32 dev eth0"),
         format!("ip -n {ns} route replace {SUPERNET} via {GATEWAY} src {address}"),
     ] {
-        sh(&line).await?;
+        run_line(&command).await?;
     }
     Ok(())
 }
 
 /// Creates the network. Idempotent: existing parts are kept.
 pub async fn up(shape: Shape) -> Result<()> {
-    namespace(ROUTER_NS).await?;
+    ensure_netns(ROUTER_NS).await?;
     if !(succeeds(&["ip", "link", "show", HOST_LINK]).await
         && succeeds(&["ip", "-n", ROUTER_NS, "link", "show", UPLINK]).await)
     {
         let _ = run(&["ip", "link", "del", HOST_LINK]).await;
-        sh(&format!(
+        run_line(&format!(
             "ip link add {HOST_LINK} type veth peer name {UPLINK} netns {ROUTER_NS}"
         ))
         .await?;
     }
-    for line in [
+    for command in [
         format!("ip addr replace {HOST}/30 dev {HOST_LINK}"),
         format!("ip link set {HOST_LINK} up"),
         format!("ip -n {ROUTER_NS} addr replace {ROUTER}/30 dev {UPLINK}"),
         format!("ip -n {ROUTER_NS} link set {UPLINK} up"),
         format!("ip route replace {SUPERNET} via {ROUTER} dev {HOST_LINK} src {HOST}"),
     ] {
-        sh(&line).await?;
+        run_line(&command).await?;
     }
     for cluster in shape.clusters() {
         let (ns, address) = (cluster.netns(), cluster.control_plane());
-        member(&ns, address)
+        connect_netns(&ns, address)
             .await
             .with_context(|| format!("failed to set up the control plane network ({cluster})"))?;
         // The control plane's kube-proxy forwards load balancer addresses.
         let net = cluster.balancer_net();
-        let line = format!("ip -n {ROUTER_NS} route replace {net} via {address} dev {ns}");
-        sh(&line).await?;
+        let command = format!("ip -n {ROUTER_NS} route replace {net} via {address} dev {ns}");
+        run_line(&command).await?;
     }
     for node in &NODES {
-        member(&node.netns(), node.address())
+        connect_netns(&node.netns(), node.address())
             .await
             .with_context(|| format!("failed to set up the network of node {}", node.name))?;
-        let line = format!(
+        let command = format!(
             "ip -n {ROUTER_NS} route replace {} via {} dev {}",
             node.pod_net(),
             node.address(),
             node.link()
         );
-        sh(&line).await?;
+        run_line(&command).await?;
     }
     if shape == Shape::Balanced {
-        keep_apart().await?;
+        isolate_regions().await?;
     }
     if shape != Shape::One {
         return Ok(());
@@ -129,15 +129,15 @@ pub async fn up(shape: Shape) -> Result<()> {
     // Traffic from the host to a Service goes through the control plane's kube-proxy. Nodes have
     // their own kube-proxy, so a packet that leaves a node with a Service address is dropped on
     // purpose.
-    sh(&format!(
-        "ip -n {ROUTER_NS} route replace {SERVICE_NET} via {CONTROL_PLANE} dev {CONTROL_PLANE_NS} table {FROM_HOST}"
+    run_line(&format!(
+        "ip -n {ROUTER_NS} route replace {SERVICE_NET} via {CONTROL_PLANE} dev {CONTROL_PLANE_NS} table {HOST_ROUTING_TABLE}"
     ))
     .await?;
-    rule(&format!("iif {UPLINK}"), FROM_HOST).await
+    ensure_routing_rule(&format!("iif {UPLINK}"), HOST_ROUTING_TABLE).await
 }
 
 /// Drops all traffic between regions, except to and from load balancers.
-async fn keep_apart() -> Result<()> {
+async fn isolate_regions() -> Result<()> {
     let networks = |inside: bool, region: Region| {
         let nodes = NODES.iter().filter(|n| (n.region == region) == inside);
         let networks: Vec<String> = nodes.flat_map(Node::networks).collect();
@@ -146,22 +146,22 @@ async fn keep_apart() -> Result<()> {
     let (own, others) = (|r| networks(true, r), |r| networks(false, r));
     let drops = REGIONS.map(|r| format!("ip saddr {} ip daddr {} drop\n", own(r), others(r)));
     let rules = format!(
-        "table ip {APART} {{}}\ndelete table ip {APART}\ntable ip {APART} {{\nchain apart {{\n\
+        "table ip {ISOLATION_TABLE} {{}}\ndelete table ip {ISOLATION_TABLE}\ntable ip {ISOLATION_TABLE} {{\nchain apart {{\n\
          type filter hook forward priority filter; policy accept;\n{}}}\n}}\n",
         drops.concat()
     );
     let enter = format!("--net=/run/netns/{ROUTER_NS}");
     let filter = ["nsenter", &enter, "nft", "-f", "-"];
-    run_with(&filter, Some(&rules)).await.map(drop)
+    run_with_input(&filter, Some(&rules)).await.map(drop)
 }
 
 /// Adds a policy routing rule in the router, replacing an identical one.
-pub async fn rule(selector: &str, table: &str) -> Result<()> {
-    let _ = sh(&format!(
+pub async fn ensure_routing_rule(selector: &str, table: &str) -> Result<()> {
+    let _ = run_line(&format!(
         "ip -n {ROUTER_NS} rule del {selector} lookup {table}"
     ))
     .await;
-    sh(&format!(
+    run_line(&format!(
         "ip -n {ROUTER_NS} rule add {selector} lookup {table}"
     ))
     .await?;
@@ -180,9 +180,9 @@ pub async fn down() -> Result<()> {
     Ok(())
 }
 
-fn entries(folder: &Path) -> Vec<String> {
-    let read = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    read.map(|e| e.file_name().to_string_lossy().into_owned())
+fn prefixed_entries(dir: &Path) -> Vec<String> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|e| e.file_name().to_string_lossy().into_owned())
         .filter(|n| n.starts_with(PREFIX))
         .collect()
 }
@@ -190,11 +190,11 @@ fn entries(folder: &Path) -> Vec<String> {
 /// Returns the test bed's existing network namespaces.
 #[must_use]
 pub fn namespaces() -> Vec<String> {
-    entries(Path::new("/run/netns"))
+    prefixed_entries(Path::new("/run/netns"))
 }
 
 /// Returns the test bed's existing links in the host's network namespace.
 #[must_use]
 pub fn links() -> Vec<String> {
-    entries(Path::new("/sys/class/net"))
+    prefixed_entries(Path::new("/sys/class/net"))
 }

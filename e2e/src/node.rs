@@ -11,7 +11,7 @@ use crate::daemon::{self, Daemon};
 use crate::images;
 use crate::layout::{Layout, write_atomically};
 use crate::pki::Pki;
-use crate::run::{succeeds, until, words};
+use crate::run::{succeeds, wait_until, split_args};
 use crate::seed;
 use crate::tools::KUBERNETES;
 use crate::topology::{CGROUP, DNS_SERVICE, Node};
@@ -23,13 +23,13 @@ use std::time::Duration;
 
 /// Returns the names of a node's daemons.
 #[must_use]
-pub fn daemons(node: &Node) -> [String; 3] {
-    ["containerd", "kubelet", "kube-proxy"].map(|part| format!("{}-{part}", node.name))
+pub fn daemon_names(node: &Node) -> [String; 3] {
+    ["containerd", "kubelet", "kube-proxy"].map(|component| format!("{}-{component}", node.name))
 }
 
 /// Returns a containerd configuration that keeps all state under `dir`.
-pub(crate) fn containerd_config(folder: &Path, socket: &Path) -> String {
-    let d = folder.display();
+pub(crate) fn containerd_config(dir: &Path, socket: &Path) -> String {
+    let d = dir.display();
     // Without `restrict_oom_score_adj`, no sandbox starts on hosts that forbid lowering
     // `oom_score_adj`. Without `opt` and `Root`, containerd creates /opt/containerd and runc keeps
     // its state in /run/containerd.
@@ -83,7 +83,7 @@ fn cni_config(layout: &Layout, node: &Node) -> String {
 }
 
 fn kubelet_config(layout: &Layout, pki: &Pki, node: &Node) -> String {
-    let folder = layout.node(node.name);
+    let dir = layout.node(node.name);
     let identity = format!("node-{}", node.name);
     json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
@@ -104,8 +104,8 @@ fn kubelet_config(layout: &Layout, pki: &Pki, node: &Node) -> String {
         "failSwapOn": false,
         "failCgroupV1": false,
         "containerRuntimeEndpoint": format!("unix://{}", layout.containerd_socket(node.name).display()),
-        "podLogsDir": folder.join("podlogs"),
-        "volumePluginDir": folder.join("volume-plugins"),
+        "podLogsDir": dir.join("podlogs"),
+        "volumePluginDir": dir.join("volume-plugins"),
         "staticPodPath": "",
         "clusterDomain": "cluster.local",
         "clusterDNS": [DNS_SERVICE],
@@ -123,53 +123,53 @@ fn kubelet_config(layout: &Layout, pki: &Pki, node: &Node) -> String {
     .to_string()
 }
 
-fn daemon_of(node: &Node, part: &str, program: &Path, arguments: &str) -> Daemon {
-    let mut command = vec![program.display().to_string()];
-    command.extend(words(arguments));
+fn node_daemon(node: &Node, component: &str, binary: &Path, arguments: &str) -> Daemon {
+    let mut command = vec![binary.display().to_string()];
+    command.extend(split_args(arguments));
     Daemon {
-        name: format!("{}-{part}", node.name),
+        name: format!("{}-{component}", node.name),
         netns: Some(node.netns()),
         command,
-        cgroup: Some(cgroups::system_of(node)),
+        cgroup: Some(cgroups::node_system_cgroup(node)),
     }
 }
 
 /// Starts a node whose containerd is preloaded with the images in `seed`. If a component fails to
 /// start, the error includes the end of its log.
 pub async fn start(layout: &Layout, pki: &Pki, node: &Node, seed: &Path) -> Result<()> {
-    let folder = layout.node(node.name);
-    for part in ["run", "cni", "podlogs", "kubelet", "volumes"] {
-        let path = folder.join(part);
+    let dir = layout.node(node.name);
+    for subdir in ["run", "cni", "podlogs", "kubelet", "volumes"] {
+        let path = dir.join(subdir);
         fs::create_dir_all(&path)
             .with_context(|| format!("failed to create {}", path.display()))?;
     }
-    let containerd = folder.join("containerd.toml");
+    let config_path = dir.join("containerd.toml");
     write_atomically(
-        &containerd,
-        containerd_config(&folder, &layout.containerd_socket(node.name)).as_bytes(),
+        &config_path,
+        containerd_config(&dir, &layout.containerd_socket(node.name)).as_bytes(),
     )?;
     write_atomically(
-        &folder.join("cni/10-bridge.conflist"),
+        &dir.join("cni/10-bridge.conflist"),
         cni_config(layout, node).as_bytes(),
     )?;
     let kubelet = kubelet_config(layout, pki, node);
-    write_atomically(&kubelet_file(layout, node), kubelet.as_bytes())?;
+    write_atomically(&kubelet_config_path(layout, node), kubelet.as_bytes())?;
 
-    seed::plant(seed, &folder.join("containerd")).await?;
-    let d = daemon_of(
+    seed::clone_seed(seed, &dir.join("containerd")).await?;
+    let containerd_daemon = node_daemon(
         node,
         "containerd",
         Path::new("containerd"),
-        &format!("-c {}", containerd.display()),
+        &format!("-c {}", config_path.display()),
     );
-    daemon::ensure(layout, &d).await?;
-    answers(layout, &d.name, &layout.containerd_socket(node.name)).await?;
+    daemon::ensure_running(layout, &containerd_daemon).await?;
+    wait_for_containerd(layout, &containerd_daemon.name, &layout.containerd_socket(node.name)).await?;
 
     start_kubelet(layout, pki, node).await?;
     let arguments = proxy_arguments(pki, node.name);
-    daemon::ensure(
+    daemon::ensure_running(
         layout,
-        &daemon_of(
+        &node_daemon(
             node,
             "kube-proxy",
             &KUBERNETES.path("kube-proxy")?,
@@ -179,38 +179,38 @@ pub async fn start(layout: &Layout, pki: &Pki, node: &Node, seed: &Path) -> Resu
     .await
 }
 
-fn kubelet_file(layout: &Layout, node: &Node) -> PathBuf {
+fn kubelet_config_path(layout: &Layout, node: &Node) -> PathBuf {
     layout.node(node.name).join("kubelet.json")
 }
 
 /// Starts a node's kubelet unless it is running. The kubelet can exit during startup, because all
 /// kubelets on a host race for the same device plugin socket.
 pub async fn start_kubelet(layout: &Layout, pki: &Pki, node: &Node) -> Result<()> {
-    let folder = layout.node(node.name);
+    let dir = layout.node(node.name);
     let arguments = format!(
         "--config {} --kubeconfig {} --cert-dir {} --root-dir {} --hostname-override {} --node-ip {}",
-        kubelet_file(layout, node).display(),
+        kubelet_config_path(layout, node).display(),
         pki.kubeconfig(&format!("node-{}", node.name)).display(),
-        folder.join("kubelet-pki").display(),
-        folder.join("kubelet").display(),
+        dir.join("kubelet-pki").display(),
+        dir.join("kubelet").display(),
         node.name,
         node.address(),
     );
-    let program = KUBERNETES.path("kubelet")?;
-    daemon::ensure(layout, &daemon_of(node, "kubelet", &program, &arguments)).await
+    let binary = KUBERNETES.path("kubelet")?;
+    daemon::ensure_running(layout, &node_daemon(node, "kubelet", &binary, &arguments)).await
 }
 
 /// Waits up to 30 seconds until containerd responds. Fails at once if it has exited. The error
 /// includes the end of its log.
-pub(crate) async fn answers(layout: &Layout, daemon: &str, socket: &Path) -> Result<()> {
+pub(crate) async fn wait_for_containerd(layout: &Layout, daemon: &str, socket: &Path) -> Result<()> {
     let socket = socket.display().to_string();
-    let (limit, every) = (Duration::from_secs(30), Duration::from_millis(100));
-    until(daemon, limit, every, || async {
-        daemon::check(layout, daemon)?;
+    let (timeout, interval) = (Duration::from_secs(30), Duration::from_millis(100));
+    wait_until(daemon, timeout, interval, || async {
+        daemon::check_running(layout, daemon)?;
         ensure!(
             succeeds(&["ctr", "-a", &socket, "version"]).await,
             "containerd is not responding; {}",
-            daemon::tail(layout, daemon)
+            daemon::log_tail(layout, daemon)
         );
         Ok(())
     })
@@ -223,7 +223,7 @@ mod tests {
     use crate::topology::NODES;
 
     #[test]
-    fn nodes_share_no_path_and_tell_no_region_themselves() {
+    fn node_configs_share_no_paths_and_set_no_topology_labels() {
         let layout = Layout::at(Path::new("/state"));
         let pki = crate::control::pki(&layout);
         let [w1, w2, ..] = &NODES;

@@ -5,8 +5,8 @@ use anyhow::{Context as _, Result};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
-use crate::harness::{PATIENCE, Scope, wait_for};
-use crate::names::HOSTNAME;
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
+use crate::names::HOSTNAME_ANNOTATION;
 
 const NAME: &str = "objects";
 
@@ -20,7 +20,7 @@ pub struct ObjectStore<'a> {
     pub region: &'a str,
     pub bucket: &'a str,
     /// If set, the object store is exposed through a load balancer under this hostname.
-    pub outside: Option<&'a str>,
+    pub external_hostname: Option<&'a str>,
 }
 
 /// Returns the in-cluster URL of the object store in `namespace`.
@@ -40,7 +40,7 @@ pub fn secret(namespace: &str) -> Value {
 
 /// Returns a `secretKeyRef` to a key of that Secret: `id` or `secret`.
 #[must_use]
-pub fn from_secret(key: &str) -> Value {
+pub fn secret_key_ref(key: &str) -> Value {
     json!({ "secretKeyRef": { "name": NAME, "key": key } })
 }
 
@@ -50,8 +50,8 @@ impl ObjectStore<'_> {
             "apiVersion": "v1", "kind": "Service", "metadata": { "name": NAME, "namespace": namespace },
             "spec": { "selector": { "app": NAME }, "ports": [{ "port": 9000 }] },
         });
-        if let Some(name) = self.outside {
-            service["metadata"]["annotations"] = json!({ HOSTNAME: name });
+        if let Some(name) = self.external_hostname {
+            service["metadata"]["annotations"] = json!({ HOSTNAME_ANNOTATION: name });
             service["spec"]["type"] = json!("LoadBalancer");
         }
         service
@@ -76,8 +76,8 @@ impl ObjectStore<'_> {
                 "containers": [{
                     "name": "minio", "image": "minio/minio:RELEASE.2025-04-22T22-12-26Z", "command": ["minio", "server", "/data"],
                     "env": [
-                        { "name": "MINIO_ROOT_USER", "valueFrom": from_secret("id") },
-                        { "name": "MINIO_ROOT_PASSWORD", "valueFrom": from_secret("secret") },
+                        { "name": "MINIO_ROOT_USER", "valueFrom": secret_key_ref("id") },
+                        { "name": "MINIO_ROOT_PASSWORD", "valueFrom": secret_key_ref("secret") },
                         { "name": "MINIO_REGION", "value": SIGNING_REGION },
                     ],
                     "readinessProbe": { "httpGet": { "path": "/minio/health/ready", "port": 9000 }, "periodSeconds": 1 },
@@ -89,7 +89,7 @@ impl ObjectStore<'_> {
     }
 
     /// Deploys the object store in a namespace and waits until it is ready.
-    pub async fn start(&self, scope: &Scope) -> Result<()> {
+    pub async fn start(&self, scope: &TestNamespace) -> Result<()> {
         let namespace = &scope.namespace;
         for object in [
             secret(namespace),
@@ -101,7 +101,7 @@ impl ObjectStore<'_> {
         let ready = wait_for(scope.api::<Deployment>(), NAME, |d| {
             d.status.as_ref().and_then(|s| s.ready_replicas) == Some(1)
         });
-        tokio::time::timeout(PATIENCE, ready)
+        tokio::time::timeout(DEFAULT_TIMEOUT, ready)
             .await
             .context("timed out waiting for the object store to start")??;
         Ok(())

@@ -11,21 +11,21 @@ use serde_json::{Map, Value};
 
 /// Replaces the `$NAME` placeholders in all strings and keys of a JSON value. Fails if a
 /// placeholder has no value.
-pub fn fill(value: &mut Value, values: &BTreeMap<String, String>) -> Result<()> {
+pub fn substitute_json(value: &mut Value, values: &BTreeMap<String, String>) -> Result<()> {
     match value {
-        Value::String(text) => *text = filled(text, values)?,
+        Value::String(text) => *text = substitute_str(text, values)?,
         Value::Array(items) => {
             for item in items {
-                fill(item, values)?;
+                substitute_json(item, values)?;
             }
         }
         Value::Object(map) => {
-            let mut new = Map::new();
+            let mut substituted = Map::new();
             for (key, mut item) in std::mem::take(map) {
-                fill(&mut item, values)?;
-                new.insert(filled(&key, values)?, item);
+                substitute_json(&mut item, values)?;
+                substituted.insert(substitute_str(&key, values)?, item);
             }
-            *map = new;
+            *map = substituted;
         }
         _ => {}
     }
@@ -33,7 +33,7 @@ pub fn fill(value: &mut Value, values: &BTreeMap<String, String>) -> Result<()> 
 }
 
 /// Replaces the `$NAME` placeholders in a string. Fails if a placeholder has no value.
-pub fn filled(text: &str, values: &BTreeMap<String, String>) -> Result<String> {
+pub fn substitute_str(text: &str, values: &BTreeMap<String, String>) -> Result<String> {
     let mut text = text.to_owned();
     // Replace the longest names first, so that `$NODE` does not match the start of `$NODES`.
     let mut keys: Vec<&String> = values.keys().collect();
@@ -41,16 +41,16 @@ pub fn filled(text: &str, values: &BTreeMap<String, String>) -> Result<String> {
     for key in keys {
         text = text.replace(&format!("${key}"), &values[key]);
     }
-    let left = text.split('$').nth(1);
+    let remainder = text.split('$').nth(1);
     ensure!(
-        left.is_none_or(|l| !l.starts_with(|c: char| c.is_ascii_uppercase())),
+        remainder.is_none_or(|l| !l.starts_with(|c: char| c.is_ascii_uppercase())),
         "no value in `with` for all of: {text}"
     );
     Ok(text)
 }
 
 /// Returns the API path of the collection in which the object is created.
-pub fn collection(object: &Value) -> Result<String> {
+pub fn collection_path(object: &Value) -> Result<String> {
     let kind = object["kind"].as_str().context("no kind")?;
     let version = object["apiVersion"].as_str().context("no apiVersion")?;
     let root = if version == "v1" {

@@ -17,26 +17,26 @@ use std::path::{Path, PathBuf};
 /// The PKI directory of one cluster, and the address of its API server.
 #[derive(Clone, Debug)]
 pub struct Pki {
-    folder: PathBuf,
+    dir: PathBuf,
     server: String,
     cluster: Cluster,
 }
 
 struct Identity<'a> {
-    file: &'a str,
+    file_stem: &'a str,
     user: &'a str,
     group: Option<&'a str>,
-    names: Vec<String>,
+    dns_names: Vec<String>,
     addresses: Vec<Ipv4Addr>,
 }
 
 impl<'a> Identity<'a> {
     fn client(file: &'a str, user: &'a str, group: Option<&'a str>) -> Self {
         Self {
-            file,
+            file_stem: file,
             user,
             group,
-            names: Vec::new(),
+            dns_names: Vec::new(),
             addresses: Vec::new(),
         }
     }
@@ -50,9 +50,9 @@ const MASTERS: &str = "system:masters";
 impl Pki {
     /// `server` is the API server's address as `host:port`.
     #[must_use]
-    pub fn new(folder: PathBuf, server: &str, cluster: Cluster) -> Self {
+    pub fn new(dir: PathBuf, server: &str, cluster: Cluster) -> Self {
         Self {
-            folder,
+            dir,
             server: server.to_owned(),
             cluster,
         }
@@ -61,34 +61,34 @@ impl Pki {
     /// Returns the certificate path of a component or of a CA (`ca`, `front-proxy-ca`).
     #[must_use]
     pub fn certificate(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.crt"))
+        self.dir.join(format!("{name}.crt"))
     }
 
     /// Returns the key path of a component, of a CA, or of `service-accounts`.
     #[must_use]
     pub fn key(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.key"))
+        self.dir.join(format!("{name}.key"))
     }
 
     /// Returns the path of the public key that verifies ServiceAccount tokens.
     #[must_use]
-    pub fn service_account_public(&self) -> PathBuf {
-        self.folder.join("service-accounts.pub")
+    pub fn service_account_public_key(&self) -> PathBuf {
+        self.dir.join("service-accounts.pub")
     }
 
     /// Returns the kubeconfig path of a component, or of `admin`.
     #[must_use]
     pub fn kubeconfig(&self, name: &str) -> PathBuf {
-        self.folder.join(format!("{name}.kubeconfig"))
+        self.dir.join(format!("{name}.kubeconfig"))
     }
 
     /// Generates the missing keys, certificates and kubeconfigs.
     pub fn ensure(&self) -> Result<()> {
-        fs::create_dir_all(&self.folder)
-            .with_context(|| format!("failed to create {}", self.folder.display()))?;
-        let issuer = self.authority("ca", "domicile-testbed-ca")?;
-        let front_proxy = self.authority("front-proxy-ca", "domicile-testbed-front-proxy-ca")?;
-        self.service_accounts()?;
+        fs::create_dir_all(&self.dir)
+            .with_context(|| format!("failed to create {}", self.dir.display()))?;
+        let issuer = self.ensure_ca("ca", "domicile-testbed-ca")?;
+        let front_proxy = self.ensure_ca("front-proxy-ca", "domicile-testbed-front-proxy-ca")?;
+        self.ensure_service_account_key()?;
         let cluster_names = [
             "kubernetes",
             "kubernetes.default",
@@ -98,10 +98,10 @@ impl Pki {
         ];
         let mut identities = vec![
             Identity {
-                file: "apiserver",
+                file_stem: "apiserver",
                 user: "kube-apiserver",
                 group: None,
-                names: cluster_names.map(str::to_owned).to_vec(),
+                dns_names: cluster_names.map(str::to_owned).to_vec(),
                 addresses: vec![
                     Ipv4Addr::LOCALHOST,
                     KUBERNETES_SERVICE,
@@ -130,10 +130,10 @@ impl Pki {
             .collect();
         for (file, user, node) in &users {
             identities.push(Identity {
-                file,
+                file_stem: file,
                 user,
                 group: Some("system:nodes"),
-                names: vec![node.name.to_owned()],
+                dns_names: vec![node.name.to_owned()],
                 addresses: vec![node.address()],
             });
         }
@@ -147,22 +147,22 @@ impl Pki {
         )
     }
 
-    fn authority(&self, file: &str, name: &str) -> Result<Issuer<'static, KeyPair>> {
+    fn ensure_ca(&self, file: &str, name: &str) -> Result<Issuer<'static, KeyPair>> {
         let (certificate, key) = (self.certificate(file), self.key(file));
         if !certificate.exists() || !key.exists() {
             let pair = KeyPair::generate().context("failed to generate the CA key")?;
-            let mut params = parameters(name, None);
+            let mut params = certificate_params(name, None);
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params.key_usages = vec![
                 KeyUsagePurpose::KeyCertSign,
                 KeyUsagePurpose::CrlSign,
                 KeyUsagePurpose::DigitalSignature,
             ];
-            let made = params
+            let signed = params
                 .self_signed(&pair)
                 .context("failed to sign the CA certificate")?;
             write_secret(&key, &pair.serialize_pem())?;
-            write_atomically(&certificate, made.pem().as_bytes())?;
+            write_atomically(&certificate, signed.pem().as_bytes())?;
         }
         let pair =
             KeyPair::from_pem(&fs::read_to_string(&key)?).context("failed to read the CA key")?;
@@ -170,13 +170,13 @@ impl Pki {
             .context("failed to read the CA certificate")
     }
 
-    fn service_accounts(&self) -> Result<()> {
+    fn ensure_service_account_key(&self) -> Result<()> {
         let key = self.key("service-accounts");
-        if !key.exists() || !self.service_account_public().exists() {
+        if !key.exists() || !self.service_account_public_key().exists() {
             let pair =
                 KeyPair::generate().context("failed to generate the ServiceAccount signing key")?;
             write_atomically(
-                &self.service_account_public(),
+                &self.service_account_public_key(),
                 pair.public_key_pem().as_bytes(),
             )?;
             write_secret(&key, &pair.serialize_pem())?;
@@ -185,20 +185,20 @@ impl Pki {
     }
 
     fn issue(&self, issuer: &Issuer<'_, KeyPair>, identity: &Identity<'_>) -> Result<()> {
-        let (certificate, key) = (self.certificate(identity.file), self.key(identity.file));
-        let kubeconfig = self.kubeconfig(identity.file);
+        let (certificate, key) = (self.certificate(identity.file_stem), self.key(identity.file_stem));
+        let kubeconfig = self.kubeconfig(identity.file_stem);
         if certificate.exists() && key.exists() && kubeconfig.exists() {
             return Ok(());
         }
         let pair = KeyPair::generate()
-            .with_context(|| format!("failed to generate the key for {}", identity.file))?;
-        let mut params = parameters(identity.user, identity.group);
+            .with_context(|| format!("failed to generate the key for {}", identity.file_stem))?;
+        let mut params = certificate_params(identity.user, identity.group);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
-        for name in &identity.names {
+        for name in &identity.dns_names {
             params
                 .subject_alt_names
                 .push(SanType::DnsName(name.as_str().try_into()?));
@@ -209,15 +209,15 @@ impl Pki {
                 .iter()
                 .map(|a| SanType::IpAddress(IpAddr::V4(*a))),
         );
-        let made = params
+        let signed = params
             .signed_by(&pair, issuer)
-            .with_context(|| format!("failed to sign the certificate for {}", identity.file))?;
+            .with_context(|| format!("failed to sign the certificate for {}", identity.file_stem))?;
         write_secret(&key, &pair.serialize_pem())?;
-        write_atomically(&certificate, made.pem().as_bytes())?;
+        write_atomically(&certificate, signed.pem().as_bytes())?;
 
         // JSON is valid YAML. Credentials are referenced by path, except in the administrator's
         // kubeconfig, which users copy.
-        let (cluster, user) = if identity.file == "admin" {
+        let (cluster, user) = if identity.file_stem == "admin" {
             use base64::{Engine, engine::general_purpose::STANDARD};
             let read = |p: PathBuf| {
                 fs::read(&p)
@@ -237,14 +237,14 @@ impl Pki {
         let content = json!({
             "apiVersion": "v1", "kind": "Config", "current-context": "testbed",
             "clusters": [{"name": "testbed", "cluster": cluster}],
-            "users": [{"name": identity.file, "user": user}],
-            "contexts": [{"name": "testbed", "context": {"cluster": "testbed", "user": identity.file}}],
+            "users": [{"name": identity.file_stem, "user": user}],
+            "contexts": [{"name": "testbed", "context": {"cluster": "testbed", "user": identity.file_stem}}],
         });
         write_secret(&kubeconfig, &serde_json::to_string_pretty(&content)?)
     }
 }
 
-fn parameters(common_name: &str, organization: Option<&str>) -> CertificateParams {
+fn certificate_params(common_name: &str, organization: Option<&str>) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
     if let Some(o) = organization {
@@ -270,9 +270,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_is_made_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let pki = Pki::new(folder.path().to_owned(), "198.18.0.10:6443", Cluster::WHOLE);
+    fn ensure_is_idempotent() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::new(dir.path().to_owned(), "198.18.0.10:6443", Cluster::ALL_REGIONS);
         pki.ensure().unwrap();
         let read = |p: PathBuf| fs::read_to_string(p).unwrap();
         let before = (

@@ -33,47 +33,47 @@ pub const NAME: &str = "testbed.domicile.dev/local";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
-struct Shared {
+struct ControllerState {
     client: Client,
     layout: Layout,
 }
 
 /// A failed reconciliation, which is retried.
 #[derive(Debug)]
-struct Failure(anyhow::Error);
+struct ReconcileError(anyhow::Error);
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for ReconcileError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:#}", self.0)
     }
 }
 
-impl std::error::Error for Failure {}
+impl std::error::Error for ReconcileError {}
 
 /// Returns `name` if it is a valid node name, and therefore safe as a path component. Checks only
 /// the syntax, because tests create nodes that are not in the topology.
-fn node_name(name: &str) -> Option<&str> {
-    let ordinary = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
-    let is_one = name.starts_with(|c: char| c != '.' && ordinary(c)) && name.chars().all(ordinary);
-    is_one.then_some(name)
+fn validate_node_name(name: &str) -> Option<&str> {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
+    let is_valid = name.starts_with(|c: char| c != '.' && is_allowed(c)) && name.chars().all(is_allowed);
+    is_valid.then_some(name)
 }
 
 /// Returns the directory and PersistentVolume to create for a PVC. Returns `None` if the PVC has
 /// another StorageClass, is bound or being deleted, or has no selected node yet.
 fn volume_for(
     layout: &Layout,
-    claim: &PersistentVolumeClaim,
+    pvc: &PersistentVolumeClaim,
 ) -> Option<(PathBuf, PersistentVolume)> {
-    let spec = claim.spec.as_ref()?;
+    let spec = pvc.spec.as_ref()?;
     let class = spec.storage_class_name.as_deref()?;
     if ![CLASS, elastic::CLASS].contains(&class)
         || spec.volume_name.is_some()
-        || claim.metadata.deletion_timestamp.is_some()
+        || pvc.metadata.deletion_timestamp.is_some()
     {
         return None;
     }
-    let node = node_name(claim.annotations().get(SELECTED_NODE)?)?;
-    let uid = claim.metadata.uid.as_deref()?;
+    let node = validate_node_name(pvc.annotations().get(SELECTED_NODE)?)?;
+    let uid = pvc.metadata.uid.as_deref()?;
     let name = format!("pvc-{uid}");
     let path = layout.volumes(node).join(&name);
     let request = spec.resources.as_ref()?.requests.as_ref()?.get("storage")?;
@@ -93,8 +93,8 @@ fn volume_for(
             "claimRef": ObjectReference {
                 api_version: Some("v1".into()),
                 kind: Some("PersistentVolumeClaim".into()),
-                namespace: claim.metadata.namespace.clone(),
-                name: claim.metadata.name.clone(),
+                namespace: pvc.metadata.namespace.clone(),
+                name: pvc.metadata.name.clone(),
                 uid: Some(uid.to_owned()),
                 ..ObjectReference::default()
             },
@@ -110,7 +110,7 @@ fn volume_for(
 
 /// Returns the directory of a released volume, or `None` if the volume is retained or belongs to
 /// another provisioner.
-fn folder_to_remove(layout: &Layout, volume: &PersistentVolume) -> Option<PathBuf> {
+fn dir_to_remove(layout: &Layout, volume: &PersistentVolume) -> Option<PathBuf> {
     let spec = volume.spec.as_ref()?;
     let released = volume.status.as_ref()?.phase.as_deref() == Some("Released");
     if !released
@@ -122,20 +122,20 @@ fn folder_to_remove(layout: &Layout, volume: &PersistentVolume) -> Option<PathBu
     let path = Path::new(&spec.local.as_ref()?.path);
     // The path must be directly under a node's `volumes` directory and be named after the volume.
     let node = path.parent()?.parent()?.file_name()?.to_str()?;
-    let own = layout
-        .volumes(node_name(node)?)
+    let expected_path = layout
+        .volumes(validate_node_name(node)?)
         .join(volume.metadata.name.as_deref()?);
-    (own == path).then_some(own)
+    (expected_path == path).then_some(expected_path)
 }
 
 async fn provision(
-    claim: Arc<PersistentVolumeClaim>,
-    shared: Arc<Shared>,
-) -> Result<Action, Failure> {
+    pvc: Arc<PersistentVolumeClaim>,
+    state: Arc<ControllerState>,
+) -> Result<Action, ReconcileError> {
     let work = async {
-        let Some((path, volume)) = volume_for(&shared.layout, &claim) else {
-            if let Some(size) = elastic::grow(&shared.client, &claim).await? {
-                say(&format!("expanded {} to {size}", claim.name_any()));
+        let Some((path, volume)) = volume_for(&state.layout, &pvc) else {
+            if let Some(size) = elastic::expand(&state.client, &pvc).await? {
+                log(&format!("expanded {} to {size}", pvc.name_any()));
             }
             return Ok(());
         };
@@ -145,14 +145,14 @@ async fn provision(
         if spec.and_then(|s| s.storage_class_name.as_deref()) == Some(elastic::CLASS) {
             let capacity = spec.and_then(|s| s.capacity.as_ref());
             let size = capacity.and_then(|c| c.get("storage"));
-            elastic::make(&path, size.map_or("", |size| &size.0))?;
+            elastic::ensure_mounted(&path, size.map_or("", |size| &size.0))?;
         }
-        let api: Api<PersistentVolume> = Api::all(shared.client.clone());
+        let api: Api<PersistentVolume> = Api::all(state.client.clone());
         match api.create(&PostParams::default(), &volume).await {
-            Ok(made) => {
-                say(&format!(
+            Ok(created) => {
+                log(&format!(
                     "created {} at {}",
-                    made.name_any(),
+                    created.name_any(),
                     path.display()
                 ));
                 Ok(())
@@ -161,34 +161,34 @@ async fn provision(
             Err(e) => Err(e).context("failed to create a volume"),
         }
     };
-    work.await.map_err(Failure)?;
+    work.await.map_err(ReconcileError)?;
     Ok(Action::await_change())
 }
 
-async fn reclaim(volume: Arc<PersistentVolume>, shared: Arc<Shared>) -> Result<Action, Failure> {
+async fn reclaim(volume: Arc<PersistentVolume>, state: Arc<ControllerState>) -> Result<Action, ReconcileError> {
     let work = async {
-        let Some(path) = folder_to_remove(&shared.layout, &volume) else {
+        let Some(path) = dir_to_remove(&state.layout, &volume) else {
             return Ok(());
         };
-        elastic::remove(&path)?;
+        elastic::unmount(&path)?;
         match fs::remove_dir_all(&path) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
                 return Err(e).with_context(|| format!("failed to remove {}", path.display()));
             }
             _ => {}
         }
-        let api: Api<PersistentVolume> = Api::all(shared.client.clone());
-        let only_this = Preconditions {
+        let api: Api<PersistentVolume> = Api::all(state.client.clone());
+        let preconditions = Preconditions {
             uid: volume.metadata.uid.clone(),
             resource_version: None,
         };
         let parameters = DeleteParams {
-            preconditions: Some(only_this),
+            preconditions: Some(preconditions),
             ..DeleteParams::default()
         };
         match api.delete(&volume.name_any(), &parameters).await {
             Ok(_) => {
-                say(&format!(
+                log(&format!(
                     "removed {} at {}",
                     volume.name_any(),
                     path.display()
@@ -199,7 +199,7 @@ async fn reclaim(volume: Arc<PersistentVolume>, shared: Arc<Shared>) -> Result<A
             Err(e) => Err(e).context("failed to delete a volume"),
         }
     };
-    work.await.map_err(Failure)?;
+    work.await.map_err(ReconcileError)?;
     Ok(Action::await_change())
 }
 
@@ -207,12 +207,12 @@ async fn reclaim(volume: Arc<PersistentVolume>, shared: Arc<Shared>) -> Result<A
     clippy::print_stdout,
     reason = "this daemon's standard output is its log file"
 )]
-fn say(what: &str) {
-    println!("{} {what}", jiff::Timestamp::now());
+fn log(message: &str) {
+    println!("{} {message}", jiff::Timestamp::now());
 }
 
-fn try_again<T>(_: Arc<T>, error: &Failure, _: Arc<Shared>) -> Action {
-    say(&format!("{error}"));
+fn error_policy<T>(_: Arc<T>, error: &ReconcileError, _: Arc<ControllerState>) -> Action {
+    log(&format!("{error}"));
     Action::requeue(Duration::from_secs(2))
 }
 
@@ -220,42 +220,42 @@ fn try_again<T>(_: Arc<T>, error: &Failure, _: Arc<Shared>) -> Action {
 /// SIGTERM.
 pub async fn serve(layout: &Layout) -> Result<()> {
     let client = control::client(&layout.kubeconfig()).await?;
-    let shared = Arc::new(Shared {
+    let state = Arc::new(ControllerState {
         client: client.clone(),
         layout: layout.clone(),
     });
-    let mut end = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
-    let claims = Controller::new(
+    let mut sigterm = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
+    let pvc_controller = Controller::new(
         Api::<PersistentVolumeClaim>::all(client.clone()),
         watcher::Config::default(),
     )
-    .run(provision, try_again, Arc::clone(&shared))
+    .run(provision, error_policy, Arc::clone(&state))
     .for_each(|_| async {});
-    let volumes = Controller::new(
+    let volume_controller = Controller::new(
         Api::<PersistentVolume>::all(client.clone()),
         watcher::Config::default(),
     )
-    .run(reclaim, try_again, shared)
+    .run(reclaim, error_policy, state)
     .for_each(|_| async {});
     let balancers = async {
         // The watch reconnects by itself, so `serve` returns only after a failed write.
         while let Err(e) = balancers::serve(client.clone(), layout.cluster()).await {
-            say(&format!("{e:#}"));
+            log(&format!("{e:#}"));
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     };
     let names = async {
         while let Err(e) = names::serve(client.clone(), layout).await {
-            say(&format!("{e:#}"));
+            log(&format!("{e:#}"));
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     };
     tokio::select! {
-        () = claims => {}
-        () = volumes => {}
+        () = pvc_controller => {}
+        () = volume_controller => {}
         () = balancers => {}
         () = names => {}
-        _ = end.recv() => {}
+        _ = sigterm.recv() => {}
     }
     Ok(())
 }
@@ -268,47 +268,47 @@ mod tests {
         Layout::at(Path::new("/state"))
     }
 
-    fn claim(node: Option<&str>) -> PersistentVolumeClaim {
-        let mut claim: PersistentVolumeClaim = serde_json::from_value(json!({
+    fn test_pvc(node: Option<&str>) -> PersistentVolumeClaim {
+        let mut pvc: PersistentVolumeClaim = serde_json::from_value(json!({
             "metadata": {"name": "data", "namespace": "ns", "uid": "u-1"},
             "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}},
         }))
         .unwrap();
         if let Some(n) = node {
-            claim.metadata.annotations = Some([(SELECTED_NODE.to_owned(), n.to_owned())].into());
+            pvc.metadata.annotations = Some([(SELECTED_NODE.to_owned(), n.to_owned())].into());
         }
-        claim
+        pvc
     }
 
     #[test]
-    fn a_volume_waits_for_the_scheduler_and_stays_on_its_node() {
-        assert!(volume_for(&layout(), &claim(None)).is_none());
+    fn volume_requires_selected_node_and_is_pinned_to_it() {
+        assert!(volume_for(&layout(), &test_pvc(None)).is_none());
         for path in ["", ".", "../e1", "e1/..", "/e1"] {
             assert!(
-                volume_for(&layout(), &claim(Some(path))).is_none(),
+                volume_for(&layout(), &test_pvc(Some(path))).is_none(),
                 "{path}"
             );
         }
-        let (path, volume) = volume_for(&layout(), &claim(Some("e1"))).unwrap();
+        let (path, volume) = volume_for(&layout(), &test_pvc(Some("e1"))).unwrap();
         assert_eq!(path, Path::new("/state/nodes/e1/volumes/pvc-u-1"));
         let text = serde_json::to_string(&volume).unwrap();
         assert!(
             text.contains(r#""values":["e1"]"#) && text.contains(r#""uid":"u-1""#),
             "{text}"
         );
-        let mut bound = claim(Some("e1"));
+        let mut bound = test_pvc(Some("e1"));
         bound.spec.as_mut().unwrap().volume_name = Some("x".into());
         assert!(volume_for(&layout(), &bound).is_none());
     }
 
     #[test]
-    fn only_released_folders_of_ours_are_removed() {
-        let (path, mut volume) = volume_for(&layout(), &claim(Some("e1"))).unwrap();
-        assert_eq!(folder_to_remove(&layout(), &volume), None);
+    fn removes_only_released_directories_it_provisioned() {
+        let (path, mut volume) = volume_for(&layout(), &test_pvc(Some("e1"))).unwrap();
+        assert_eq!(dir_to_remove(&layout(), &volume), None);
         volume.status = serde_json::from_value(json!({"phase": "Released"})).unwrap();
-        assert_eq!(folder_to_remove(&layout(), &volume), Some(path));
-        let mut elsewhere = volume.clone();
-        elsewhere
+        assert_eq!(dir_to_remove(&layout(), &volume), Some(path));
+        let mut wrong_path = volume.clone();
+        wrong_path
             .spec
             .as_mut()
             .unwrap()
@@ -316,9 +316,9 @@ mod tests {
             .as_mut()
             .unwrap()
             .path = "/state/nodes/e1/volumes/pvc-other".into();
-        assert_eq!(folder_to_remove(&layout(), &elsewhere), None);
-        let mut kept = volume;
-        kept.spec.as_mut().unwrap().persistent_volume_reclaim_policy = Some("Retain".into());
-        assert_eq!(folder_to_remove(&layout(), &kept), None);
+        assert_eq!(dir_to_remove(&layout(), &wrong_path), None);
+        let mut retained = volume;
+        retained.spec.as_mut().unwrap().persistent_volume_reclaim_policy = Some("Retain".into());
+        assert_eq!(dir_to_remove(&layout(), &retained), None);
     }
 }

@@ -7,7 +7,7 @@
 
 use crate::faults::{DELAY_LINK, Faults};
 use crate::layout::Layout;
-use crate::run::sh;
+use crate::run::run_line;
 use crate::topology::Region;
 use anyhow::{Context, Result};
 use std::collections::{BTreeMap, VecDeque};
@@ -24,14 +24,14 @@ const MTU: u16 = 1500;
 struct DelayLine {
     packets: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
-    lost: u64,
+    dropped: u64,
 }
 
 impl DelayLine {
     /// Queues a packet for release at `due`, but not before the packets that are already queued.
     fn push(&mut self, due: Instant, packet: Vec<u8>) {
         if self.bytes + packet.len() > MAX_BYTES {
-            self.lost += 1;
+            self.dropped += 1;
             return;
         }
         self.bytes += packet.len();
@@ -55,8 +55,8 @@ impl DelayLine {
 }
 
 /// Returns the source and destination regions of an IPv4 packet.
-fn regions(packet: &[u8]) -> Option<(Region, Region)> {
-    let at = |i: usize| {
+fn packet_regions(packet: &[u8]) -> Option<(Region, Region)> {
+    let address_at = |i: usize| {
         Some(Ipv4Addr::from(
             <[u8; 4]>::try_from(packet.get(i..i + 4)?).ok()?,
         ))
@@ -64,7 +64,7 @@ fn regions(packet: &[u8]) -> Option<(Region, Region)> {
     if packet.first()? >> 4 != 4 {
         return None;
     }
-    Some((Region::of(at(12)?)?, Region::of(at(16)?)?))
+    Some((Region::from_address(address_at(12)?)?, Region::from_address(address_at(16)?)?))
 }
 
 /// Runs the relay until SIGTERM. Reloads the latencies on SIGHUP.
@@ -75,9 +75,9 @@ pub async fn serve(layout: &Layout) -> Result<()> {
         .mtu(MTU)
         .build_async()
         .context("failed to create the TUN device (check that /dev/net/tun exists)")?;
-    sh(&format!("ip link set {DELAY_LINK} txqueuelen 10000 up")).await?;
+    run_line(&format!("ip link set {DELAY_LINK} txqueuelen 10000 up")).await?;
     let mut reload = signal(SignalKind::hangup()).context("failed to listen for SIGHUP")?;
-    let mut end = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
+    let mut sigterm = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
     let mut lines: BTreeMap<(Region, Region), DelayLine> = BTreeMap::new();
     let mut buffer = vec![0; 1 << 16];
     loop {
@@ -92,21 +92,21 @@ pub async fn serve(layout: &Layout) -> Result<()> {
             read = device.recv(&mut buffer) => {
                 let size = read.context("failed to read from the TUN device")?;
                 let now = Instant::now();
-                if let Some((from, to)) = regions(&buffer[..size]) {
+                if let Some((from, to)) = packet_regions(&buffer[..size]) {
                     let due = now + faults.latency(from, to);
                     lines.entry((from, to)).or_default().push(due, buffer[..size].to_vec());
                 }
             }
             () = wait => {}
             _ = reload.recv() => faults = Faults::read(layout)?,
-            _ = end.recv() => return Ok(()),
+            _ = sigterm.recv() => return Ok(()),
         }
         let now = Instant::now();
         for line in lines.values_mut() {
             while let Some(packet) = line.pop(now) {
                 // A packet that the kernel rejects counts as dropped.
                 if device.send(&packet).await.is_err() {
-                    line.lost += 1;
+                    line.dropped += 1;
                 }
             }
         }
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn order_is_kept_even_when_the_latency_shrinks() {
+    fn preserves_order_when_latency_decreases() {
         let start = Instant::now();
         let ms = |n| start + Duration::from_millis(n);
         let mut line = DelayLine::default();
@@ -141,30 +141,30 @@ mod tests {
         assert_eq!(line.pop(ms(100)), None);
         assert_eq!(line.next_due(), Some(ms(150)));
         assert_eq!(line.pop(ms(150)), Some(vec![3]));
-        assert_eq!((line.bytes, line.lost), (0, 0));
+        assert_eq!((line.bytes, line.dropped), (0, 0));
     }
 
     #[test]
-    fn what_does_not_fit_is_lost() {
+    fn drops_packets_when_buffer_is_full() {
         let now = Instant::now();
         let mut line = DelayLine::default();
         line.push(now, vec![0; MAX_BYTES - 1]);
         line.push(now, vec![0; 2]);
-        assert_eq!((line.packets.len(), line.lost), (1, 1));
+        assert_eq!((line.packets.len(), line.dropped), (1, 1));
         line.push(now, vec![0; 1]);
         assert_eq!(line.packets.len(), 2);
     }
 
     #[test]
-    fn packets_know_their_regions() {
+    fn maps_packet_addresses_to_regions() {
         let [west, east, _] = REGIONS;
         assert_eq!(
-            regions(&packet([198, 18, 1, 1], [198, 19, 4, 9])),
+            packet_regions(&packet([198, 18, 1, 1], [198, 19, 4, 9])),
             Some((west, east))
         );
-        assert_eq!(regions(&packet([198, 18, 0, 10], [198, 19, 4, 9])), None);
-        assert_eq!(regions(&[0x60; 40]), None);
-        assert_eq!(regions(&[0x45; 15]), None);
-        assert_eq!(regions(&[]), None);
+        assert_eq!(packet_regions(&packet([198, 18, 0, 10], [198, 19, 4, 9])), None);
+        assert_eq!(packet_regions(&[0x60; 40]), None);
+        assert_eq!(packet_regions(&[0x45; 15]), None);
+        assert_eq!(packet_regions(&[]), None);
     }
 }

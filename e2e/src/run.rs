@@ -13,16 +13,16 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 /// Runs a command and returns its standard output. Fails if the exit status is not zero.
-pub async fn run<S: AsRef<OsStr>>(words: &[S]) -> Result<String> {
-    run_with(words, None).await
+pub async fn run<S: AsRef<OsStr>>(argv: &[S]) -> Result<String> {
+    run_with_input(argv, None).await
 }
 
 /// Like [`run`], with optional text for the command's standard input.
-pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Result<String> {
-    let line = show(words);
-    let (program, rest) = words.split_first().context("the command is empty")?;
+pub async fn run_with_input<S: AsRef<OsStr>>(argv: &[S], input: Option<&str>) -> Result<String> {
+    let command_line = format_command(argv);
+    let (program, args) = argv.split_first().context("the command is empty")?;
     let mut child = Command::new(program)
-        .args(rest)
+        .args(args)
         .stdin(if input.is_some() {
             Stdio::piped()
         } else {
@@ -32,7 +32,7 @@ pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Resu
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .with_context(|| format!("failed to start {line}"))?;
+        .with_context(|| format!("failed to start {command_line}"))?;
     if let (Some(text), Some(mut pipe)) = (input, child.stdin.take()) {
         // A command that fails early closes the pipe. Its exit status is the more useful error.
         let _ = pipe.write_all(text.as_bytes()).await;
@@ -40,10 +40,10 @@ pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Resu
     let output = child
         .wait_with_output()
         .await
-        .with_context(|| format!("failed to run {line}"))?;
+        .with_context(|| format!("failed to run {command_line}"))?;
     if !output.status.success() {
         bail!(
-            "{line}: {}: {}",
+            "{command_line}: {}: {}",
             output.status,
             String::from_utf8_lossy(&output.stderr).trim()
         );
@@ -52,14 +52,14 @@ pub async fn run_with<S: AsRef<OsStr>>(words: &[S], input: Option<&str>) -> Resu
 }
 
 /// Returns whether a command succeeds, discarding its output.
-pub async fn succeeds<S: AsRef<OsStr>>(words: &[S]) -> bool {
-    run(words).await.is_ok()
+pub async fn succeeds<S: AsRef<OsStr>>(argv: &[S]) -> bool {
+    run(argv).await.is_ok()
 }
 
 /// Joins a command's arguments with spaces, for messages.
 #[must_use]
-pub fn show<S: AsRef<OsStr>>(words: &[S]) -> String {
-    words
+pub fn format_command<S: AsRef<OsStr>>(argv: &[S]) -> String {
+    argv
         .iter()
         .map(|w| w.as_ref().to_string_lossy().into_owned())
         .collect::<Vec<_>>()
@@ -68,27 +68,27 @@ pub fn show<S: AsRef<OsStr>>(words: &[S]) -> String {
 
 /// Splits a command line at whitespace. Quoting is not supported.
 #[must_use]
-pub fn words(line: &str) -> Vec<String> {
+pub fn split_args(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Splits a command line at whitespace and runs it, without a shell.
-pub async fn sh(line: &str) -> Result<String> {
-    run(&words(line)).await
+pub async fn run_line(line: &str) -> Result<String> {
+    run(&split_args(line)).await
 }
 
 /// Runs a slow command with its output redirected to `log`. Every 15 seconds, prints the progress
 /// that `progress` derives from the log. On failure, the error includes the log's path and last
 /// lines.
-pub async fn run_long(
-    what: &str,
+pub async fn run_with_progress(
+    description: &str,
     command: &mut Command,
     log: &Path,
-    far: impl Fn(&str) -> String,
+    progress: impl Fn(&str) -> String,
 ) -> Result<()> {
-    if let Some(folder) = log.parent() {
-        std::fs::create_dir_all(folder)
-            .with_context(|| format!("failed to create {}", folder.display()))?;
+    if let Some(dir) = log.parent() {
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
     }
     let out = std::fs::File::create(log)
         .with_context(|| format!("failed to create {}", log.display()))?;
@@ -110,14 +110,14 @@ pub async fn run_long(
     loop {
         tokio::select! {
             status = child.wait() => {
-                let status = status.with_context(|| format!("{what}: failed to wait for the process"))?;
-                anyhow::ensure!(status.success(), "{what}: {status}\n{}", crate::daemon::last_lines(log, 15));
+                let status = status.with_context(|| format!("{description}: failed to wait for the process"))?;
+                anyhow::ensure!(status.success(), "{description}: {status}\n{}", crate::daemon::last_lines(log, 15));
                 return Ok(());
             }
             _ = tick.tick() => {
                 let text = std::fs::read(log).unwrap_or_default();
-                let far = far(&String::from_utf8_lossy(&text));
-                say("...", &format!("{what}: {} s, {far}", start.elapsed().as_secs()), None);
+                let progress = progress(&String::from_utf8_lossy(&text));
+                print_status("...", &format!("{description}: {} s, {progress}", start.elapsed().as_secs()), None);
             }
         }
     }
@@ -133,23 +133,23 @@ pub fn last_line(log: &str) -> String {
 
 /// An error that retrying cannot fix. It makes [`wait_until`] fail at once.
 #[derive(Debug)]
-pub struct Hopeless(pub String);
+pub struct PermanentError(pub String);
 
-impl std::fmt::Display for Hopeless {
+impl std::fmt::Display for PermanentError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-impl std::error::Error for Hopeless {}
+impl std::error::Error for PermanentError {}
 
 /// Calls `check` every `interval` until it succeeds. Returns the last error after `timeout`, or at
 /// once if it is a [`PermanentError`].
-pub async fn until<T, F, Fut>(
-    what: &str,
-    limit: Duration,
-    every: Duration,
-    mut look: F,
+pub async fn wait_until<T, F, Fut>(
+    description: &str,
+    timeout: Duration,
+    interval: Duration,
+    mut check: F,
 ) -> Result<T>
 where
     F: FnMut() -> Fut,
@@ -157,24 +157,24 @@ where
 {
     let start = Instant::now();
     loop {
-        match look().await {
-            Ok(found) => return Ok(found),
-            Err(e) if e.is::<Hopeless>() => return Err(e.context(what.to_owned())),
-            Err(e) if start.elapsed() >= limit => {
-                return Err(e.context(format!("{what}: timed out after {} s", limit.as_secs())));
+        match check().await {
+            Ok(value) => return Ok(value),
+            Err(e) if e.is::<PermanentError>() => return Err(e.context(description.to_owned())),
+            Err(e) if start.elapsed() >= timeout => {
+                return Err(e.context(format!("{description}: timed out after {} s", timeout.as_secs())));
             }
-            Err(_) => tokio::time::sleep(every).await,
+            Err(_) => tokio::time::sleep(interval).await,
         }
     }
 }
 
 /// Runs one step and prints its description, result and duration.
-pub async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+pub async fn step<T>(description: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
     let start = Instant::now();
     let result = work.await;
-    say(
+    print_status(
         if result.is_ok() { "ok" } else { "FAIL" },
-        what,
+        description,
         Some(start.elapsed()),
     );
     result
@@ -182,19 +182,19 @@ pub async fn step<T>(what: &str, work: impl Future<Output = Result<T>>) -> Resul
 
 /// Prints one line of the progress report.
 #[allow(clippy::print_stdout, reason = "the report is this program's output")]
-pub fn say(mark: &str, what: &str, took: Option<Duration>) {
-    match took {
-        Some(t) => println!("{mark:<5} {what:<64} {:>6.1} s", t.as_secs_f64()),
-        None => println!("{mark:<5} {what}"),
+pub fn print_status(status: &str, description: &str, elapsed: Option<Duration>) {
+    match elapsed {
+        Some(t) => println!("{status:<5} {description:<64} {:>6.1} s", t.as_secs_f64()),
+        None => println!("{status:<5} {description}"),
     }
 }
 
 /// Returns the path of the `domicile` binary that Cargo built next to the current executable. Falls
 /// back to the one on `PATH`.
-pub fn product() -> Result<PathBuf> {
-    let here = std::env::current_exe()?.with_file_name("");
-    let mut built = [here.join("../domicile"), here.join("domicile")].into_iter();
-    let found = built.find(|program| program.is_file());
+pub fn domicile_binary() -> Result<PathBuf> {
+    let exe_dir = std::env::current_exe()?.with_file_name("");
+    let mut candidates = [exe_dir.join("../domicile"), exe_dir.join("domicile")].into_iter();
+    let found = candidates.find(|path| path.is_file());
     Ok(found.unwrap_or_else(|| "domicile".into()))
 }
 
@@ -203,19 +203,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_failure_names_the_command_and_what_it_said() {
+    async fn error_includes_command_and_stderr() {
         let e = run(&["sh", "-c", "echo oh no >&2; exit 3"])
             .await
             .unwrap_err()
             .to_string();
         assert!(e.contains("sh -c") && e.contains("oh no"), "{e}");
-        assert_eq!(run_with(&["cat"], Some("hello")).await.unwrap(), "hello");
+        assert_eq!(run_with_input(&["cat"], Some("hello")).await.unwrap(), "hello");
     }
 
     #[tokio::test]
-    async fn waiting_ends_with_the_last_reason() {
+    async fn timeout_returns_last_error() {
         let short = Duration::from_millis(5);
-        let e = until::<(), _, _>("the moon", short, short, || async { bail!("clouds") })
+        let e = wait_until::<(), _, _>("the moon", short, short, || async { bail!("clouds") })
             .await
             .unwrap_err();
         assert!(format!("{e:#}").contains("clouds"));

@@ -4,7 +4,7 @@
 //! server is down.
 
 use crate::addons::{self, PROVISIONER};
-use crate::control::{self, PARTS};
+use crate::control::{self, COMPONENTS};
 use crate::daemon;
 use crate::faults::{Faults, RELAY};
 use crate::layout::Layout;
@@ -22,44 +22,44 @@ use std::time::Duration;
 /// Returns the names of the daemons that have a log, in the form that `testbed logs` accepts.
 #[must_use]
 pub fn components(layout: &Layout) -> Vec<String> {
-    let mut all = daemon::names(&layout.of(Cluster::WHOLE));
-    for layout in cluster::clusters(layout) {
+    let mut components = daemon::list_names(&layout.for_cluster(Cluster::ALL_REGIONS));
+    for layout in cluster::cluster_layouts(layout) {
         if let Some(region) = layout.cluster().region {
-            let names = daemon::names(&layout).into_iter();
-            all.extend(names.map(|name| format!("{region}/{name}")));
+            let names = daemon::list_names(&layout).into_iter();
+            components.extend(names.map(|name| format!("{region}/{name}")));
         }
     }
-    all
+    components
 }
 
 /// Renders the status of the nodes, control planes and injected faults.
-pub async fn table(layout: &Layout) -> Result<String> {
+pub async fn render_table(layout: &Layout) -> Result<String> {
     let mut out = String::new();
     if !layout.root().exists() {
         return Ok("down\n".into());
     }
-    if !layout.complete().exists() {
+    if !layout.completion_marker().exists() {
         let _ = writeln!(out, "partially started: 'testbed up' has not finished");
     }
     let faults = Faults::read(layout)?;
-    let clusters = cluster::clusters(layout);
+    let clusters = cluster::cluster_layouts(layout);
     let (mut ready, mut pods) = (BTreeMap::new(), Vec::new());
     for layout in &clusters {
-        let of = layout.cluster();
-        let asked = tokio::time::timeout(Duration::from_secs(5), ask(layout)).await;
-        let trouble = match asked {
-            Ok(Ok((names, more))) => {
+        let cluster_id = layout.cluster();
+        let response = tokio::time::timeout(Duration::from_secs(5), query_cluster(layout)).await;
+        let reason = match response {
+            Ok(Ok((names, cluster_pods))) => {
                 ready.extend(
-                    of.nodes()
+                    cluster_id.nodes()
                         .map(|n| (n.name, names.iter().any(|r| r == n.name))),
                 );
-                pods.extend(more);
+                pods.extend(cluster_pods);
                 continue;
             }
             Ok(Err(e)) => format!(": {e:#}"),
             Err(_) => " within 5 s".to_owned(),
         };
-        let _ = writeln!(out, "the API server for {of} did not respond{trouble}");
+        let _ = writeln!(out, "the API server for {cluster_id} did not respond{reason}");
     }
 
     let _ = writeln!(
@@ -76,9 +76,9 @@ pub async fn table(layout: &Layout) -> Result<String> {
             Some(true) => "Ready",
             Some(false) => "NotReady",
         };
-        let dead: Vec<_> = node::daemons(n)
+        let dead: Vec<_> = node::daemon_names(n)
             .into_iter()
-            .filter(|d| !daemon::alive(layout, d))
+            .filter(|d| !daemon::is_running(layout, d))
             .collect();
         let cut = faults
             .nodes
@@ -100,25 +100,25 @@ pub async fn table(layout: &Layout) -> Result<String> {
         let _ = writeln!(out, "{}", line.trim_end());
     }
     let _ = writeln!(out);
-    let said = |layout: &Layout, part: &str| {
-        let dead = if daemon::alive(layout, part) {
+    let describe_daemon = |layout: &Layout, component: &str| {
+        let dead = if daemon::is_running(layout, component) {
             ""
         } else {
             " (DEAD)"
         };
-        format!("{part}{dead}")
+        format!("{component}{dead}")
     };
     for layout in &clusters {
-        let parts = PARTS.into_iter().chain([PROVISIONER]);
-        let shown: Vec<_> = parts.map(|p| said(layout, p)).collect();
-        let of = layout
+        let parts = COMPONENTS.into_iter().chain([PROVISIONER]);
+        let descriptions: Vec<_> = parts.map(|p| describe_daemon(layout, p)).collect();
+        let cluster_id = layout
             .cluster()
             .region
             .map_or(String::new(), |r| format!(" of {r}"));
-        let _ = writeln!(out, "control plane{of}  {}", shown.join(", "));
+        let _ = writeln!(out, "control plane{cluster_id}  {}", descriptions.join(", "));
     }
     if !faults.latencies.is_empty() {
-        let _ = writeln!(out, "latency relay  {}", said(layout, RELAY));
+        let _ = writeln!(out, "latency relay  {}", describe_daemon(layout, RELAY));
     }
     if !faults.regions.is_empty() {
         let names: Vec<_> = faults
@@ -137,10 +137,10 @@ pub async fn table(layout: &Layout) -> Result<String> {
         );
     }
     for uid in cgroups::frozen_pods()? {
-        let known = pods
+        let pod = pods
             .iter()
             .find(|p| p.metadata.uid.as_deref() == Some(&uid));
-        let name = known.map_or_else(
+        let name = pod.map_or_else(
             || uid.clone(),
             |p| format!("{}/{}", p.namespace().unwrap_or_default(), p.name_any()),
         );
@@ -150,7 +150,7 @@ pub async fn table(layout: &Layout) -> Result<String> {
 }
 
 /// Returns the names of a cluster's ready nodes, and its pods that have not terminated.
-async fn ask(layout: &Layout) -> Result<(Vec<String>, Vec<Pod>)> {
+async fn query_cluster(layout: &Layout) -> Result<(Vec<String>, Vec<Pod>)> {
     let client = control::client(&layout.kubeconfig()).await?;
     let ready = addons::ready_nodes(&client).await?;
     let pods: Api<Pod> = Api::all(client);

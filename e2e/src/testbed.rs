@@ -3,9 +3,9 @@
 //! The handle holds only a client. Several handles can be used at once, also from several
 //! processes, provided that each heals the faults it injects.
 
-use crate::faults::{Cut, Faults};
-use crate::layout::{Layout, cache};
-use crate::run::{product, run, run_with};
+use crate::faults::{Partition, Faults};
+use crate::layout::{Layout, cache_dir};
+use crate::run::{domicile_binary, run, run_with_input};
 use crate::tools::{self, HELM, KUBERNETES};
 use crate::topology::{Cluster, NODES, Node, Region, Shape};
 use crate::{cgroups, cluster, control, images};
@@ -38,18 +38,18 @@ impl TestBed {
             "the test bed is not running; start it with 'make demo' or 'testbed up'"
         );
         // With one cluster per region, any cluster serves for operations on the whole test bed.
-        let first = cluster::clusters(&layout).into_iter().next();
+        let first = cluster::cluster_layouts(&layout).into_iter().next();
         let first = first.context("the test bed has no cluster")?;
         let client = control::client(&first.kubeconfig()).await?;
         Ok(Self { layout, client })
     }
 
     /// Attaches to the cluster of `region` in a multi-cluster test bed.
-    pub async fn attach_in(region: &str) -> Result<Self> {
-        let layout = Layout::system().of(Cluster::of(find_region(region)?));
-        let there = layout.kubeconfig().exists();
+    pub async fn attach_in_region(region: &str) -> Result<Self> {
+        let layout = Layout::system().for_cluster(Cluster::for_region(find_region(region)?));
+        let exists = layout.kubeconfig().exists();
         ensure!(
-            there,
+            exists,
             "region {region} has no cluster of its own; start the test bed with 'testbed up --shape routed'"
         );
         let client = control::client(&layout.kubeconfig()).await?;
@@ -88,10 +88,10 @@ impl TestBed {
         Faults::read(&self.layout)
     }
 
-    async fn change(&self, change: impl FnOnce(&mut Faults) -> Result<()>) -> Result<()> {
+    async fn update_faults(&self, change: impl FnOnce(&mut Faults) -> Result<()>) -> Result<()> {
         // Serialize the read-modify-write, or concurrent updates would overwrite each other.
         let _lock = tools::lock(
-            &cache()?.join("faults.lock"),
+            &cache_dir()?.join("faults.lock"),
             "another fault injection command",
         )
         .await?;
@@ -101,19 +101,19 @@ impl TestBed {
     }
 
     /// Silently drops the inbound traffic, the outbound traffic, or both, of a node and its pods.
-    pub async fn cut(&self, node: &str, cut: Cut) -> Result<()> {
+    pub async fn partition_node(&self, node: &str, direction: Partition) -> Result<()> {
         let node = find_node(node)?;
-        self.change(|f| {
-            f.nodes.insert(node.name.to_owned(), cut);
+        self.update_faults(|f| {
+            f.nodes.insert(node.name.to_owned(), direction);
             Ok(())
         })
         .await
     }
 
     /// Removes a node's network partition.
-    pub async fn heal(&self, node: &str) -> Result<()> {
+    pub async fn heal_node(&self, node: &str) -> Result<()> {
         let node = find_node(node)?;
-        self.change(|f| {
+        self.update_faults(|f| {
             f.nodes.remove(node.name);
             Ok(())
         })
@@ -122,9 +122,9 @@ impl TestBed {
 
     /// Silently drops the traffic into and out of a region. The control plane of a single-cluster
     /// test bed is outside every region.
-    pub async fn cut_region(&self, region: &str) -> Result<()> {
+    pub async fn partition_region(&self, region: &str) -> Result<()> {
         let region = find_region(region)?;
-        self.change(|f| {
+        self.update_faults(|f| {
             f.regions.insert(region.name.to_owned());
             Ok(())
         })
@@ -134,7 +134,7 @@ impl TestBed {
     /// Removes a region's network partition.
     pub async fn heal_region(&self, region: &str) -> Result<()> {
         let region = find_region(region)?;
-        self.change(|f| {
+        self.update_faults(|f| {
             f.regions.remove(region.name);
             Ok(())
         })
@@ -142,14 +142,14 @@ impl TestBed {
     }
 
     /// Sets the one-way latency between two regions, in both directions. Zero removes it.
-    pub async fn latency(&self, a: &str, b: &str, milliseconds: u64) -> Result<()> {
+    pub async fn set_latency(&self, a: &str, b: &str, milliseconds: u64) -> Result<()> {
         let (a, b) = (find_region(a)?, find_region(b)?);
-        self.change(|f| f.set_latency(a, b, milliseconds)).await
+        self.update_faults(|f| f.set_latency(a, b, milliseconds)).await
     }
 
     /// Removes all partitions and thaws all frozen pods. Latencies are kept.
-    pub async fn mend(&self) -> Result<()> {
-        self.change(|f| {
+    pub async fn heal_keeping_latency(&self) -> Result<()> {
+        self.update_faults(|f| {
             f.nodes.clear();
             f.regions.clear();
             Ok(())
@@ -163,7 +163,7 @@ impl TestBed {
 
     /// Removes all partitions and latencies, and thaws all frozen pods.
     pub async fn heal_all(&self) -> Result<()> {
-        self.change(|f| {
+        self.update_faults(|f| {
             *f = Faults::default();
             Ok(())
         })
@@ -176,46 +176,46 @@ impl TestBed {
 
     /// Freezes all processes of a pod, and returns once they have stopped.
     pub async fn freeze(&self, namespace: &str, pod: &str) -> Result<()> {
-        cgroups::freeze_pod(&self.uid(namespace, pod).await?, true).await
+        cgroups::freeze_pod(&self.pod_uid(namespace, pod).await?, true).await
     }
 
     /// Resumes a frozen pod.
     pub async fn thaw(&self, namespace: &str, pod: &str) -> Result<()> {
-        cgroups::freeze_pod(&self.uid(namespace, pod).await?, false).await
+        cgroups::freeze_pod(&self.pod_uid(namespace, pod).await?, false).await
     }
 
-    async fn uid(&self, namespace: &str, pod: &str) -> Result<String> {
+    async fn pod_uid(&self, namespace: &str, pod: &str) -> Result<String> {
         let api: Api<Pod> = Api::namespaced(self.client(), namespace);
-        let found = api
+        let object = api
             .get(pod)
             .await
             .with_context(|| format!("failed to get pod {namespace}/{pod}"))?;
-        found
+        object
             .uid()
             .with_context(|| format!("pod {namespace}/{pod} has no UID"))
     }
 
     /// Imports an image archive on every node that lacks that image. Returns the number of such
     /// nodes.
-    pub async fn load(&self, archive: &Path) -> Result<usize> {
-        cluster::load(&self.layout, archive).await
+    pub async fn load_image(&self, archive: &Path) -> Result<usize> {
+        cluster::load_image(&self.layout, archive).await
     }
 
     /// Imports an image archive on one node.
-    pub async fn load_on(&self, archive: &Path, node: &str) -> Result<usize> {
+    pub async fn load_image_on_node(&self, archive: &Path, node: &str) -> Result<usize> {
         let node = find_node(node)?;
-        let layout = cluster::of_node(&self.layout, node)?;
+        let layout = cluster::layout_for_node(&self.layout, node)?;
         images::load(&layout, archive, [node]).await
     }
 
     /// Runs kubectl as the administrator and returns its standard output.
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        self.tool(&KUBERNETES, "kubectl", arguments, None).await
+        self.run_tool(&KUBERNETES, "kubectl", arguments, None).await
     }
 
     /// Applies manifests with server-side apply.
     pub async fn apply(&self, manifests: &str) -> Result<String> {
-        self.tool(
+        self.run_tool(
             &KUBERNETES,
             "kubectl",
             &["apply", "--server-side", "-f", "-"],
@@ -225,15 +225,15 @@ impl TestBed {
     }
 
     /// Like [`Self::kubectl`], with `input` on standard input.
-    pub async fn pipe(&self, arguments: &[&str], input: &str) -> Result<String> {
-        self.tool(&KUBERNETES, "kubectl", arguments, Some(input))
+    pub async fn kubectl_with_input(&self, arguments: &[&str], input: &str) -> Result<String> {
+        self.run_tool(&KUBERNETES, "kubectl", arguments, Some(input))
             .await
     }
 
     /// Deletes the objects in the manifests, ignoring those that do not exist.
     pub async fn delete(&self, manifests: &str) -> Result<()> {
         let arguments = ["delete", "--ignore-not-found", "-f", "-"];
-        self.tool(&KUBERNETES, "kubectl", &arguments, Some(manifests))
+        self.run_tool(&KUBERNETES, "kubectl", &arguments, Some(manifests))
             .await
             .map(drop)
     }
@@ -246,29 +246,29 @@ impl TestBed {
 
     /// Runs Helm as the administrator and returns its standard output.
     pub async fn helm(&self, arguments: &[&str]) -> Result<String> {
-        self.tool(&HELM, "helm", arguments, None).await
+        self.run_tool(&HELM, "helm", arguments, None).await
     }
 
     /// Runs the `domicile` binary that was built with the tests, as the administrator, and returns
     /// its standard output.
     pub async fn domicile(&self, arguments: &[&str]) -> Result<String> {
         let kubeconfig = format!("KUBECONFIG={}", self.kubeconfig().display());
-        let program = product()?.display().to_string();
-        run(&[&["env", &kubeconfig, &program], arguments].concat()).await
+        let binary = domicile_binary()?.display().to_string();
+        run(&[&["env", &kubeconfig, &binary], arguments].concat()).await
     }
 
-    async fn tool(
+    async fn run_tool(
         &self,
-        set: &tools::Tool,
-        program: &str,
+        tool: &tools::Tool,
+        binary: &str,
         arguments: &[&str],
         input: Option<&str>,
     ) -> Result<String> {
-        let program = set.path(program)?.display().to_string();
+        let binary = tool.path(binary)?.display().to_string();
         let kubeconfig = self.kubeconfig().display().to_string();
-        let command = [&[program.as_str(), "--kubeconfig", &kubeconfig], arguments].concat();
+        let command = [&[binary.as_str(), "--kubeconfig", &kubeconfig], arguments].concat();
         if input.is_some() {
-            run_with(&command, input).await
+            run_with_input(&command, input).await
         } else {
             run(&command).await
         }
@@ -286,7 +286,7 @@ fn find_node(name: &str) -> Result<&'static Node> {
 
 /// Finds a region by name or label. The error lists the available regions.
 pub fn find_region(name: &str) -> Result<Region> {
-    let known = || crate::topology::REGIONS.map(|r| r.name).join(", ");
+    let available = || crate::topology::REGIONS.map(|r| r.name).join(", ");
     Region::find(name)
-        .with_context(|| format!("unknown region {name}; available regions: {}", known()))
+        .with_context(|| format!("unknown region {name}; available regions: {}", available()))
 }

@@ -6,8 +6,8 @@
 mod build;
 mod release;
 
-use crate::layout::cache;
-use crate::run::say;
+use crate::layout::cache_dir;
+use crate::run::print_status;
 use anyhow::{Context, Result};
 use nix::fcntl::{Flock, FlockArg};
 use sha2::{Digest, Sha256};
@@ -22,13 +22,13 @@ pub struct Tool {
     version: &'static str,
     /// The name of each binary and the Go package it is built from. A package that starts with a
     /// dot is relative to `e2e/tools/programs`.
-    programs: &'static [(&'static str, &'static str)],
+    binaries: &'static [(&'static str, &'static str)],
 }
 
 pub const KUBERNETES: Tool = Tool {
     name: "kubernetes",
     version: "v1.37.2",
-    programs: &[
+    binaries: &[
         ("kube-apiserver", "./kubernetes"),
         ("kube-controller-manager", "./kubernetes"),
         ("kube-scheduler", "./kubernetes"),
@@ -40,22 +40,22 @@ pub const KUBERNETES: Tool = Tool {
 pub const ETCD: Tool = Tool {
     name: "etcd",
     version: "v3.7.4",
-    programs: &[("etcd", "./etcd")],
+    binaries: &[("etcd", "./etcd")],
 };
 pub const COREDNS: Tool = Tool {
     name: "coredns",
     version: "v1.15.0",
-    programs: &[("coredns", "./coredns")],
+    binaries: &[("coredns", "./coredns")],
 };
 pub const HELM: Tool = Tool {
     name: "helm",
     version: "v4.3.1",
-    programs: &[("helm", "helm.sh/helm/v4/cmd/helm")],
+    binaries: &[("helm", "helm.sh/helm/v4/cmd/helm")],
 };
 pub const METRICS_SERVER: Tool = Tool {
     name: "metrics-server",
     version: "v0.9.0",
-    programs: &[(
+    binaries: &[(
         "metrics-server",
         "sigs.k8s.io/metrics-server/cmd/metrics-server",
     )],
@@ -64,27 +64,27 @@ pub const METRICS_SERVER: Tool = Tool {
 pub const KWOK: Tool = Tool {
     name: "kwok",
     version: "v0.8.0",
-    programs: &[("kwok", "sigs.k8s.io/kwok/cmd/kwok")],
+    binaries: &[("kwok", "sigs.k8s.io/kwok/cmd/kwok")],
 };
 
 /// Acquires the lock that serializes builds. The lock is released on drop.
 pub async fn build_lock() -> Result<Flock<fs::File>> {
-    lock(&cache()?.join("build.lock"), "another build").await
+    lock(&cache_dir()?.join("build.lock"), "another build").await
 }
 
 /// Acquires an exclusive file lock. If the lock is taken, prints that it is waiting for `holder`.
 pub async fn lock(path: &Path, holder: &str) -> Result<Flock<fs::File>> {
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)
-            .with_context(|| format!("failed to create {}", folder.display()))?;
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir)
+            .with_context(|| format!("failed to create {}", dir.display()))?;
     }
     let file =
         fs::File::create(path).with_context(|| format!("failed to create {}", path.display()))?;
     let file = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
-        Ok(held) => return Ok(held),
+        Ok(guard) => return Ok(guard),
         Err((file, _)) => file,
     };
-    say(
+    print_status(
         "...",
         &format!("waiting for {holder} to finish ({})", path.display()),
         None,
@@ -108,11 +108,11 @@ impl Tool {
     /// The key depends on the version and on our own sources. It does not depend on library
     /// versions, because a release is the same whether it was downloaded or built.
     #[must_use]
-    pub fn key(&self) -> String {
+    pub fn cache_key(&self) -> String {
         let mut hash = Sha256::new();
         hash.update(std::env::consts::ARCH);
-        for (name, package) in self.programs {
-            let source = build::source(package).unwrap_or_default();
+        for (name, package) in self.binaries {
+            let source = build::local_source(package).unwrap_or_default();
             for part in [*name, *package, source] {
                 hash.update(part.len().to_le_bytes());
                 hash.update(part);
@@ -122,53 +122,53 @@ impl Tool {
         format!("{}-{}-{}", self.name, self.version, &digest[..12])
     }
 
-    fn folder(&self) -> Result<PathBuf> {
-        Ok(cache()?.join("bin").join(self.key()))
+    fn dir(&self) -> Result<PathBuf> {
+        Ok(cache_dir()?.join("bin").join(self.cache_key()))
     }
 
     /// Returns the cache path of one of the tool's binaries, which need not exist yet.
-    pub fn path(&self, program: &str) -> Result<PathBuf> {
-        Ok(self.folder()?.join(program))
+    pub fn path(&self, binary: &str) -> Result<PathBuf> {
+        Ok(self.dir()?.join(binary))
     }
 
     #[must_use]
-    pub fn is_there(&self) -> bool {
-        self.folder().is_ok_and(|f| f.is_dir())
+    pub fn is_cached(&self) -> bool {
+        self.dir().is_ok_and(|f| f.is_dir())
     }
 }
 
 /// Returns the cache path of a binary of any tool. Fails if no tool provides that binary.
-pub fn find(program: &str) -> Result<PathBuf> {
-    let all = [KUBERNETES, ETCD, COREDNS, HELM, METRICS_SERVER, KWOK];
-    let has = |tool: &&Tool| tool.programs.iter().any(|(name, _)| *name == program);
-    let tool = all
+pub fn binary_path(binary: &str) -> Result<PathBuf> {
+    let tools = [KUBERNETES, ETCD, COREDNS, HELM, METRICS_SERVER, KWOK];
+    let provides_binary = |tool: &&Tool| tool.binaries.iter().any(|(name, _)| *name == binary);
+    let tool = tools
         .iter()
-        .find(has)
-        .with_context(|| format!("the test bed does not provide a binary named {program}"))?;
-    tool.path(program)
+        .find(provides_binary)
+        .with_context(|| format!("the test bed does not provide a binary named {binary}"))?;
+    tool.path(binary)
 }
 
 /// Downloads or builds the tools that are not cached yet.
 pub async fn ensure(tools: &[Tool]) -> Result<()> {
     let missing = |tools: &[Tool]| -> Vec<Tool> {
-        let missing = tools.iter().filter(|t| !t.is_there());
+        let missing = tools.iter().filter(|t| !t.is_cached());
         missing.copied().collect()
     };
     if missing(tools).is_empty() {
         return Ok(());
     }
-    let _lock = lock(&cache()?.join("programs.lock"), "another build").await?;
-    let wanted = missing(tools);
-    remove_unfinished(&cache()?.join("bin"));
-    release::fetch(&wanted).await?;
-    let wanted = missing(&wanted);
-    if wanted.is_empty() {
+    let _lock = lock(&cache_dir()?.join("programs.lock"), "another build").await?;
+    let pending = missing(tools);
+    remove_staging_dirs(&cache_dir()?.join("bin"));
+    release::fetch(&pending).await?;
+    let pending = missing(&pending);
+    if pending.is_empty() {
         return Ok(());
     }
     let start = Instant::now();
-    build::build(&wanted).await?;
-    let names: Vec<_> = wanted.iter().map(Tool::name).collect();
-    say(
+    build::build(&pending).await?;
+    let names: Vec<_> = pending.iter().map(Tool::name).collect();
+    print_status(
         "ok",
         &format!("built {}", names.join(", ")),
         Some(start.elapsed()),
@@ -178,24 +178,24 @@ pub async fn ensure(tools: &[Tool]) -> Result<()> {
 
 /// Creates an empty staging directory next to the tool's cache directory. `install_staged` renames
 /// it into place.
-fn unfinished(tool: &Tool) -> Result<PathBuf> {
-    let folder = cache()?
+fn create_staging_dir(tool: &Tool) -> Result<PathBuf> {
+    let dir = cache_dir()?
         .join("bin")
-        .join(format!("{}.unfinished", tool.key()));
-    let _ = fs::remove_dir_all(&folder);
-    fs::create_dir_all(&folder)
-        .with_context(|| format!("failed to create {}", folder.display()))?;
-    Ok(folder)
+        .join(format!("{}.unfinished", tool.cache_key()));
+    let _ = fs::remove_dir_all(&dir);
+    fs::create_dir_all(&dir)
+        .with_context(|| format!("failed to create {}", dir.display()))?;
+    Ok(dir)
 }
 
-fn finish(tool: &Tool, unfinished: &Path) -> Result<()> {
-    let folder = tool.folder()?;
-    fs::rename(unfinished, &folder)
-        .with_context(|| format!("failed to move {} into place", folder.display()))
+fn install_staged(tool: &Tool, staging_dir: &Path) -> Result<()> {
+    let dir = tool.dir()?;
+    fs::rename(staging_dir, &dir)
+        .with_context(|| format!("failed to move {} into place", dir.display()))
 }
 
 /// Removes the staging directories that interrupted builds left behind.
-fn remove_unfinished(bin: &Path) {
+fn remove_staging_dirs(bin: &Path) {
     for entry in fs::read_dir(bin).into_iter().flatten().flatten() {
         if entry.file_name().to_string_lossy().ends_with(".unfinished") {
             let _ = fs::remove_dir_all(entry.path());
@@ -214,19 +214,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_follow_versions_and_sources() {
-        assert!(KUBERNETES.key().starts_with("kubernetes-v1.37.2-"));
+    fn cache_key_depends_on_version_and_sources() {
+        assert!(KUBERNETES.cache_key().starts_with("kubernetes-v1.37.2-"));
         let other = Tool {
-            programs: &[("etcd", "./coredns")],
+            binaries: &[("etcd", "./coredns")],
             ..ETCD
         };
-        assert_ne!(other.key(), ETCD.key());
-        assert_eq!(ETCD.key(), ETCD.key());
+        assert_ne!(other.cache_key(), ETCD.cache_key());
+        assert_eq!(ETCD.cache_key(), ETCD.cache_key());
     }
 
     #[test]
-    fn a_program_is_found_by_its_name() {
-        assert_eq!(find("helm").unwrap(), HELM.path("helm").unwrap());
-        assert!(find("tiller").unwrap_err().to_string().contains("tiller"));
+    fn finds_binary_by_name() {
+        assert_eq!(binary_path("helm").unwrap(), HELM.path("helm").unwrap());
+        assert!(binary_path("tiller").unwrap_err().to_string().contains("tiller"));
     }
 }

@@ -17,7 +17,7 @@ pub const KUBERNETES_SERVICE: Ipv4Addr = Ipv4Addr::new(198, 18, 64, 1);
 /// The cluster IP of the DNS Service.
 pub const DNS_SERVICE: Ipv4Addr = Ipv4Addr::new(198, 18, 64, 10);
 /// The control plane address of the cluster that spans all regions.
-pub const CONTROL_PLANE: Ipv4Addr = Cluster::WHOLE.control_plane();
+pub const CONTROL_PLANE: Ipv4Addr = Cluster::ALL_REGIONS.control_plane();
 /// The host's address, as seen from the test bed.
 pub const HOST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 /// The router's address, as seen from the host.
@@ -80,7 +80,7 @@ impl Region {
     /// addresses of its per-region cluster.
     #[must_use]
     pub fn networks(self) -> Vec<String> {
-        let cluster = Cluster::of(self);
+        let cluster = Cluster::for_region(self);
         let nodes = self.nodes().flat_map(|n| n.networks());
         nodes
             .chain([cluster.control_plane().to_string(), cluster.balancer_net()])
@@ -89,17 +89,17 @@ impl Region {
 
     /// Returns the region that an address belongs to.
     #[must_use]
-    pub fn of(address: Ipv4Addr) -> Option<Region> {
+    pub fn from_address(address: Ipv4Addr) -> Option<Region> {
         let [a, b, c, d] = address.octets();
         let index = match (a, b) {
             (198, 18) if c == 1 => d,
             (198, 19) => c,
             _ => {
-                let own = |r: &Region| {
-                    let cluster = Cluster::of(*r);
+                let owns_address = |r: &Region| {
+                    let cluster = Cluster::for_region(*r);
                     address == cluster.control_plane() || address == cluster.balancer(d)
                 };
-                return REGIONS.into_iter().find(own);
+                return REGIONS.into_iter().find(owns_address);
             }
         };
         NODES.iter().find(|n| n.index == index).map(|n| n.region)
@@ -128,8 +128,8 @@ impl Shape {
     #[must_use]
     pub fn clusters(self) -> Vec<Cluster> {
         match self {
-            Self::One => vec![Cluster::WHOLE],
-            Self::Routed | Self::Balanced => REGIONS.map(Cluster::of).to_vec(),
+            Self::One => vec![Cluster::ALL_REGIONS],
+            Self::Routed | Self::Balanced => REGIONS.map(Cluster::for_region).to_vec(),
         }
     }
 }
@@ -144,14 +144,14 @@ pub struct Cluster {
 
 impl Cluster {
     /// The cluster that spans all regions.
-    pub const WHOLE: Self = Self {
+    pub const ALL_REGIONS: Self = Self {
         region: None,
         number: 0,
     };
 
     /// Returns the per-region cluster of `region`.
     #[must_use]
-    pub fn of(region: Region) -> Self {
+    pub fn for_region(region: Region) -> Self {
         let number = REGIONS.iter().zip(1..).find(|(r, _)| **r == region);
         Self {
             region: Some(region),
@@ -160,8 +160,8 @@ impl Cluster {
     }
 
     pub fn nodes(self) -> impl Iterator<Item = &'static Node> {
-        let ours = move |n: &&Node| self.region.is_none_or(|r| r == n.region);
-        NODES.iter().filter(ours)
+        let in_cluster = move |n: &&Node| self.region.is_none_or(|r| r == n.region);
+        NODES.iter().filter(in_cluster)
     }
 
     /// Returns the control plane's address.
@@ -303,15 +303,15 @@ mod tests {
         for n in &NODES {
             // Outside both the Service CIDR (198.18.64.0/20) and the router's network.
             assert_eq!(n.address().octets()[..3], [198, 18, 1]);
-            assert_eq!(Region::of(n.address()), Some(n.region));
+            assert_eq!(Region::from_address(n.address()), Some(n.region));
             let [_, _, c, _] = n.address().octets();
             assert_eq!(c, 1);
             assert_eq!(
-                Region::of(Ipv4Addr::new(198, 19, n.index, 77)),
+                Region::from_address(Ipv4Addr::new(198, 19, n.index, 77)),
                 Some(n.region)
             );
         }
-        for outside in [
+        for regionless in [
             CONTROL_PLANE,
             HOST,
             ROUTER,
@@ -319,12 +319,12 @@ mod tests {
             DNS_SERVICE,
             KUBERNETES_SERVICE,
         ] {
-            assert_eq!(Region::of(outside), None);
+            assert_eq!(Region::from_address(regionless), None);
         }
     }
 
     #[test]
-    fn names_are_the_ones_that_manifests_rely_on() {
+    fn names_match_what_manifests_expect() {
         let w2 = Node::find("w2").unwrap();
         assert_eq!(w2.zone_label(), "us-west-2b");
         assert_eq!(w2.provider_id(), "testbed:///us-west-2/w2");
@@ -338,23 +338,23 @@ mod tests {
     }
 
     #[test]
-    fn every_region_has_its_nodes() {
+    fn regions_have_expected_nodes_and_networks() {
         let counts: Vec<_> = REGIONS.iter().map(|r| r.nodes().count()).collect();
         assert_eq!(counts, [3, 2, 1]);
-        let all = [
+        let expected = [
             "198.18.1.6",
             "198.19.6.0/24",
             "198.18.0.13",
             "198.18.131.0/24",
         ];
-        assert_eq!(REGIONS[2].networks(), all);
+        assert_eq!(REGIONS[2].networks(), expected);
         for region in REGIONS {
-            let cluster = Cluster::of(region);
-            assert_eq!(Region::of(cluster.control_plane()), Some(region));
-            assert_eq!(Region::of(cluster.balancer(7)), Some(region));
+            let cluster = Cluster::for_region(region);
+            assert_eq!(Region::from_address(cluster.control_plane()), Some(region));
+            assert_eq!(Region::from_address(cluster.balancer(7)), Some(region));
             assert!(cluster.nodes().eq(region.nodes()));
         }
-        assert_eq!(Region::of(Cluster::WHOLE.balancer(7)), None);
-        assert_eq!(Cluster::WHOLE.nodes().count(), NODES.len());
+        assert_eq!(Region::from_address(Cluster::ALL_REGIONS.balancer(7)), None);
+        assert_eq!(Cluster::ALL_REGIONS.nodes().count(), NODES.len());
     }
 }

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use e2e::failover::bench::{Plan, failover};
-use e2e::failover::client::Pace;
-use e2e::failover::show::{self, Show};
+use e2e::failover::bench::{FailoverBenchOptions, run_failover_bench};
+use e2e::failover::client::ClientTiming;
+use e2e::failover::show::{self, FailoverDemo};
 use e2e::failover::{cases, client, store};
-use e2e::figures::{Figure, publish};
+use e2e::figures::{BenchResult, publish};
 use e2e::harness::Harness;
 use e2e::idle;
 use e2e::patroni::{self, Patroni};
@@ -25,11 +25,11 @@ use futures::future::try_join_all;
 #[derive(Parser)]
 struct Cli {
     #[command(subcommand)]
-    bench: Bench,
+    bench: BenchCommand,
 }
 
 #[derive(Subcommand)]
-enum Bench {
+enum BenchCommand {
     /// Measure the time from apply to Ready, for one three-instance store and for ten stores at once.
     Create {
         /// Number of runs.
@@ -48,7 +48,7 @@ enum Bench {
         #[arg(long, default_value = "0 40")]
         latency: String,
         /// Interval in milliseconds between new probe connections to each host.
-        #[arg(long, default_value_t = Pace::PROBE.every_ms, value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, default_value_t = ClientTiming::PROBE.interval_ms, value_parser = clap::value_parser!(u64).range(1..))]
         probe: u64,
         /// Discard the results of earlier runs of these cases.
         #[arg(long)]
@@ -103,7 +103,7 @@ enum Bench {
         #[arg(long)]
         seed: Option<u32>,
         /// Interval in milliseconds between new probe connections to each host, in the failover benchmark used for comparison.
-        #[arg(long, default_value_t = Pace::PROBE.every_ms, value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, default_value_t = ClientTiming::PROBE.interval_ms, value_parser = clap::value_parser!(u64).range(1..))]
         probe: u64,
         /// Discard the results of earlier drills of these cases.
         #[arg(long)]
@@ -187,7 +187,7 @@ enum Bench {
         #[arg(long, value_parser = ["default", "quick"])]
         clocks: Option<String>,
         /// Interval in milliseconds between new probe connections to each host.
-        #[arg(long, default_value_t = Pace::PROBE.every_ms, value_parser = clap::value_parser!(u64).range(1..))]
+        #[arg(long, default_value_t = ClientTiming::PROBE.interval_ms, value_parser = clap::value_parser!(u64).range(1..))]
         probe: u64,
         /// Name of the `bench failover` results to compare with.
         #[arg(long)]
@@ -212,10 +212,10 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn execute(bench: Bench) -> Result<()> {
+async fn execute(bench: BenchCommand) -> Result<()> {
     match bench {
-        Bench::Create { runs } => create(runs).await,
-        Bench::Failover {
+        BenchCommand::Create { runs } => bench_create(runs).await,
+        BenchCommand::Failover {
             runs,
             cases,
             latency,
@@ -223,49 +223,49 @@ async fn execute(bench: Bench) -> Result<()> {
             fresh,
             into,
         } => {
-            let plan = Plan {
-                cases: cases::choose(&cases)?,
-                latencies: cases::latencies(&latency)?,
+            let plan = FailoverBenchOptions {
+                cases: cases::parse_cases(&cases)?,
+                latencies: cases::parse_latencies(&latency)?,
                 runs,
                 fresh,
-                program: std::env::current_exe()
+                binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
-                probe: probing(probe),
-                into,
+                probe: probe_timing(probe),
+                output_name: into,
             };
-            Box::pin(failover(&plan)).await
+            Box::pin(run_failover_bench(&plan)).await
         }
-        Bench::Clusters {
+        BenchCommand::Clusters {
             runs,
             latency,
             quiet,
             cases,
         } => {
-            let plan = clusters::bench::Plan {
-                cases: clusters::bench::choose(&cases)?,
+            let plan = clusters::bench::MultiClusterOptions {
+                cases: clusters::bench::parse_cases(&cases)?,
                 runs,
                 latency,
-                quiet: Duration::from_secs(quiet),
-                program: std::env::current_exe()
+                quiet_period: Duration::from_secs(quiet),
+                binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
             };
             Box::pin(clusters::bench::bench(&plan)).await
         }
-        Bench::Residency {
+        BenchCommand::Residency {
             runs,
             cases,
             failovers,
             fresh,
         } => {
-            let plan = residency::bench::Plan {
-                cases: residency::case::choose(&cases)?,
+            let plan = residency::bench::ResidencyBenchOptions {
+                cases: residency::case::parse_cases(&cases)?,
                 runs,
                 failovers,
                 fresh,
             };
             Box::pin(residency::bench::residency(&plan)).await
         }
-        Bench::Drill {
+        BenchCommand::Drill {
             runs,
             cases,
             requests,
@@ -273,38 +273,38 @@ async fn execute(bench: Bench) -> Result<()> {
             probe,
             fresh,
         } => {
-            let plan = drill::bench::Plan {
-                cases: drill::case::choose(&cases)?,
+            let plan = drill::bench::DrillBenchOptions {
+                cases: drill::case::parse_cases(&cases)?,
                 runs,
                 requests: usize::try_from(requests)?,
                 seed,
                 fresh,
-                program: std::env::current_exe()
+                binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
-                probe: probing(probe),
+                probe: probe_timing(probe),
             };
-            Box::pin(drill::bench::drill(&plan)).await
+            Box::pin(drill::bench::run(&plan)).await
         }
-        Bench::Break { namespace, store } => {
+        BenchCommand::Break { namespace, store } => {
             let harness = Harness {
-                bed: TestBed::attach().await?,
+                testbed: TestBed::attach().await?,
             };
-            let what = Show {
+            let demo = FailoverDemo {
                 scope: harness.scope(&namespace),
-                bed: harness.bed,
+                testbed: harness.testbed,
                 store,
-                program: std::env::current_exe()
+                binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
             };
-            Box::pin(show::show(&what)).await
+            Box::pin(show::run(&demo)).await
         }
-        Bench::Ask { address } => {
-            println!("{}", store::ask(address).await?);
+        BenchCommand::Ask { address } => {
+            println!("{}", store::fetch_instance_status(address).await?);
             Ok(())
         }
-        Bench::Commit { runs, seconds } => commit::bench(commit::Plan { runs, seconds }).await,
-        Bench::Idle { runs, seconds } => idle::bench(runs, Duration::from_secs(seconds)).await,
-        Bench::Rights {
+        BenchCommand::Commit { runs, seconds } => commit::bench(commit::CommitBenchOptions { runs, seconds }).await,
+        BenchCommand::Idle { runs, seconds } => idle::bench(runs, Duration::from_secs(seconds)).await,
+        BenchCommand::Rights {
             cases,
             runs,
             batch,
@@ -312,17 +312,17 @@ async fn execute(bench: Bench) -> Result<()> {
             clients,
             surge,
         } => {
-            let plan = e2e::rights::bench::Plan {
+            let plan = e2e::rights::bench::RightsBenchOptions {
                 cases,
                 runs,
                 batch,
                 seconds,
                 clients,
-                surge,
+                surge_base_rate: surge,
             };
             Box::pin(e2e::rights::bench::bench(plan)).await
         }
-        Bench::Scaling {
+        BenchCommand::Scaling {
             traces,
             runs,
             burst,
@@ -335,8 +335,8 @@ async fn execute(bench: Bench) -> Result<()> {
             }
             Ok(())
         }
-        Bench::FailoverPatroni { down: true, .. } => Patroni::down().await,
-        Bench::FailoverPatroni {
+        BenchCommand::FailoverPatroni { down: true, .. } => Patroni::down().await,
+        BenchCommand::FailoverPatroni {
             runs,
             cases,
             clocks,
@@ -344,56 +344,56 @@ async fn execute(bench: Bench) -> Result<()> {
             beside,
             ..
         } => {
-            let plan = patroni::bench::Plan {
-                cases: patroni::bench::choose(&cases)?,
+            let plan = patroni::bench::PatroniBenchOptions {
+                cases: patroni::bench::parse_cases(&cases)?,
                 runs,
-                settings: patroni::bench::settings(clocks.as_deref()),
-                probe: probing(probe),
-                beside,
+                settings: patroni::bench::select_settings(clocks.as_deref()),
+                probe: probe_timing(probe),
+                compare_with: beside,
             };
             patroni::bench::bench(&plan).await
         }
-        Bench::Client => client::serve().await,
+        BenchCommand::Client => client::serve().await,
     }
 }
 
-fn probing(every_ms: u64) -> Pace {
-    Pace {
-        every_ms,
-        ..Pace::PROBE
+fn probe_timing(interval_ms: u64) -> ClientTiming {
+    ClientTiming {
+        interval_ms,
+        ..ClientTiming::PROBE
     }
 }
 
 /// Measures the time from apply to Ready, for one store and for ten stores at once.
-async fn create(runs: usize) -> Result<()> {
+async fn bench_create(runs: usize) -> Result<()> {
     let harness = Harness::attach().await?;
-    let mut figures = Vec::new();
+    let mut results = Vec::new();
     for count in [1usize, 10] {
         let mut samples = Vec::new();
         for run in 1..=runs {
-            let scope = harness.namespace("bench-create").await?;
+            let scope = harness.fresh_namespace("bench-create").await?;
             let stores: Vec<String> = (1..=count).map(|n| format!("store{n}")).collect();
-            let begin = Instant::now();
+            let start = Instant::now();
             for store in &stores {
                 scope
-                    .apply(&scope.manifest(store, &[("us-west", 2), ("us-east", 1)], |_| {}))
+                    .apply(&scope.store_manifest(store, &[("us-west", 2), ("us-east", 1)], |_| {}))
                     .await?;
             }
-            let each = try_join_all(stores.iter().map(|store| async {
+            let ready_seconds = try_join_all(stores.iter().map(|store| async {
                 scope
-                    .wait_ready(store)
+                    .wait_for_ready(store)
                     .await
-                    .map(|_| begin.elapsed().as_secs_f64())
+                    .map(|_| start.elapsed().as_secs_f64())
             }))
             .await
             .with_context(|| format!("run {run} failed"))?;
-            let slowest = each.iter().copied().fold(0.0, f64::max);
+            let slowest = ready_seconds.iter().copied().fold(0.0, f64::max);
             println!("create/{count} run {run}: {slowest:.1} s");
             samples.push(slowest);
             scope.remove().await?;
         }
-        figures.push(Figure::new(&format!("create/{count}"), "s", &samples)?);
+        results.push(BenchResult::new(&format!("create/{count}"), "s", &samples)?);
     }
-    publish("create", &figures)?;
+    publish("create", &results)?;
     Ok(())
 }

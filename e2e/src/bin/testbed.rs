@@ -3,8 +3,8 @@
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
 use e2e::api::ApiServer;
-use e2e::faults::Cut;
-use e2e::image::{self, Config};
+use e2e::faults::Partition;
+use e2e::image::{self, ImageConfig};
 use e2e::layout::Layout;
 use e2e::testbed::{self, TestBed};
 use e2e::topology::{Cluster, Shape};
@@ -140,10 +140,10 @@ enum Command {
     Prepare,
     /// Run the volume provisioner (started by `up`).
     #[command(hide = true)]
-    Provisioner(Internal),
+    Provisioner(DaemonArgs),
     /// Run the relay that delays packets (started by `latency`).
     #[command(hide = true)]
-    Relay(Internal),
+    Relay(DaemonArgs),
 }
 
 #[derive(Args)]
@@ -156,7 +156,7 @@ struct PodName {
 }
 
 #[derive(Args)]
-struct Internal {
+struct DaemonArgs {
     #[arg(long)]
     state: PathBuf,
 }
@@ -195,7 +195,7 @@ async fn execute(command: Command) -> Result<()> {
         Command::Down => cluster::down(&layout).await,
         Command::Prepare => cluster::prepare().await.map(drop),
         Command::Status => {
-            print!("{}", status::table(&layout).await?);
+            print!("{}", status::render_table(&layout).await?);
             Ok(())
         }
         Command::Cut {
@@ -203,21 +203,21 @@ async fn execute(command: Command) -> Result<()> {
             inward,
             outward,
         } => {
-            let cut = match (inward, outward) {
-                (true, _) => Cut::IN,
-                (_, true) => Cut::OUT,
-                _ => Cut::BOTH,
+            let direction = match (inward, outward) {
+                (true, _) => Partition::IN,
+                (_, true) => Partition::OUT,
+                _ => Partition::BOTH,
             };
-            TestBed::attach().await?.cut(&node, cut).await
+            TestBed::attach().await?.partition_node(&node, direction).await
         }
-        Command::Heal { node: Some(node) } => TestBed::attach().await?.heal(&node).await,
+        Command::Heal { node: Some(node) } => TestBed::attach().await?.heal_node(&node).await,
         Command::Heal { node: None } => TestBed::attach().await?.heal_all().await,
-        Command::CutRegion { region } => TestBed::attach().await?.cut_region(&region).await,
+        Command::CutRegion { region } => TestBed::attach().await?.partition_region(&region).await,
         Command::HealRegion { region } => TestBed::attach().await?.heal_region(&region).await,
         Command::Freeze(p) => TestBed::attach().await?.freeze(&p.namespace, &p.pod).await,
         Command::Thaw(p) => TestBed::attach().await?.thaw(&p.namespace, &p.pod).await,
         Command::Latency { a, b, milliseconds } => {
-            TestBed::attach().await?.latency(&a, &b, milliseconds).await
+            TestBed::attach().await?.set_latency(&a, &b, milliseconds).await
         }
         Command::Logs {
             component: None, ..
@@ -229,14 +229,14 @@ async fn execute(command: Command) -> Result<()> {
             component: Some(name),
             lines,
         } => {
-            let (layout, part) = match name.split_once('/') {
-                Some((region, part)) => {
-                    let cluster = Cluster::of(testbed::find_region(region)?);
-                    (layout.of(cluster), part)
+            let (layout, component_name) = match name.split_once('/') {
+                Some((region, component_name)) => {
+                    let cluster = Cluster::for_region(testbed::find_region(region)?);
+                    (layout.for_cluster(cluster), component_name)
                 }
                 None => (layout, name.as_str()),
             };
-            let path = daemon::log_path(&layout, part);
+            let path = daemon::log_path(&layout, component_name);
             anyhow::ensure!(
                 path.exists(),
                 "no log found for component {name}; available components: {}",
@@ -248,15 +248,15 @@ async fn execute(command: Command) -> Result<()> {
         Command::Load { archive, node } => {
             let name =
                 image::inspect(&archive)?.map_or_else(|| archive.display().to_string(), |s| s.name);
-            let bed = TestBed::attach().await?;
+            let testbed = TestBed::attach().await?;
             let load = async {
                 match &node {
-                    Some(node) => bed.load_on(&archive, node).await,
-                    None => bed.load(&archive).await,
+                    Some(node) => testbed.load_image_on_node(&archive, node).await,
+                    None => testbed.load_image(&archive).await,
                 }
             };
             let count = run::step(&format!("loaded {name}"), load).await?;
-            run::say(
+            run::print_status(
                 "ok",
                 &format!("imported the image on {count} nodes that did not have it"),
                 None,
@@ -264,23 +264,23 @@ async fn execute(command: Command) -> Result<()> {
             Ok(())
         }
         Command::Metrics { remove } => {
-            let bed = TestBed::attach().await?;
+            let testbed = TestBed::attach().await?;
             if remove {
-                run::step("metrics server removed", metrics::remove(&bed)).await
+                run::step("metrics server removed", metrics::remove(&testbed)).await
             } else {
-                run::step("metrics server", metrics::install(&bed)).await
+                run::step("metrics server", metrics::install(&testbed)).await
             }
         }
         Command::Kubeconfig { region } => {
             let layout = match region {
-                Some(region) => layout.of(Cluster::of(testbed::find_region(&region)?)),
+                Some(region) => layout.for_cluster(Cluster::for_region(testbed::find_region(&region)?)),
                 None => layout,
             };
             println!("{}", layout.kubeconfig().display());
             Ok(())
         }
         Command::Program { name } => {
-            println!("{}", tools::find(&name)?.display());
+            println!("{}", tools::binary_path(&name)?.display());
             Ok(())
         }
         Command::Image {
@@ -305,18 +305,18 @@ async fn execute(command: Command) -> Result<()> {
                 format!("PATH=/usr/local/bin:/usr/bin:/bin"),
                 "SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt".into(),
             ];
-            let config = Config {
+            let config = ImageConfig {
                 entrypoint,
                 env,
                 user,
-                ..Config::default()
+                ..ImageConfig::default()
             };
-            let made = image::write_program(&out, &tag, &binary, &path, &config)?;
-            println!("{} {}", made.name, made.digest);
+            let summary = image::write_binary_image(&out, &tag, &binary, &path, &config)?;
+            println!("{} {}", summary.name, summary.digest);
             Ok(())
         }
         Command::SearchImage { folder } => {
-            println!("{}", images::search(&folder).await?.display());
+            println!("{}", images::ensure_opensearch(&folder).await?.display());
             Ok(())
         }
         Command::Api {
@@ -329,7 +329,7 @@ async fn execute(command: Command) -> Result<()> {
         Command::Api {
             command: ApiCommand::Down { dir },
         } => ApiServer::down(dir.as_deref()).await,
-        Command::Provisioner(i) => provisioner::serve(&Layout::at(&i.state)).await,
-        Command::Relay(i) => relay::serve(&Layout::at(&i.state)).await,
+        Command::Provisioner(args) => provisioner::serve(&Layout::at(&args.state)).await,
+        Command::Relay(args) => relay::serve(&Layout::at(&args.state)).await,
     }
 }

@@ -10,124 +10,124 @@ use k8s_openapi::api::core::v1::Pod;
 use rcgen::generate_simple_self_signed;
 use serde_json::{Value, json};
 
-use crate::harness::{PATIENCE, Scope, wait_for};
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 use crate::provisioner::CLASS;
-use crate::run::until;
+use crate::run::wait_until;
 
 /// Name of the primary's pod.
 pub const PRIMARY: &str = "by-hand-1";
 const STANDBY: &str = "by-hand-2";
 /// Directory of the Unix socket.
-pub const SOCKETS: &str = "/run/by-hand";
+pub const SOCKET_DIR: &str = "/run/by-hand";
 /// Connection URI. Clients connect through a Service, as they do for the store. There is no
 /// password, because authentication happens once per connection and the connections are long-lived.
 pub const URI: &str = "postgresql://app@by-hand-1:5432/app?sslmode=require";
 /// An image that is preloaded on the test bed.
 const IMAGE: &str = "postgres:17";
-const DATA: &str = "/var/lib/by-hand/data";
+const PGDATA: &str = "/var/lib/by-hand/data";
 
 /// Lists the explicitly configured settings as `postgresql.conf` lines, except for paths, names and
 /// replication topology.
-pub const SETTINGS: &str = "select name || ' = ' || quote_literal(current_setting(name)) from pg_settings \
+pub const CONFIGURED_SETTINGS_SQL: &str = "select name || ' = ' || quote_literal(current_setting(name)) from pg_settings \
     where source = 'configuration file' and name not in ('hba_file', 'ident_file', 'config_file', 'data_directory', \
     'ssl_ca_file', 'ssl_cert_file', 'ssl_key_file', 'unix_socket_directories', 'listen_addresses', 'cluster_name', \
     'synchronous_standby_names', 'primary_conninfo', 'primary_slot_name', 'external_pid_file', 'log_line_prefix') order by name";
 
 /// Lists all settings, with the same exceptions, to compare the two primaries.
-pub const COMPARED: &str = "select name || '=' || setting from pg_settings \
+pub const COMPARABLE_SETTINGS_SQL: &str = "select name || '=' || setting from pg_settings \
     where name not in ('hba_file', 'ident_file', 'config_file', 'data_directory', \
     'ssl_ca_file', 'ssl_cert_file', 'ssl_key_file', 'unix_socket_directories', 'listen_addresses', 'cluster_name', \
     'synchronous_standby_names', 'primary_conninfo', 'primary_slot_name', 'external_pid_file', 'log_line_prefix') order by name";
 
 /// The placement and configuration of the baseline primary and standby.
-pub struct ByHand<'a> {
+pub struct BaselinePair<'a> {
     /// The namespace to run in.
-    pub scope: &'a Scope,
+    pub scope: &'a TestNamespace,
     pub primary_node: &'a str,
     pub standby_node: &'a str,
     /// Lines for `postgresql.conf`.
     pub settings: &'a str,
 }
 
-impl ByHand<'_> {
+impl BaselinePair<'_> {
     /// Starts the primary and then the standby.
-    pub async fn up(&self) -> Result<()> {
+    pub async fn start(&self) -> Result<()> {
         let identity =
             generate_simple_self_signed(vec![PRIMARY.to_owned()]).context("a certificate")?;
         let hba = "local all all trust\nhostssl replication postgres all trust\nhostssl all app all trust\n";
         let config = format!(
-            "{}\nlisten_addresses = '*'\nunix_socket_directories = '{SOCKETS}'\nhba_file = '/etc/by-hand/pg_hba.conf'\n\
+            "{}\nlisten_addresses = '*'\nunix_socket_directories = '{SOCKET_DIR}'\nhba_file = '/etc/by-hand/pg_hba.conf'\n\
              ssl_cert_file = '/etc/by-hand-tls/tls.crt'\nssl_key_file = '/etc/by-hand-tls/tls.key'\n",
             self.settings
         );
         let namespace = &self.scope.namespace;
-        let named = |kind: &str, name: &str| json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": name, "namespace": namespace } });
-        let mut files = named("ConfigMap", "by-hand");
-        files["data"] = json!({ "postgresql.conf": config, "pg_hba.conf": hba });
-        let mut secret = named("Secret", "by-hand-tls");
+        let new_object = |kind: &str, name: &str| json!({ "apiVersion": "v1", "kind": kind, "metadata": { "name": name, "namespace": namespace } });
+        let mut config_map = new_object("ConfigMap", "by-hand");
+        config_map["data"] = json!({ "postgresql.conf": config, "pg_hba.conf": hba });
+        let mut secret = new_object("Secret", "by-hand-tls");
         secret["stringData"] = json!({
             "tls.crt": identity.cert.pem(), "tls.key": identity.signing_key.serialize_pem(),
         });
-        let mut service = named("Service", PRIMARY);
+        let mut service = new_object("Service", PRIMARY);
         service["spec"] = json!({ "selector": { "pair": PRIMARY }, "ports": [{ "port": 5432 }] });
-        for object in [files, secret, service] {
+        for object in [config_map, secret, service] {
             self.scope.apply(&object).await?;
         }
         // Uses the instance manager's initdb options, so that both setups have the same collation,
         // checksums and WAL segment size.
-        let make = format!(
-            "initdb -D {DATA} --data-checksums --wal-segsize=4 --encoding=UTF8 --username=postgres --auth=trust \
+        let commands = format!(
+            "initdb -D {PGDATA} --data-checksums --wal-segsize=4 --encoding=UTF8 --username=postgres --auth=trust \
              --locale-provider=builtin --builtin-locale=C.UTF-8 --locale=C --lc-ctype=C.UTF-8"
         );
-        self.server(
+        self.start_server(
             PRIMARY,
             self.primary_node,
-            &make,
+            &commands,
             "-c synchronous_standby_names='ANY 1 (\"by_hand_2\")'",
         )
         .await?;
         let sql =
             "set synchronous_commit = local; create role app login; create database app owner app";
         // One statement per `-c`, because CREATE DATABASE cannot run in a transaction block.
-        let make = sql
+        let commands = sql
             .split("; ")
             .map(|s| format!("-c '{s}'"))
             .collect::<Vec<_>>()
             .join(" ");
         let psql =
-            format!("psql -h {SOCKETS} -U postgres -d postgres -XAtqv ON_ERROR_STOP=1 {make}");
-        let (limit, every) = (Duration::from_secs(60), Duration::from_millis(500));
-        until(
+            format!("psql -h {SOCKET_DIR} -U postgres -d postgres -XAtqv ON_ERROR_STOP=1 {commands}");
+        let (timeout, interval) = (Duration::from_secs(60), Duration::from_millis(500));
+        wait_until(
             "waiting for the manually configured primary",
-            limit,
-            every,
+            timeout,
+            interval,
             || {
                 self.scope
-                    .exec(PRIMARY, &["pg_isready", "-q", "-h", SOCKETS])
+                    .exec(PRIMARY, &["pg_isready", "-q", "-h", SOCKET_DIR])
             },
         )
         .await?;
         self.scope.exec(PRIMARY, &["sh", "-ec", &psql]).await?;
-        let source =
+        let conninfo =
             format!("host={PRIMARY} user=postgres sslmode=require application_name=by_hand_2");
-        let copy = format!(
-            "pg_basebackup -D {DATA} -d '{source}' --wal-method=stream --checkpoint=fast -C --slot=by_hand_2; \
-             touch {DATA}/standby.signal"
+        let clone_command = format!(
+            "pg_basebackup -D {PGDATA} -d '{conninfo}' --wal-method=stream --checkpoint=fast -C --slot=by_hand_2; \
+             touch {PGDATA}/standby.signal"
         );
-        self.server(
+        self.start_server(
             STANDBY,
             self.standby_node,
-            &copy,
-            &format!("-c primary_conninfo='{source}' -c primary_slot_name=by_hand_2"),
+            &clone_command,
+            &format!("-c primary_conninfo='{conninfo}' -c primary_slot_name=by_hand_2"),
         )
         .await
     }
 
     /// Creates a PVC and a PostgreSQL pod on `node`, and waits until the pod is running.
     /// `init_command` populates an empty data directory.
-    async fn server(&self, name: &str, node: &str, make: &str, options: &str) -> Result<()> {
+    async fn start_server(&self, name: &str, node: &str, init_command: &str, options: &str) -> Result<()> {
         let namespace = &self.scope.namespace;
-        let claim = json!({
+        let pvc = json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",
             "metadata": { "name": name, "namespace": namespace },
             "spec": {
@@ -135,25 +135,25 @@ impl ByHand<'_> {
                 "resources": { "requests": { "storage": "4Gi" } },
             },
         });
-        self.scope.apply(&claim).await?;
+        self.scope.apply(&pvc).await?;
         let script = format!(
-            "umask 077; test -s {DATA}/PG_VERSION || {{ {make}; }}; \
-             exec postgres -D {DATA} -c config_file=/etc/by-hand/postgresql.conf {options}"
+            "umask 077; test -s {PGDATA}/PG_VERSION || {{ {init_command}; }}; \
+             exec postgres -D {PGDATA} -c config_file=/etc/by-hand/postgresql.conf {options}"
         );
         self.scope
-            .apply(&pod(namespace, name, node, &script))
+            .apply(&pod_manifest(namespace, name, node, &script))
             .await?;
         let running = wait_for(self.scope.api::<Pod>(), name, |pod| {
             pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running")
         });
-        tokio::time::timeout(PATIENCE, running)
+        tokio::time::timeout(DEFAULT_TIMEOUT, running)
             .await
             .with_context(|| format!("timed out waiting for pod {name} to start"))??;
         Ok(())
     }
 }
 
-fn pod(namespace: &str, name: &str, node: &str, script: &str) -> Value {
+fn pod_manifest(namespace: &str, name: &str, node: &str, script: &str) -> Value {
     let memory = || json!({ "medium": "Memory" });
     json!({
         "apiVersion": "v1", "kind": "Pod",
@@ -172,7 +172,7 @@ fn pod(namespace: &str, name: &str, node: &str, script: &str) -> Value {
                 "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
                 "volumeMounts": [
                     { "name": "data", "mountPath": "/var/lib/by-hand" },
-                    { "name": "run", "mountPath": SOCKETS },
+                    { "name": "run", "mountPath": SOCKET_DIR },
                     { "name": "shm", "mountPath": "/dev/shm" },
                     { "name": "files", "mountPath": "/etc/by-hand", "readOnly": true },
                     { "name": "tls", "mountPath": "/etc/by-hand-tls", "readOnly": true },

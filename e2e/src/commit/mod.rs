@@ -14,18 +14,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::figures::{Figure, publish};
-use crate::harness::{Harness, PATIENCE, Scope, instances};
-use crate::run::until;
-use by_hand::ByHand;
+use crate::figures::{BenchResult, publish};
+use crate::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace, instances};
+use crate::run::wait_until;
+use by_hand::BaselinePair;
 
 const NAMESPACE: &str = "bench-commit";
 const STORE: &str = "ours";
-const CLIENT: &str = "pgbench";
+const CLIENT_POD: &str = "pgbench";
 /// pgbench scale factor: one million accounts, about 150 MB including the index.
 const SCALE: &str = "10";
 /// The lowest ratio of the store's rate to the baseline's that still counts as equal.
-const GOAL: f64 = 0.97;
+const MIN_RATE_RATIO: f64 = 0.97;
 
 /// The pgbench transaction to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Script {
     }
 
     /// Returns the part of a result name that follows `commit/SETUP/`.
-    fn name(self) -> &'static str {
+    fn result_prefix(self) -> &'static str {
         match self {
             Script::SimpleUpdate => "",
             Script::Insert => "insert/",
@@ -57,7 +57,7 @@ impl Script {
 
 /// Options of `bench commit`.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct CommitBenchOptions {
     /// Number of paired measurements for each script and client count.
     pub runs: usize,
     /// Duration of each measurement.
@@ -65,67 +65,67 @@ pub struct Plan {
 }
 
 /// One of the two setups under test: its client URI and the primary's pod for superuser access.
-struct Side {
+struct Setup {
     name: &'static str,
     /// Expanded by the shell in the client pod.
     uri: &'static str,
     pod: String,
-    sockets: &'static str,
+    socket_dir: &'static str,
 }
 
 /// Runs the benchmark and publishes its results. Fails if the two setups have different PostgreSQL
 /// settings.
-pub async fn bench(plan: Plan) -> Result<()> {
+pub async fn bench(options: CommitBenchOptions) -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace(NAMESPACE).await?;
-    let measured = measure(&scope, plan).await;
+    let scope = harness.fresh_namespace(NAMESPACE).await?;
+    let results = measure(&scope, options).await;
     // Clean up after a failure too, because leftovers would distort the next benchmark.
     let removed = scope.remove().await;
-    publish("commit", &measured?)?;
+    publish("commit", &results?)?;
     removed
 }
 
-async fn measure(scope: &Scope, plan: Plan) -> Result<Vec<Figure>> {
-    let manifest = scope.manifest(STORE, &[("us-west", 2)], |m| {
+async fn measure(scope: &TestNamespace, options: CommitBenchOptions) -> Result<Vec<BenchResult>> {
+    let manifest = scope.store_manifest(STORE, &[("us-west", 2)], |m| {
         m["spec"]["durability"] = "Required".into();
         m["spec"]["storage"]["size"] = "4Gi".into();
         // Large enough to hold the tables, so that the benchmark measures commits and not reads.
         m["spec"]["postgres"]["parameters"]["shared_buffers"] = "256MB".into();
     });
     scope.apply(&manifest).await?;
-    let store = scope.wait_ready(STORE).await?;
+    let store = scope.wait_for_ready(STORE).await?;
     let instances = instances(&store)?;
-    let of = |role: &str| {
+    let with_role = |role: &str| {
         instances
             .iter()
             .find(|i| i.role == role)
             .with_context(|| format!("the store has no {role}"))
     };
-    let (primary, standby) = (of("Primary")?, of("Standby")?);
-    let ours = Side {
+    let (primary, standby) = (with_role("Primary")?, with_role("Standby")?);
+    let domicile = Setup {
         name: "ours",
         uri: "$URI",
         pod: primary.name.clone(),
-        sockets: "/run/domicile",
+        socket_dir: "/run/domicile",
     };
     let settings = scope
-        .sql(&primary.name, "postgres", by_hand::SETTINGS)
+        .sql(&primary.name, "postgres", by_hand::CONFIGURED_SETTINGS_SQL)
         .await?;
-    let pair = ByHand {
+    let pair = BaselinePair {
         scope,
         primary_node: &primary.node,
         standby_node: &standby.node,
         settings: &settings,
     };
-    pair.up().await?;
-    let theirs = Side {
+    pair.start().await?;
+    let manual = Setup {
         name: "by-hand",
         uri: by_hand::URI,
         pod: by_hand::PRIMARY.to_owned(),
-        sockets: by_hand::SOCKETS,
+        socket_dir: by_hand::SOCKET_DIR,
     };
-    scope.client(CLIENT, "us-west-2", STORE).await?;
-    alike(scope, &ours, &theirs).await?;
+    scope.start_client(CLIENT_POD, "us-west-2", STORE).await?;
+    ensure_equivalent(scope, &domicile, &manual).await?;
     println!(
         "primaries on {}, standbys on {}, pgbench in us-west; TLS for clients and replication in both",
         primary.node, standby.node
@@ -133,106 +133,106 @@ async fn measure(scope: &Scope, plan: Plan) -> Result<Vec<Figure>> {
 
     let insert =
         "echo 'insert into bench_insert (payload) values (md5(random()::text));' >/tmp/insert.sql";
-    client(scope, insert).await?;
-    for side in [&ours, &theirs] {
-        let make = format!(
+    exec_in_client(scope, insert).await?;
+    for setup in [&domicile, &manual] {
+        let init_script = format!(
             "pgbench -i -q -s {SCALE} \"{uri}\" && psql \"{uri}\" -XAtqv ON_ERROR_STOP=1 -c \
              'create table bench_insert (id bigserial primary key, payload text, at timestamptz default now())'",
-            uri = side.uri
+            uri = setup.uri
         );
-        client(scope, &make)
+        exec_in_client(scope, &init_script)
             .await
-            .with_context(|| format!("failed to create the tables for {}", side.name))?;
+            .with_context(|| format!("failed to create the tables for {}", setup.name))?;
     }
     for script in Script::ALL {
         // Warm up caches and query plans.
-        rates(scope, [&ours, &theirs], script, 16, 5).await?;
+        measure_rates(scope, [&domicile, &manual], script, 16, 5).await?;
     }
-    let mut figures = Vec::new();
+    let mut results = Vec::new();
     for script in Script::ALL {
         for clients in [1usize, 16] {
-            figures.extend(compare(scope, [&ours, &theirs], script, clients, plan).await?);
+            results.extend(compare(scope, [&domicile, &manual], script, clients, options).await?);
         }
     }
-    Ok(figures)
+    Ok(results)
 }
 
 /// Measures both setups `options.runs` times and returns their rates and the ratio.
 async fn compare(
-    scope: &Scope,
-    sides: [&Side; 2],
+    scope: &TestNamespace,
+    setups: [&Setup; 2],
     script: Script,
     clients: usize,
-    plan: Plan,
-) -> Result<Vec<Figure>> {
-    let (mut a, mut b, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
-    for run in 1..=plan.runs {
-        let [x, y] = rates(scope, sides, script, clients, plan.seconds).await?;
+    options: CommitBenchOptions,
+) -> Result<Vec<BenchResult>> {
+    let (mut domicile_rates, mut manual_rates, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    for run in 1..=options.runs {
+        let [domicile_rate, manual_rate] = measure_rates(scope, setups, script, clients, options.seconds).await?;
         println!(
-            "commit/{}c{clients} run {run}: Domicile {x:.0}/s, manually configured {y:.0}/s, ratio {:.3}",
-            script.name(),
-            x / y
+            "commit/{}c{clients} run {run}: Domicile {domicile_rate:.0}/s, manually configured {manual_rate:.0}/s, ratio {:.3}",
+            script.result_prefix(),
+            domicile_rate / manual_rate
         );
-        a.push(x);
-        b.push(y);
-        ratios.push(x / y);
+        domicile_rates.push(domicile_rate);
+        manual_rates.push(manual_rate);
+        ratios.push(domicile_rate / manual_rate);
     }
-    let name = |who: &str| format!("commit/{who}/{}c{clients}", script.name());
-    let ratio = Figure::new(&name("ratio"), "", &ratios)?;
+    let name = |label: &str| format!("commit/{label}/{}c{clients}", script.result_prefix());
+    let ratio = BenchResult::new(&name("ratio"), "", &ratios)?;
     println!(
-        "{}: {:.3}, the goal of at least {GOAL} is {}",
+        "{}: {:.3}, the goal of at least {MIN_RATE_RATIO} is {}",
         ratio.name,
         ratio.p50,
-        if ratio.p50 >= GOAL { "met" } else { "MISSED" }
+        if ratio.p50 >= MIN_RATE_RATIO { "met" } else { "MISSED" }
     );
-    let [ours, theirs] = sides;
+    let [domicile, manual] = setups;
     Ok(vec![
-        Figure::new(&name(ours.name), "1/s", &a)?,
-        Figure::new(&name(theirs.name), "1/s", &b)?,
+        BenchResult::new(&name(domicile.name), "1/s", &domicile_rates)?,
+        BenchResult::new(&name(manual.name), "1/s", &manual_rates)?,
         ratio,
     ])
 }
 
 /// Runs pgbench against both setups concurrently and returns their commits per second.
-async fn rates(
-    scope: &Scope,
-    sides: [&Side; 2],
+async fn measure_rates(
+    scope: &TestNamespace,
+    setups: [&Setup; 2],
     script: Script,
     clients: usize,
     seconds: u64,
 ) -> Result<[f64; 2]> {
-    let mut both = String::new();
-    for side in sides {
+    let mut commands = String::new();
+    for setup in setups {
         // Keeps the dead rows and the checkpoint of an earlier measurement out of this one.
         for sql in ["vacuum", "checkpoint"] {
-            superuser(scope, side, "app", sql).await?;
+            query_as_superuser(scope, setup, "app", sql).await?;
         }
-        both += &format!(
+        commands += &format!(
             "pgbench -n {} -c {clients} -j {} -T {seconds} \"{}\" >/tmp/{}.txt 2>&1 &\n",
             script.options(),
             clients.min(2),
-            side.uri,
-            side.name
+            setup.uri,
+            setup.name
         );
     }
-    client(scope, &format!("{both}wait")).await?;
+    exec_in_client(scope, &format!("{commands}wait")).await?;
     let mut rates = [0.0; 2];
-    for (rate, side) in rates.iter_mut().zip(sides) {
-        let said = client(scope, &format!("cat /tmp/{}.txt", side.name)).await?;
-        *rate = transactions_per_second(&said)
-            .with_context(|| format!("pgbench on {}: {said}", side.name))?;
+    for (rate, setup) in rates.iter_mut().zip(setups) {
+        let output = exec_in_client(scope, &format!("cat /tmp/{}.txt", setup.name)).await?;
+        *rate = parse_tps(&output)
+            .with_context(|| format!("pgbench on {}: {output}", setup.name))?;
     }
     Ok(rates)
 }
 
 /// Parses the transaction rate from pgbench's output. Fails if any transaction failed.
-pub fn transactions_per_second(said: &str) -> Result<f64> {
-    let failed = said
+pub fn parse_tps(output: &str) -> Result<f64> {
+    let failed = output
         .lines()
         .find_map(|l| l.strip_prefix("number of failed transactions: "))
         .unwrap_or("0 ");
     ensure!(failed.starts_with("0 "), "transactions failed: {failed}");
-    said.lines()
+    output.lines()
         .find_map(|l| l.strip_prefix("tps = "))
         .and_then(|rest| rest.split(' ').next())
         .context("no transaction rate found in the output")?
@@ -240,15 +240,15 @@ pub fn transactions_per_second(said: &str) -> Result<f64> {
         .context("failed to parse the transaction rate")
 }
 
-async fn client(scope: &Scope, script: &str) -> Result<String> {
-    scope.exec(CLIENT, &["sh", "-ec", script]).await
+async fn exec_in_client(scope: &TestNamespace, script: &str) -> Result<String> {
+    scope.exec(CLIENT_POD, &["sh", "-ec", script]).await
 }
 
-async fn superuser(scope: &Scope, side: &Side, database: &str, sql: &str) -> Result<String> {
+async fn query_as_superuser(scope: &TestNamespace, setup: &Setup, database: &str, sql: &str) -> Result<String> {
     let psql = [
         "psql",
         "-h",
-        side.sockets,
+        setup.socket_dir,
         "-U",
         "postgres",
         "-d",
@@ -258,39 +258,39 @@ async fn superuser(scope: &Scope, side: &Side, database: &str, sql: &str) -> Res
         "-c",
         sql,
     ];
-    Ok(scope.exec(&side.pod, &psql).await?.trim().to_owned())
+    Ok(scope.exec(&setup.pod, &psql).await?.trim().to_owned())
 }
 
 /// Checks that both setups have one synchronous standby over TLS, and identical settings.
-async fn alike(scope: &Scope, ours: &Side, theirs: &Side) -> Result<()> {
+async fn ensure_equivalent(scope: &TestNamespace, domicile: &Setup, manual: &Setup) -> Result<()> {
     let mut settings = Vec::new();
-    for side in [ours, theirs] {
-        until("waiting for a synchronous standby", PATIENCE, Duration::from_millis(500), || async {
+    for setup in [domicile, manual] {
+        wait_until("waiting for a synchronous standby", DEFAULT_TIMEOUT, Duration::from_millis(500), || async {
             let sql = "select count(*) filter (where sync_state in ('sync', 'quorum')), count(*) filter (where s.ssl) \
                        from pg_stat_replication join pg_stat_ssl s using (pid)";
-            let found = superuser(scope, side, "postgres", sql).await?;
-            ensure!(found == "1|1", "{}: synchronous|over TLS is {found}, not 1|1", side.name);
+            let counts = query_as_superuser(scope, setup, "postgres", sql).await?;
+            ensure!(counts == "1|1", "{}: synchronous|over TLS is {counts}, not 1|1", setup.name);
             Ok(())
         })
         .await?;
-        settings.push(superuser(scope, side, "postgres", by_hand::COMPARED).await?);
+        settings.push(query_as_superuser(scope, setup, "postgres", by_hand::COMPARABLE_SETTINGS_SQL).await?);
     }
-    let [a, b] = &settings[..] else {
+    let [domicile_settings, manual_settings] = &settings[..] else {
         anyhow::bail!("two pairs");
     };
-    let differing: Vec<String> = a
+    let differing: Vec<String> = domicile_settings
         .lines()
-        .filter(|l| !b.lines().any(|m| m == *l))
+        .filter(|l| !manual_settings.lines().any(|m| m == *l))
         .map(str::to_owned)
         .collect();
     ensure!(
-        differing.is_empty() && a.lines().count() == b.lines().count(),
+        differing.is_empty() && domicile_settings.lines().count() == manual_settings.lines().count(),
         "PostgreSQL settings differ between the two setups; Domicile's values: {}",
         differing.join(", ")
     );
     println!(
         "{} PostgreSQL settings are identical in both setups",
-        a.lines().count()
+        domicile_settings.lines().count()
     );
     Ok(())
 }
@@ -300,12 +300,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rate_is_read_and_failures_are_seen() {
-        let said = "number of transactions actually processed: 10\n\
+    fn parses_tps_and_rejects_failed_transactions() {
+        let output = "number of transactions actually processed: 10\n\
                     number of failed transactions: 0 (0.000%)\n\
                     tps = 812.345 (without initial connection time)\n";
-        assert_eq!(transactions_per_second(said).unwrap(), 812.345);
-        assert!(transactions_per_second(&said.replace(": 0 (", ": 3 (")).is_err());
-        assert!(transactions_per_second("pgbench: error").is_err());
+        assert_eq!(parse_tps(output).unwrap(), 812.345);
+        assert!(parse_tps(&output.replace(": 0 (", ": 3 (")).is_err());
+        assert!(parse_tps("pgbench: error").is_err());
     }
 }

@@ -10,12 +10,12 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::objects::{collection, fill, filled};
+use super::objects::{collection_path, substitute_json, substitute_str};
 
 /// A corpus file, with the cases of one channel.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Group {
+pub(super) struct CaseFile {
     /// The way in which these cases could cause a residency violation.
     pub channel: String,
     /// What the cases have in common.
@@ -38,7 +38,7 @@ pub(super) struct Case {
     pub bind: Option<String>,
     /// Like `bind`, but through the legacy `bindings` endpoint.
     #[serde(rename = "bindings")]
-    pub bind_old: Option<String>,
+    pub bind_legacy: Option<String>,
     /// Patches the object at this path with the merge patch in `change`.
     pub patch: Option<String>,
     /// Deletes the object at this path.
@@ -51,7 +51,7 @@ pub(super) struct Case {
     pub edit: Value,
     /// The user to impersonate. Defaults to the administrator.
     #[serde(rename = "as")]
-    pub asks: Option<Asks>,
+    pub impersonate: Option<Impersonation>,
     /// Sets of values for the `$NAME` variables in this case. Each set produces one request.
     #[serde(default)]
     pub with: Vec<BTreeMap<String, String>>,
@@ -64,7 +64,7 @@ pub(super) struct Case {
 /// The user and groups to impersonate.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Asks {
+pub struct Impersonation {
     pub user: String,
     #[serde(default)]
     pub groups: Vec<String>,
@@ -72,7 +72,7 @@ pub struct Asks {
 
 /// An API request and its expected admission result.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct AdmissionCase {
     /// The channel and the case name.
     pub name: String,
     /// POST, PATCH or DELETE.
@@ -81,56 +81,56 @@ pub struct Trial {
     /// Null for a DELETE request.
     pub body: Value,
     /// The user to impersonate. If unset, the administrator sends the request.
-    pub asks: Option<Asks>,
+    pub identity: Option<Impersonation>,
     /// Text that the rejection message must contain. If unset, the request must be admitted.
-    pub refused: Option<String>,
+    pub expected_rejection: Option<String>,
     /// Text that a warning must contain.
-    pub warned: Option<String>,
+    pub expected_warning: Option<String>,
     /// Whether this is the first of the requests that its case expands to.
-    pub first: bool,
+    pub is_first_variant: bool,
 }
 
 /// Loads the requests of all YAML files in `dir`, in file name order. Files whose names start with
 /// `_` hold fixtures and are skipped.
-pub fn read(folder: &Path) -> Result<Vec<Trial>> {
-    let mut files: Vec<_> = std::fs::read_dir(folder)
-        .with_context(|| format!("failed to read {}", folder.display()))?
+pub fn load_admission_cases(dir: &Path) -> Result<Vec<AdmissionCase>> {
+    let mut files: Vec<_> = std::fs::read_dir(dir)
+        .with_context(|| format!("failed to read {}", dir.display()))?
         .collect::<std::io::Result<_>>()?;
     files.sort_by_key(std::fs::DirEntry::file_name);
-    let mut trials = Vec::new();
+    let mut requests = Vec::new();
     for file in files {
         let name = file.file_name().to_string_lossy().into_owned();
         if name.starts_with('_') || !name.ends_with(".yaml") {
             continue;
         }
         let text = std::fs::read_to_string(file.path())?;
-        let group: Group = serde_yaml::from_str(&text).with_context(|| name.clone())?;
+        let group: CaseFile = serde_yaml::from_str(&text).with_context(|| name.clone())?;
         for case in &group.cases {
-            let all = case_trials(&group, case);
-            trials.extend(all.with_context(|| format!("{name}: {}", case.name))?);
+            let expanded = expand_case(&group, case);
+            requests.extend(expanded.with_context(|| format!("{name}: {}", case.name))?);
         }
     }
-    Ok(trials)
+    Ok(requests)
 }
 
-pub(super) fn case_trials(group: &Group, case: &Case) -> Result<Vec<Trial>> {
-    let none = [BTreeMap::new()];
+pub(super) fn expand_case(group: &CaseFile, case: &Case) -> Result<Vec<AdmissionCase>> {
+    let no_variables = [BTreeMap::new()];
     let values: &[BTreeMap<String, String>] = if case.with.is_empty() {
-        &none
+        &no_variables
     } else {
         &case.with
     };
-    let mut all: Vec<Trial> = values
+    let mut requests: Vec<AdmissionCase> = values
         .iter()
-        .map(|v| trial(group, case, v))
+        .map(|v| build_request(group, case, v))
         .collect::<Result<_>>()?;
-    if let Some(first) = all.first_mut() {
-        first.first = true;
+    if let Some(first) = requests.first_mut() {
+        first.is_first_variant = true;
     }
-    Ok(all)
+    Ok(requests)
 }
 
-fn trial(group: &Group, case: &Case, values: &BTreeMap<String, String>) -> Result<Trial> {
+fn build_request(group: &CaseFile, case: &Case, values: &BTreeMap<String, String>) -> Result<AdmissionCase> {
     let base = |name: &str| {
         let mut body = group
             .bases
@@ -146,20 +146,20 @@ fn trial(group: &Group, case: &Case, values: &BTreeMap<String, String>) -> Resul
                 .context("edit is no list of operations")?;
             json_patch::patch(&mut body, &edit).context("edit")?;
         }
-        fill(&mut body, values)?;
+        substitute_json(&mut body, values)?;
         anyhow::Ok(body)
     };
-    let text = |text: &str| filled(text, values);
+    let substitute = |substitute: &str| substitute_str(substitute, values);
     let (method, path, body) = match (
         &case.create,
         &case.bind,
-        &case.bind_old,
+        &case.bind_legacy,
         &case.patch,
         &case.delete,
     ) {
         (Some(name), None, None, None, None) => {
             let body = base(name)?;
-            ("POST", collection(&body)?, body)
+            ("POST", collection_path(&body)?, body)
         }
         (None, Some(name), None, None, None) => {
             let body = base(name)?;
@@ -171,35 +171,35 @@ fn trial(group: &Group, case: &Case, values: &BTreeMap<String, String>) -> Resul
         }
         (None, None, Some(name), None, None) => {
             let body = base(name)?;
-            ("POST", collection(&body)?, body)
+            ("POST", collection_path(&body)?, body)
         }
         (None, None, None, Some(path), None) => {
             let mut body = case.change.clone();
-            fill(&mut body, values)?;
-            ("PATCH", text(path)?, body)
+            substitute_json(&mut body, values)?;
+            ("PATCH", substitute(path)?, body)
         }
-        (None, None, None, None, Some(path)) => ("DELETE", text(path)?, Value::Null),
+        (None, None, None, None, Some(path)) => ("DELETE", substitute(path)?, Value::Null),
         _ => bail!("give exactly one of create, bind, bindings, patch, delete"),
     };
-    let words = |words: &Option<String>| words.as_deref().map(text).transpose();
+    let substitute_optional = |substitute_optional: &Option<String>| substitute_optional.as_deref().map(substitute).transpose();
     ensure!(
         case.refused.is_none() || case.warned.is_none(),
         "what is refused brings no warning"
     );
-    Ok(Trial {
-        name: format!("{}: {}", group.channel, text(&case.name)?),
+    Ok(AdmissionCase {
+        name: format!("{}: {}", group.channel, substitute(&case.name)?),
         method,
         path,
         body,
-        asks: match &case.asks {
-            Some(asks) => Some(Asks {
-                user: text(&asks.user)?,
+        identity: match &case.impersonate {
+            Some(asks) => Some(Impersonation {
+                user: substitute(&asks.user)?,
                 groups: asks.groups.clone(),
             }),
             None => None,
         },
-        refused: words(&case.refused)?,
-        warned: words(&case.warned)?,
-        first: false,
+        expected_rejection: substitute_optional(&case.refused)?,
+        expected_warning: substitute_optional(&case.warned)?,
+        is_first_variant: false,
     })
 }

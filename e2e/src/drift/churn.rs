@@ -19,18 +19,18 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::scene::{PATIENCE, STORE, Scene, kind};
+use super::scene::{WAIT_TIMEOUT, STORE, DriftFixture, api_resource};
 use crate::harness::{condition, wait_for};
-use crate::run::until;
+use crate::run::wait_until;
 
 /// Upper bound of the random pause between two events.
-const SPACING: u64 = 1200;
+const MAX_PAUSE_MS: u64 = 1200;
 /// How long a node's pods may take to disappear during a drain.
-const DRAINED: Duration = Duration::from_secs(20);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The parameters of a churn run on one store.
 #[derive(Clone, Copy, Debug)]
-pub struct Day<'a> {
+pub struct ChurnOptions<'a> {
     /// The name prefix of the fixture's objects.
     pub name: &'a str,
     /// Seed of the random event sequence.
@@ -38,69 +38,69 @@ pub struct Day<'a> {
     /// Number of events.
     pub events: u32,
     /// Notified when half of the events have happened.
-    pub noon: &'a Notify,
+    pub halfway: &'a Notify,
 }
 
 /// Creates a store, applies and prints the random events, and waits until the store is healthy
 /// again. If a violation is reported, the error names the preceding event.
-pub async fn live(client: &Client, world: &str, day: Day<'_>) -> Result<()> {
-    let scene = Scene {
+pub async fn run(client: &Client, world: &str, options: ChurnOptions<'_>) -> Result<()> {
+    let fixture = DriftFixture {
         client,
-        prefix: day.name.to_owned(),
+        prefix: options.name.to_owned(),
     };
-    scene.make(world).await.context("failed to create the fixture")?;
+    fixture.create(world).await.context("failed to create the fixture")?;
     let outcome = {
-        let played = scene.play();
-        tokio::pin!(played);
+        let simulation = fixture.simulate_instances();
+        tokio::pin!(simulation);
         tokio::select! {
-            outcome = scene.live(day) => outcome,
-            broken = &mut played => broken.and_then(|()| bail!("the instance simulation stopped")),
+            outcome = fixture.run_churn(options) => outcome,
+            result = &mut simulation => result.and_then(|()| bail!("the instance simulation stopped")),
         }
     };
-    scene.clear().await.context("failed to delete the fixture")?;
-    outcome.with_context(|| format!("{}, seed {}", day.name, day.seed))
+    fixture.delete().await.context("failed to delete the fixture")?;
+    outcome.with_context(|| format!("{}, seed {}", options.name, options.seed))
 }
 
-impl Scene<'_> {
-    async fn whole(&self) -> Result<()> {
-        let is = |s: &DynamicObject, kind: &str| condition(s, kind).is_some_and(|c| c.0 == "True");
-        self.until(|s| is(s, "Ready") && is(s, "Resident"))
+impl DriftFixture<'_> {
+    async fn wait_for_healthy(&self) -> Result<()> {
+        let is_true = |s: &DynamicObject, kind: &str| condition(s, kind).is_some_and(|c| c.0 == "True");
+        self.wait_for_store(|s| is_true(s, "Ready") && is_true(s, "Resident"))
             .await
             .map(drop)
     }
 
-    async fn live(&self, day: Day<'_>) -> Result<()> {
-        self.whole().await.context("the store never became ready")?;
-        let mut rng = StdRng::seed_from_u64(day.seed);
-        let mut last = String::new();
-        let alarm = wait_for(self.stores(), STORE, |s: &DynamicObject| {
+    async fn run_churn(&self, options: ChurnOptions<'_>) -> Result<()> {
+        self.wait_for_healthy().await.context("the store never became ready")?;
+        let mut rng = StdRng::seed_from_u64(options.seed);
+        let mut last_event = String::new();
+        let violation = wait_for(self.stores(), STORE, |s: &DynamicObject| {
             condition(s, "Resident").is_some_and(|c| c.0 == "False")
         });
-        tokio::pin!(alarm);
-        for number in 1..=day.events {
-            if number == day.events.div_ceil(2) {
-                day.noon.notify_one();
+        tokio::pin!(violation);
+        for number in 1..=options.events {
+            if number == options.events.div_ceil(2) {
+                options.halfway.notify_one();
             }
-            let pause = Duration::from_millis(rng.random_range(0..SPACING));
+            let pause = Duration::from_millis(rng.random_range(0..MAX_PAUSE_MS));
             tokio::select! {
-                alarm = &mut alarm => bail!("after {last}: {:?}", condition(&alarm?, "Resident")),
-                done = self.happen(&mut rng) => {
-                    last = done.with_context(|| format!("event {number}"))?;
-                    println!("{} {number}: {last}", self.prefix);
+                violation = &mut violation => bail!("after {last_event}: {:?}", condition(&violation?, "Resident")),
+                result = self.apply_random_event(&mut rng) => {
+                    last_event = result.with_context(|| format!("event {number}"))?;
+                    println!("{} {number}: {last_event}", self.prefix);
                 }
             }
             tokio::select! {
-                alarm = &mut alarm => bail!("after {last}: {:?}", condition(&alarm?, "Resident")),
+                violation = &mut violation => bail!("after {last_event}: {:?}", condition(&violation?, "Resident")),
                 () = sleep(pause) => {}
             }
         }
         self.scale(2, 1).await?;
         tokio::select! {
-            alarm = &mut alarm => bail!("after the last event: {:?}", condition(&alarm?, "Resident")),
-            whole = self.whole() => whole.context("the store did not become healthy again")?,
+            violation = &mut violation => bail!("after the last event: {:?}", condition(&violation?, "Resident")),
+            healthy = self.wait_for_healthy() => healthy.context("the store did not become healthy again")?,
         }
-        let all: Api<Event> = Api::namespaced(self.client.clone(), &self.prefix);
-        for event in all.list(&ListParams::default()).await? {
+        let events: Api<Event> = Api::namespaced(self.client.clone(), &self.prefix);
+        for event in events.list(&ListParams::default()).await? {
             let reason = event.reason.unwrap_or_default();
             ensure!(
                 !["Fenced", "Erased"].contains(&reason.as_str()),
@@ -112,13 +112,13 @@ impl Scene<'_> {
     }
 
     /// Applies one random event and returns its description.
-    async fn happen(&self, rng: &mut StdRng) -> Result<String> {
+    async fn apply_random_event(&self, rng: &mut StdRng) -> Result<String> {
         let nodes = self.nodes();
-        let at = rng.random_range(0..nodes.len());
-        let (node, region, zone) = &nodes[at];
+        let index = rng.random_range(0..nodes.len());
+        let (node, region, zone) = &nodes[index];
         Ok(match rng.random_range(0..10) {
             0..=3 => {
-                self.upgrade(node, region, zone).await?;
+                self.upgrade_node(node, region, zone).await?;
                 format!("{node} upgraded")
             }
             4 | 5 => {
@@ -136,40 +136,40 @@ impl Scene<'_> {
                 format!("{name} evicted")
             }
             7 => {
-                let extra = format!("{}-extra-{at}", self.prefix);
+                let extra = format!("{}-extra-{index}", self.prefix);
                 let nodes: Api<Node> = Api::all(self.client.clone());
                 if nodes.get_opt(&extra).await?.is_some() {
-                    self.leave(&extra).await?;
+                    self.remove_node(&extra).await?;
                     format!("{extra} left")
                 } else {
-                    self.node(&extra, region, zone).await?;
+                    self.create_node(&extra, region, zone).await?;
                     format!("{extra} joined in the {region}")
                 }
             }
             8 => {
-                let labels = json!({ "team": format!("t{at}"), "image-generation": rng.random_range(0..1000).to_string() });
+                let labels = json!({ "team": format!("t{index}"), "image-generation": rng.random_range(0..1000).to_string() });
                 let nodes: Api<Node> = Api::all(self.client.clone());
                 let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
                 nodes.patch(node, &PatchParams::default(), &patch).await?;
                 format!("{node} labeled")
             }
             _ => {
-                let text = format!("Annex {}", rng.random_range(3..1000));
+                let citation = format!("Annex {}", rng.random_range(3..1000));
                 let policies: Api<DynamicObject> =
-                    Api::all_with(self.client.clone(), &kind("ResidencyPolicy"));
-                let patch = Patch::Merge(json!({ "spec": { "citation": text } }));
+                    Api::all_with(self.client.clone(), &api_resource("ResidencyPolicy"));
+                let patch = Patch::Merge(json!({ "spec": { "citation": citation } }));
                 policies
                     .patch(&self.prefix, &PatchParams::default(), &patch)
                     .await?;
-                format!("the policy cites {text}")
+                format!("the policy cites {citation}")
             }
         })
     }
 
     async fn scale(&self, west: u32, east: u32) -> Result<()> {
-        let n = &self.prefix;
+        let prefix = &self.prefix;
         let patch = Patch::Merge(json!({ "spec": { "placement": [
-            { "region": format!("{n}-west"), "instances": west }, { "region": format!("{n}-east"), "instances": east },
+            { "region": format!("{prefix}-west"), "instances": west }, { "region": format!("{prefix}-east"), "instances": east },
         ] } }));
         self.stores()
             .patch(STORE, &PatchParams::default(), &patch)
@@ -178,26 +178,26 @@ impl Scene<'_> {
     }
 
     /// Drains and deletes a node, then recreates it with the same name.
-    async fn upgrade(&self, name: &str, region: &str, zone: &str) -> Result<()> {
-        self.leave(name).await?;
-        self.node(name, region, zone).await
+    async fn upgrade_node(&self, name: &str, region: &str, zone: &str) -> Result<()> {
+        self.remove_node(name).await?;
+        self.create_node(name, region, zone).await
     }
 
     /// Cordons, drains and deletes a node, as `kubectl drain` and a cluster autoscaler would.
-    async fn leave(&self, name: &str) -> Result<()> {
+    async fn remove_node(&self, name: &str) -> Result<()> {
         let nodes: Api<Node> = Api::all(self.client.clone());
         let cordon = Patch::Merge(json!({ "spec": { "unschedulable": true } }));
         nodes.patch(name, &PatchParams::default(), &cordon).await?;
-        let here = ListParams::default().fields(&format!("spec.nodeName={name}"));
-        until(
+        let on_node = ListParams::default().fields(&format!("spec.nodeName={name}"));
+        wait_until(
             "waiting for the pods to be deleted",
-            DRAINED,
+            DRAIN_TIMEOUT,
             Duration::from_millis(200),
             || async {
-                let pods: Vec<Pod> = self.pods().list(&here).await?.items;
-                let (api, now) = (self.pods(), DeleteParams::default());
+                let pods: Vec<Pod> = self.pods().list(&on_node).await?.items;
+                let (api, delete_params) = (self.pods(), DeleteParams::default());
                 for pod in &pods {
-                    drop(api.delete(&pod.name_any(), &now).await);
+                    drop(api.delete(&pod.name_any(), &delete_params).await);
                 }
                 ensure!(pods.is_empty(), "{name} has pods");
                 Ok(())
@@ -205,11 +205,11 @@ impl Scene<'_> {
         )
         .await?;
         nodes.delete(name, &DeleteParams::default()).await?;
-        let gone = timeout(
-            PATIENCE,
-            until(
+        let deleted = timeout(
+            WAIT_TIMEOUT,
+            wait_until(
                 "waiting for the node to be deleted",
-                PATIENCE,
+                WAIT_TIMEOUT,
                 Duration::from_millis(50),
                 || async {
                     ensure!(nodes.get_opt(name).await?.is_none(), "{name} still exists");
@@ -217,6 +217,6 @@ impl Scene<'_> {
                 },
             ),
         );
-        gone.await.context("timed out waiting for the node to be deleted")?
+        deleted.await.context("timed out waiting for the node to be deleted")?
     }
 }

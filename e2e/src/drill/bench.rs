@@ -9,26 +9,26 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::case::Case;
-use super::sample::{Sample, figures, goals};
+use super::case::DrillCase;
+use super::sample::{DrillSample, aggregate, check_goals};
 use super::{gaps, hopeless, killed, spike};
-use crate::failover::bench::{between_regions, clean, ground};
-use crate::failover::cases::Shape;
-use crate::failover::client::Pace;
-use crate::failover::run::Ground;
+use crate::failover::bench::{set_region_latency, clean_up, ensure_fixture};
+use crate::failover::cases::StoreTopology;
+use crate::failover::client::ClientTiming;
+use crate::failover::run::StoreFixture;
 use crate::figures::publish;
 use crate::harness::Harness;
-use crate::residency::sample::{forget, keep, kept};
+use crate::residency::sample::{clear, append, load};
 
 /// Directory of the saved samples, relative to the working directory.
-const FOLDER: &str = "target/figures/drill.d";
+const SAMPLES_DIR: &str = "target/figures/drill.d";
 /// A case is abandoned after this many failed drills in a row.
-const PATIENCE: usize = 3;
+const MAX_CONSECUTIVE_FAILURES: usize = 3;
 
 /// Options of `bench drill`.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub cases: Vec<Case>,
+pub struct DrillBenchOptions {
+    pub cases: Vec<DrillCase>,
     /// Number of drills per case. If unset, each case's default applies.
     pub runs: Option<usize>,
     /// Number of erasure requests for synthetic data subjects in the spike case.
@@ -39,44 +39,44 @@ pub struct Plan {
     /// Whether to discard the saved samples of the selected cases.
     pub fresh: bool,
     /// Path of the `bench` binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Probe timing of the failover benchmark that drills are compared with.
-    pub probe: Pace,
+    pub probe: ClientTiming,
 }
 
 /// Runs the drills that have no saved sample yet and publishes the results. Fails if any drill
 /// failed or violated an invariant.
-pub async fn drill(plan: &Plan) -> Result<()> {
-    let folder = Path::new(FOLDER);
-    if plan.fresh {
-        for case in &plan.cases {
-            forget(folder, case.name())?;
+pub async fn run(options: &DrillBenchOptions) -> Result<()> {
+    let dir = Path::new(SAMPLES_DIR);
+    if options.fresh {
+        for case in &options.cases {
+            clear(dir, case.name())?;
         }
     }
     let harness = Harness::attach().await?;
     let mut terminated = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
     let outcome = tokio::select! {
-        outcome = Box::pin(measure(&harness, plan, folder)) => outcome,
+        outcome = Box::pin(run_missing_drills(&harness, options, dir)) => outcome,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted; run the same command again to resume")),
         _ = terminated.recv() => Err(anyhow::anyhow!("terminated by SIGTERM; run the same command again to resume")),
     };
-    let cleaned = clean(&harness, true).await;
-    let mut wrong = outcome?;
+    let cleaned = clean_up(&harness, true).await;
+    let mut problems = outcome?;
     cleaned.context("failed to clean up")?;
 
-    let mut all = Vec::new();
-    for case in Case::ALL {
-        let samples: Vec<Sample> = kept(folder, case.name())?;
+    let mut samples_by_case = Vec::new();
+    for case in DrillCase::ALL {
+        let samples: Vec<DrillSample> = load(dir, case.name())?;
         let violations = samples.iter().flat_map(|s| {
-            let of = |violation| format!("{}: {violation}", s.what);
-            s.violations.iter().map(of)
+            let describe = |violation| format!("{}: {violation}", s.description);
+            s.violations.iter().map(describe)
         });
-        wrong.extend(violations);
-        all.push((case, samples));
+        problems.extend(violations);
+        samples_by_case.push((case, samples));
     }
-    publish("drill", &figures(&all)?)?;
-    println!("\n{}", goals(&all)?.join("\n"));
-    if wrong.is_empty() {
+    publish("drill", &aggregate(&samples_by_case)?)?;
+    println!("\n{}", check_goals(&samples_by_case)?.join("\n"));
+    if problems.is_empty() {
         println!(
             "\nok    no data was lost, no resources were left behind, and no fault lasted beyond its scheduled end"
         );
@@ -84,77 +84,77 @@ pub async fn drill(plan: &Plan) -> Result<()> {
     }
     bail!(
         "{} violations:\n!!!!  {}",
-        wrong.len(),
-        wrong.join("\n!!!!  ")
+        problems.len(),
+        problems.join("\n!!!!  ")
     )
 }
 
 /// Runs the drills that have no saved sample yet. Returns an error message for each failed drill.
-async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<String>> {
+async fn run_missing_drills(harness: &Harness, options: &DrillBenchOptions, dir: &Path) -> Result<Vec<String>> {
     let mut failures = Vec::new();
-    between_regions(harness, 0).await?;
-    for case in &plan.cases {
-        let wanted = plan.runs.unwrap_or(case.runs());
-        let (mut there, mut in_a_row) = (None, 0);
-        let mut seeds = plan.seed.unwrap_or_else(rand::random)..=u32::MAX;
-        while in_a_row < PATIENCE {
-            let number = kept::<Sample>(folder, case.name())?.len() + 1;
-            if number > wanted {
+    set_region_latency(harness, 0).await?;
+    for case in &options.cases {
+        let runs = options.runs.unwrap_or(case.default_runs());
+        let (mut reusable, mut consecutive_failures) = (None, 0);
+        let mut seeds = options.seed.unwrap_or_else(rand::random)..=u32::MAX;
+        while consecutive_failures < MAX_CONSECUTIVE_FAILURES {
+            let number = load::<DrillSample>(dir, case.name())?.len() + 1;
+            if number > runs {
                 break;
             }
-            let ground = match there.take() {
-                Some(ground) => ground,
-                None => Box::pin(make(harness, plan, *case)).await?,
+            let fixture = match reusable.take() {
+                Some(fixture) => fixture,
+                None => Box::pin(create_fixture(harness, options, *case)).await?,
             };
             let seed = seeds.next().unwrap_or_default();
-            match Box::pin(once(&ground, plan, *case, number, seed)).await {
+            match Box::pin(run_drill(&fixture, options, *case, number, seed)).await {
                 Ok(sample) => {
-                    in_a_row = 0;
-                    there = Some(ground);
+                    consecutive_failures = 0;
+                    reusable = Some(fixture);
                     // There is no sample if the drill ended before a component could be killed.
                     if let Some(sample) = sample {
-                        println!("{}", sample.line());
-                        keep(folder, case.name(), &sample)?;
+                        println!("{}", sample.summary());
+                        append(dir, case.name(), &sample)?;
                     }
                 }
                 Err(e) => {
-                    in_a_row += 1;
-                    let words = format!("{} {number} failed: {e:#}", case.name());
-                    println!("!!!!  {words}");
-                    failures.push(words);
+                    consecutive_failures += 1;
+                    let message = format!("{} {number} failed: {e:#}", case.name());
+                    println!("!!!!  {message}");
+                    failures.push(message);
                     // The next drill starts with a new store.
-                    clean(harness, true).await?;
+                    clean_up(harness, true).await?;
                 }
             }
         }
-        if there.is_some() {
-            clean(harness, true).await?;
+        if reusable.is_some() {
+            clean_up(harness, true).await?;
         }
     }
     Ok(failures)
 }
 
 /// Creates the store that a case needs and waits until it is ready.
-async fn make(harness: &Harness, plan: &Plan, case: Case) -> Result<Ground> {
-    let shape = match case {
-        Case::Spike => return spike::ground(harness, &plan.program).await,
-        Case::Frozen | Case::Zone => gaps::shape(case),
-        Case::Hopeless | Case::Killed => Shape::Home,
+async fn create_fixture(harness: &Harness, options: &DrillBenchOptions, case: DrillCase) -> Result<StoreFixture> {
+    let topology = match case {
+        DrillCase::Spike => return spike::create_fixture(harness, &options.binary).await,
+        DrillCase::Frozen | DrillCase::Zone => gaps::topology(case),
+        DrillCase::Unsurvivable | DrillCase::Killed => StoreTopology::OnePrimaryRegion,
     };
-    ground(harness, &plan.program, plan.probe, shape).await
+    ensure_fixture(harness, &options.binary, options.probe, topology).await
 }
 
-async fn once(
-    ground: &Ground,
-    plan: &Plan,
-    case: Case,
+async fn run_drill(
+    fixture: &StoreFixture,
+    options: &DrillBenchOptions,
+    case: DrillCase,
     number: usize,
     seed: u32,
-) -> Result<Option<Sample>> {
+) -> Result<Option<DrillSample>> {
     match case {
-        Case::Frozen | Case::Zone => gaps::run(ground, case, number).await.map(Some),
-        Case::Hopeless => hopeless::run(ground, number).await.map(Some),
-        Case::Killed => killed::run(ground, seed).await,
-        Case::Spike => spike::run(ground, plan.requests).await.map(Some),
+        DrillCase::Frozen | DrillCase::Zone => gaps::run(fixture, case, number).await.map(Some),
+        DrillCase::Unsurvivable => hopeless::run(fixture, number).await.map(Some),
+        DrillCase::Killed => killed::run(fixture, seed).await,
+        DrillCase::Spike => spike::run(fixture, options.requests).await.map(Some),
     }
 }

@@ -2,28 +2,28 @@
 
 use anyhow::Result;
 
-use crate::failover::cases::choose_among;
+use crate::failover::cases::select_cases;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Case {
+pub enum DrillCase {
     /// A `Frozen` drill, compared with the failover benchmark's `pod-freeze`.
     Frozen,
     /// A `ZoneLost` drill, compared with the failover benchmark's `region-cut`.
     Zone,
     /// Drills of stores that cannot survive the fault.
-    Hopeless,
+    Unsurvivable,
     /// The operator, the drill's client or the client's node is killed at a random time.
     Killed,
     /// A zone is lost during a spike of erasure requests.
     Spike,
 }
 
-impl Case {
+impl DrillCase {
     /// All cases, in execution order.
     pub const ALL: [Self; 5] = [
         Self::Frozen,
         Self::Zone,
-        Self::Hopeless,
+        Self::Unsurvivable,
         Self::Killed,
         Self::Spike,
     ];
@@ -34,18 +34,18 @@ impl Case {
         match self {
             Self::Frozen => "frozen",
             Self::Zone => "zone",
-            Self::Hopeless => "hopeless",
+            Self::Unsurvivable => "hopeless",
             Self::Killed => "killed",
             Self::Spike => "spike",
         }
     }
 
     #[must_use]
-    pub fn runs(self) -> usize {
+    pub fn default_runs(self) -> usize {
         match self {
             Self::Frozen | Self::Zone => 5,
             // One drill for each kind of unsurvivable store.
-            Self::Hopeless => 2,
+            Self::Unsurvivable => 2,
             Self::Killed => 50,
             Self::Spike => 3,
         }
@@ -53,8 +53,8 @@ impl Case {
 }
 
 /// Parses case names separated by commas or spaces. An empty list selects all cases.
-pub fn choose(list: &str) -> Result<Vec<Case>> {
-    choose_among(&Case::ALL, Case::name, list)
+pub fn parse_cases(list: &str) -> Result<Vec<DrillCase>> {
+    select_cases(&DrillCase::ALL, DrillCase::name, list)
 }
 
 #[cfg(test)]
@@ -62,10 +62,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_names_cases_and_nothing_means_all() {
-        assert_eq!(choose("").unwrap(), Case::ALL);
-        assert_eq!(choose("zone, frozen").unwrap(), [Case::Zone, Case::Frozen]);
-        let refused = choose("freeze").unwrap_err();
-        assert!(refused.to_string().contains("frozen, zone"));
+    fn parses_case_list_and_defaults_to_all() {
+        assert_eq!(parse_cases("").unwrap(), DrillCase::ALL);
+        assert_eq!(parse_cases("zone, frozen").unwrap(), [DrillCase::Zone, DrillCase::Frozen]);
+        let error = parse_cases("freeze").unwrap_err();
+        assert!(error.to_string().contains("frozen, zone"));
     }
 }

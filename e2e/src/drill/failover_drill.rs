@@ -10,7 +10,7 @@ use kube::{Api, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::harness::{Scope, wait_for};
+use crate::harness::{TestNamespace, wait_for};
 
 /// The phases of a drill that has started, in order. A drill can own resources in all of them
 /// except the last.
@@ -27,7 +27,7 @@ pub const PHASES: [&str; 6] = [
 #[derive(Clone, Debug)]
 pub struct FailoverDrill {
     pub name: String,
-    scope: Scope,
+    scope: TestNamespace,
 }
 
 /// The status fields of a drill that the benchmark uses.
@@ -46,14 +46,14 @@ pub struct DrillStatus {
     pub broken: Option<String>,
     /// When the fault was injected.
     pub broken_at: Option<MicroTime>,
-    pub measured: Option<Commits>,
-    pub requests: Option<Requests>,
+    pub measured: Option<DrillCommitStats>,
+    pub requests: Option<DrillRequestStats>,
 }
 
 /// The outcome of a drill's commits.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Commits {
+pub struct DrillCommitStats {
     /// The longest time without an acknowledged commit.
     pub gap_millis: u32,
     pub acknowledged: usize,
@@ -68,7 +68,7 @@ pub struct Commits {
 /// The outcome of the synthetic data subjects' requests.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Requests {
+pub struct DrillRequestStats {
     /// Requests that the gateway accepted.
     pub accepted: usize,
     /// Accepted requests that have not completed.
@@ -84,15 +84,15 @@ pub struct Requests {
 }
 
 impl DrillStatus {
-    fn of(drill: &DynamicObject) -> Self {
+    fn from_object(drill: &DynamicObject) -> Self {
         serde_json::from_value(drill.data["status"].clone()).unwrap_or_default()
     }
 
     /// Returns whether the drill is in `phase` or a later one.
     #[must_use]
-    pub fn has_come_to(&self, phase: &str) -> bool {
-        let place = |name: &str| PHASES.iter().position(|p| *p == name);
-        place(&self.phase) >= place(phase) && place(phase).is_some()
+    pub fn has_reached(&self, phase: &str) -> bool {
+        let index = |name: &str| PHASES.iter().position(|p| *p == name);
+        index(&self.phase) >= index(phase) && index(phase).is_some()
     }
 
     #[must_use]
@@ -103,45 +103,45 @@ impl DrillStatus {
 
 impl FailoverDrill {
     /// Creates a drill with a generated name that starts with `prefix`.
-    pub async fn begin(scope: &Scope, prefix: &str, spec: &Value) -> Result<Self> {
-        let mut drill = DynamicObject::new("", &kind()).data(json!({ "spec": spec }));
+    pub async fn create(scope: &TestNamespace, prefix: &str, spec: &Value) -> Result<Self> {
+        let mut drill = DynamicObject::new("", &api_resource()).data(json!({ "spec": spec }));
         drill.metadata.name = None;
         drill.metadata.generate_name = Some(format!("{prefix}-"));
-        let made = api(scope).create(&PostParams::default(), &drill).await?;
+        let created = api(scope).create(&PostParams::default(), &drill).await?;
         Ok(Self {
-            name: made.name_any(),
+            name: created.name_any(),
             scope: scope.clone(),
         })
     }
 
     /// Waits until the status satisfies `predicate`. The timeout error includes the last status.
-    pub async fn until(
+    pub async fn wait_until(
         &self,
-        patience: Duration,
-        wanted: impl Fn(&DrillStatus) -> bool,
+        timeout: Duration,
+        predicate: impl Fn(&DrillStatus) -> bool,
     ) -> Result<DrillStatus> {
         let mut last = DrillStatus::default();
-        let found = wait_for(api(&self.scope), &self.name, |drill: &DynamicObject| {
-            last = DrillStatus::of(drill);
-            wanted(&last)
+        let result = wait_for(api(&self.scope), &self.name, |drill: &DynamicObject| {
+            last = DrillStatus::from_object(drill);
+            predicate(&last)
         });
-        let found = tokio::time::timeout(patience, found).await;
-        match found {
-            Ok(found) => Ok(DrillStatus::of(&found?)),
+        let result = tokio::time::timeout(timeout, result).await;
+        match result {
+            Ok(result) => Ok(DrillStatus::from_object(&result?)),
             Err(_) => anyhow::bail!(
-                "drill {} did not reach the expected state within {patience:?}: {last:?}",
+                "drill {} did not reach the expected state within {timeout:?}: {last:?}",
                 self.name
             ),
         }
     }
 
     /// Waits until the drill has ended and returns its final status.
-    pub async fn ended(&self, patience: Duration) -> Result<DrillStatus> {
-        self.until(patience, DrillStatus::has_ended).await
+    pub async fn wait_for_end(&self, timeout: Duration) -> Result<DrillStatus> {
+        self.wait_until(timeout, DrillStatus::has_ended).await
     }
 }
 
-fn kind() -> ApiResource {
+fn api_resource() -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk(
         "domicile.dev",
         "v1alpha1",
@@ -149,8 +149,8 @@ fn kind() -> ApiResource {
     ))
 }
 
-fn api(scope: &Scope) -> Api<DynamicObject> {
-    Api::namespaced_with(scope.harness().client(), &scope.namespace, &kind())
+fn api(scope: &TestNamespace) -> Api<DynamicObject> {
+    Api::namespaced_with(scope.harness().client(), &scope.namespace, &api_resource())
 }
 
 #[cfg(test)]
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_drill_says_is_read_and_its_phases_have_an_order() {
+    fn parses_status_and_orders_phases() {
         let drill = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "FailoverDrill", "metadata": { "name": "d" },
             "status": {
@@ -167,16 +167,16 @@ mod tests {
                 "measured": { "gapMillis": 3210, "acknowledged": 400, "lost": 0, "doubled": 0, "unanswered": 3 },
             },
         });
-        let status = DrillStatus::of(&serde_json::from_value(drill).unwrap());
+        let status = DrillStatus::from_object(&serde_json::from_value(drill).unwrap());
         assert_eq!(status.measured.as_ref().unwrap().gap_millis, 3210);
         assert!(status.broken_at.is_some() && status.requests.is_none());
-        assert!(status.has_come_to("Loading") && status.has_come_to("Broken"));
-        assert!(!status.has_come_to("Checking") && !status.has_ended());
-        let waits = DrillStatus {
+        assert!(status.has_reached("Loading") && status.has_reached("Broken"));
+        assert!(!status.has_reached("Checking") && !status.has_ended());
+        let waiting = DrillStatus {
             phase: "Waiting".into(),
             ..DrillStatus::default()
         };
-        assert!(!waits.has_come_to("Preparing"));
-        assert!(!DrillStatus::default().has_come_to("Preparing"));
+        assert!(!waiting.has_reached("Preparing"));
+        assert!(!DrillStatus::default().has_reached("Preparing"));
     }
 }

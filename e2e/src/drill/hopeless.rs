@@ -8,30 +8,30 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::failover_drill::FailoverDrill;
-use super::rehearsal::Rehearsal;
-use super::sample::Sample;
-use crate::failover::inject::Victim;
-use crate::failover::run::Ground;
-use crate::failover::store::{Status, healthy};
+use super::rehearsal::DrillRunner;
+use super::sample::DrillSample;
+use crate::failover::inject::TargetPod;
+use crate::failover::run::StoreFixture;
+use crate::failover::store::{StoreSnapshot, wait_for_healthy};
 
 /// How often to check for a new WAL receiver that has replaced the suspended one.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Substring of the process title of a standby's WAL receiver.
-const RECEIVER: &str = "walreceiver";
+const WAL_RECEIVER_TITLE: &str = "walreceiver";
 
 /// The reason why a store cannot survive the drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Flaw {
+enum Weakness {
     /// The primary's region is lost, and the policy permits a primary in no other region.
     NoSecondRegion,
     /// The only standby lags behind.
     StandbyLags,
 }
 
-impl Flaw {
+impl Weakness {
     /// Alternates between the two weaknesses.
-    fn of(number: usize) -> Self {
+    fn for_run(number: usize) -> Self {
         if number % 2 == 1 {
             Self::NoSecondRegion
         } else {
@@ -47,7 +47,7 @@ impl Flaw {
     }
 
     /// Returns the text that the drill's message must contain.
-    fn reason(self) -> &'static str {
+    fn expected_message(self) -> &'static str {
         match self {
             Self::NoSecondRegion => {
                 "residency policy e2e-records does not permit promoting any standby outside us-west"
@@ -59,87 +59,87 @@ impl Flaw {
 
 /// Runs one drill on a store that cannot survive it. Fails if the drill does not end or the store
 /// is unhealthy afterwards.
-pub async fn run(ground: &Ground, number: usize) -> Result<Sample> {
-    let flaw = Flaw::of(number);
-    if flaw == Flaw::NoSecondRegion {
-        return drill(ground, flaw).await;
+pub async fn run(fixture: &StoreFixture, number: usize) -> Result<DrillSample> {
+    let weakness = Weakness::for_run(number);
+    if weakness == Weakness::NoSecondRegion {
+        return run_drill(fixture, weakness).await;
     }
-    let pair = pair(ground).await?;
-    let sample = drill(&pair, flaw).await?;
+    let pair = create_two_instance_store(fixture).await?;
+    let sample = run_drill(&pair, weakness).await?;
     pair.scope.delete_store(&pair.store).await?;
     Ok(sample)
 }
 
 /// Creates a two-instance store with `durability: Preferred`. It keeps committing without its
 /// standby, and then cannot survive the loss of its primary.
-async fn pair(ground: &Ground) -> Result<Ground> {
-    let pair = Ground {
+async fn create_two_instance_store(fixture: &StoreFixture) -> Result<StoreFixture> {
+    let pair = StoreFixture {
         store: "pair".to_owned(),
-        ..ground.clone()
+        ..fixture.clone()
     };
     let manifest = pair
         .scope
-        .manifest(&pair.store, &[("us-west", 2)], |store| {
+        .store_manifest(&pair.store, &[("us-west", 2)], |store| {
             store["spec"]["durability"] = json!("Preferred");
         });
     pair.scope.apply(&manifest).await?;
-    pair.scope.wait_ready(&pair.store).await?;
+    pair.scope.wait_for_ready(&pair.store).await?;
     Ok(pair)
 }
 
-async fn drill(ground: &Ground, flaw: Flaw) -> Result<Sample> {
-    let before = healthy(&ground.scope, &ground.store).await?;
-    let drill = Rehearsal {
-        ground,
+async fn run_drill(fixture: &StoreFixture, weakness: Weakness) -> Result<DrillSample> {
+    let before = wait_for_healthy(&fixture.scope, &fixture.store).await?;
+    let drill = DrillRunner {
+        fixture,
         prefix: "hopeless",
         spec: json!({
-            "storeRef": { "name": ground.store }, "fault": { "type": flaw.fault() }, "startWithinMinutes": 1,
+            "storeRef": { "name": fixture.store }, "fault": { "type": weakness.fault() }, "startWithinMinutes": 1,
         }),
-        patience: Duration::from_secs(600),
+        timeout: Duration::from_secs(600),
     };
-    let meanwhile = async |drill: &FailoverDrill| match flaw {
-        Flaw::NoSecondRegion => Ok(()),
-        Flaw::StandbyLags => lag(ground, &before, drill).await,
+    let during_drill = async |drill: &FailoverDrill| match weakness {
+        Weakness::NoSecondRegion => Ok(()),
+        Weakness::StandbyLags => stall_replication(fixture, &before, drill).await,
     };
-    let (sample, status, ()) = Box::pin(drill.carry_out(meanwhile)).await?;
-    let after = healthy(&ground.scope, &ground.store).await?;
-    let mut sample = sample.of(format!(
-        "{} on a store that cannot survive it ({flaw:?})",
-        flaw.fault()
+    let (sample, status, ()) = Box::pin(drill.run(during_drill)).await?;
+    let after = wait_for_healthy(&fixture.scope, &fixture.store).await?;
+    let mut sample = sample.with_description(format!(
+        "{} on a store that cannot survive it ({weakness:?})",
+        weakness.fault()
     ));
-    sample.expect("Failed");
-    if !sample.message.contains(flaw.reason()) {
-        let said = format!(
+    sample.expect_verdict("Failed");
+    if !sample.message.contains(weakness.expected_message()) {
+        let violation = format!(
             "expected the message to contain {:?}, got: {}",
-            flaw.reason(),
+            weakness.expected_message(),
             sample.message
         );
-        sample.violations.push(said);
+        sample.violations.push(violation);
     }
     if status.broken.is_some() || (&after.primary, after.term) != (&before.primary, before.term) {
-        let said =
+        let violation =
             format!("the drill disrupted the store: {status:?}; {before:?} became {after:?}");
-        sample.violations.push(said);
+        sample.violations.push(violation);
     }
     Ok(sample)
 }
 
 /// Keeps the standby's WAL receiver suspended until the drill has ended.
-async fn lag(ground: &Ground, before: &Status, drill: &FailoverDrill) -> Result<()> {
+async fn stall_replication(fixture: &StoreFixture, before: &StoreSnapshot, drill: &FailoverDrill) -> Result<()> {
     let mut others = before.instances.iter();
     let standby = others.find(|i| i.name != before.primary);
     let standby = standby.context("no standby")?;
-    let standby = Victim::find(&ground.scope, &standby.name).await?;
-    let stopped = async {
+    let standby = TargetPod::find(&fixture.scope, &standby.name).await?;
+    let suspend_loop = async {
         loop {
-            standby.stall_titled(RECEIVER, true)?;
-            sleep(LOOK).await;
+            standby.set_suspended_by_title(WAL_RECEIVER_TITLE, true)?;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let ended = tokio::select! {
-        ended = drill.ended(Duration::from_secs(600)) => ended.map(drop),
-        stopped = stopped => stopped,
+    let result = tokio::select! {
+        result = drill.wait_for_end(Duration::from_secs(600)) => result.map(drop),
+        suspend_loop = suspend_loop => suspend_loop,
     };
-    standby.stall_titled(RECEIVER, false)?;
-    ended
+    standby.set_suspended_by_title(WAL_RECEIVER_TITLE, false)?;
+    result
 }

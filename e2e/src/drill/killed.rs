@@ -15,15 +15,15 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
-use super::rehearsal::Rehearsal;
-use super::sample::Sample;
-use crate::failover::inject::Victim;
-use crate::failover::run::Ground;
-use crate::faults::Cut;
+use super::rehearsal::DrillRunner;
+use super::sample::DrillSample;
+use crate::failover::inject::TargetPod;
+use crate::failover::run::StoreFixture;
+use crate::faults::Partition;
 
-const SYSTEM: &str = "domicile-system";
+const OPERATOR_NAMESPACE: &str = "domicile-system";
 /// The approximate duration of each phase of an undisturbed drill, in seconds.
-const PHASES: [(&str, f64); 5] = [
+const PHASE_DURATIONS: [(&str, f64); 5] = [
     ("Preparing", 4.0),
     ("Loading", 7.0),
     ("Broken", 20.0),
@@ -31,15 +31,15 @@ const PHASES: [(&str, f64); 5] = [
     ("Removing", 3.0),
 ];
 /// How long the instances are to stay frozen.
-const STILL: u32 = 8;
+const FAULT_SECONDS: u32 = 8;
 /// The faults that have a scheduled end.
-const FAULTS: [&str; 2] = ["Frozen", "ZoneLost"];
+const TIMED_FAULTS: [&str; 2] = ["Frozen", "ZoneLost"];
 /// How often to check for the client's pod.
-const AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The component to kill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Mortal {
+enum KillTarget {
     /// The operator that runs the drill.
     Operator,
     /// The drill's client.
@@ -48,83 +48,83 @@ enum Mortal {
     ClientsNode,
 }
 
-const MORTALS: [Mortal; 3] = [Mortal::Operator, Mortal::Client, Mortal::ClientsNode];
+const KILL_TARGETS: [KillTarget; 3] = [KillTarget::Operator, KillTarget::Client, KillTarget::ClientsNode];
 
 /// Which component to kill, in which kind of drill, and when.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct Death {
-    of: Mortal,
+struct KillPlan {
+    target: KillTarget,
     fault: &'static str,
     phase: &'static str,
     /// Time from the start of `phase` to the kill.
-    after: Duration,
+    delay: Duration,
 }
 
-impl Death {
-    fn by(seed: u32) -> Self {
-        let mut random = StdRng::seed_from_u64(seed.into());
+impl KillPlan {
+    fn from_seed(seed: u32) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed.into());
         // All phases are equally likely, because a uniformly random time would rarely hit the short
         // ones.
-        let (phase, lasts) = PHASES[random.random_range(0..PHASES.len())];
+        let (phase, duration) = PHASE_DURATIONS[rng.random_range(0..PHASE_DURATIONS.len())];
         Self {
-            of: MORTALS[random.random_range(0..MORTALS.len())],
-            fault: FAULTS[random.random_range(0..FAULTS.len())],
+            target: KILL_TARGETS[rng.random_range(0..KILL_TARGETS.len())],
+            fault: TIMED_FAULTS[rng.random_range(0..TIMED_FAULTS.len())],
             phase,
-            after: Duration::from_secs_f64(random.random_range(0.0..lasts)),
+            delay: Duration::from_secs_f64(rng.random_range(0.0..duration)),
         }
     }
 }
 
 /// Runs a drill and kills the component that `seed` selects. Returns `None` if the drill ended
 /// before the kill.
-pub async fn run(ground: &Ground, seed: u32) -> Result<Option<Sample>> {
-    let death = Death::by(seed);
-    let what = format!(
+pub async fn run(fixture: &StoreFixture, seed: u32) -> Result<Option<DrillSample>> {
+    let plan = KillPlan::from_seed(seed);
+    let description = format!(
         "seed {seed}: {:?} is killed {:.1} s into phase {} of a {} drill",
-        death.of,
-        death.after.as_secs_f64(),
-        death.phase,
-        death.fault
+        plan.target,
+        plan.delay.as_secs_f64(),
+        plan.phase,
+        plan.fault
     );
-    println!("{what}");
-    let drill = Rehearsal {
-        ground,
+    println!("{description}");
+    let drill = DrillRunner {
+        fixture,
         prefix: "killed",
         spec: json!({
-            "storeRef": { "name": ground.store }, "fault": { "type": death.fault, "seconds": STILL },
+            "storeRef": { "name": fixture.store }, "fault": { "type": plan.fault, "seconds": FAULT_SECONDS },
             "expect": { "writesAgainSeconds": 60 },
         }),
-        patience: Duration::from_secs(1200),
+        timeout: Duration::from_secs(1200),
     };
-    let dies = async |drill: &FailoverDrill| {
-        let begun = |s: &DrillStatus| s.has_come_to(death.phase);
-        drill.until(Duration::from_secs(1200), begun).await?;
-        sleep(death.after).await;
-        strike(ground, drill, death.of).await
+    let kill_during_drill = async |drill: &FailoverDrill| {
+        let in_phase = |s: &DrillStatus| s.has_reached(plan.phase);
+        drill.wait_until(Duration::from_secs(1200), in_phase).await?;
+        sleep(plan.delay).await;
+        kill_target(fixture, drill, plan.target).await
     };
-    let (sample, _, died) = Box::pin(drill.carry_out(dies)).await?;
+    let (sample, _, killed) = Box::pin(drill.run(kill_during_drill)).await?;
     ensure!(
         sample.verdict != "Skipped",
         "the drill did not start: {}",
         sample.message
     );
-    Ok(died.then(|| sample.of(what)))
+    Ok(killed.then(|| sample.with_description(description)))
 }
 
 /// Kills the target. Returns false if the drill ended first.
-async fn strike(ground: &Ground, drill: &FailoverDrill, mortal: Mortal) -> Result<bool> {
+async fn kill_target(fixture: &StoreFixture, drill: &FailoverDrill, target: KillTarget) -> Result<bool> {
     loop {
-        let status = drill.until(Duration::from_secs(30), |_| true).await?;
+        let status = drill.wait_until(Duration::from_secs(30), |_| true).await?;
         if status.has_ended() {
             return Ok(false);
         }
-        if mortal == Mortal::Operator {
+        if target == KillTarget::Operator {
             let operator = status
                 .operator
                 .context("no operator is running the drill")?;
             let pod = operator.split('/').next().unwrap_or_default();
-            let system = ground.scope.harness().scope(SYSTEM);
-            let victim = Victim::find(&system, pod).await?;
+            let system = fixture.scope.harness().scope(OPERATOR_NAMESPACE);
+            let victim = TargetPod::find(&system, pod).await?;
             victim.kill()?;
             // Replace the pod too, because a container that is killed repeatedly goes into
             // CrashLoopBackOff.
@@ -132,32 +132,32 @@ async fn strike(ground: &Ground, drill: &FailoverDrill, mortal: Mortal) -> Resul
             return Ok(true);
         }
         // The client's pod may not exist yet, or may be gone already.
-        let client = Victim::find(&ground.scope, &status.run.unwrap_or_default()).await;
+        let client = TargetPod::find(&fixture.scope, &status.run.unwrap_or_default()).await;
         if let Ok(client) = client
             && client.kill().is_ok()
         {
-            if mortal == Mortal::ClientsNode {
-                kill_node(ground, &client.node).await?;
+            if target == KillTarget::ClientsNode {
+                kill_node(fixture, &client.node).await?;
             }
             return Ok(true);
         }
-        sleep(AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Partitions a node and kills the processes of all its pods. Containers that the kubelet restarts
 /// stay isolated until the partition is healed.
-async fn kill_node(ground: &Ground, node: &str) -> Result<()> {
-    let harness = ground.scope.harness();
-    let there = ListParams::default().fields(&format!("spec.nodeName={node}"));
-    let pods = Api::<Pod>::all(harness.client()).list(&there).await?;
+async fn kill_node(fixture: &StoreFixture, node: &str) -> Result<()> {
+    let harness = fixture.scope.harness();
+    let on_node = ListParams::default().fields(&format!("spec.nodeName={node}"));
+    let pods = Api::<Pod>::all(harness.client()).list(&on_node).await?;
     let mut victims = Vec::new();
     for pod in pods {
         let scope = harness.scope(&pod.namespace().unwrap_or_default());
         // A pod that has just been deleted is skipped.
-        victims.extend(Victim::find(&scope, &pod.name_any()).await);
+        victims.extend(TargetPod::find(&scope, &pod.name_any()).await);
     }
-    ground.bed.cut(node, Cut::BOTH).await?;
+    fixture.testbed.partition_node(node, Partition::BOTH).await?;
     for victim in victims {
         let _ = victim.kill();
     }
@@ -170,10 +170,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn a_seed_says_who_dies_when_and_fifty_try_every_phase_with_everybody() {
-        assert_eq!(Death::by(7), Death::by(7));
-        let all = (0..50).map(Death::by);
-        let all: BTreeSet<_> = all.map(|death| (death.of, death.phase)).collect();
-        assert!(all.len() >= 12, "{all:?}");
+    fn seeds_are_deterministic_and_cover_most_target_phase_pairs() {
+        assert_eq!(KillPlan::from_seed(7), KillPlan::from_seed(7));
+        let combinations = (0..50).map(KillPlan::from_seed);
+        let combinations: BTreeSet<_> = combinations.map(|plan| (plan.target, plan.phase)).collect();
+        assert!(combinations.len() >= 12, "{combinations:?}");
     }
 }

@@ -8,56 +8,56 @@ use serde_json::Value;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
 use super::remains;
-use super::sample::Sample;
-use super::standstill::LookOut;
+use super::sample::DrillSample;
+use super::standstill::FreezeMonitor;
 use crate::failover::inject;
-use crate::failover::run::Ground;
-use crate::failover::store::healthy;
+use crate::failover::run::StoreFixture;
+use crate::failover::store::wait_for_healthy;
 
 /// The parameters of one drill.
 #[derive(Debug)]
-pub struct Rehearsal<'a> {
-    pub ground: &'a Ground,
+pub struct DrillRunner<'a> {
+    pub fixture: &'a StoreFixture,
     /// The prefix of the drill's generated name.
     pub prefix: &'a str,
     /// The spec of the `FailoverDrill`.
     pub spec: Value,
     /// How long to wait for the drill to end.
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
-impl Rehearsal<'_> {
+impl DrillRunner<'_> {
     /// Runs the drill and calls `during_drill` once it has been created. Faults that the callback
     /// injects are removed after the drill has ended.
     ///
     /// Fails if the drill does not end, or if the store is not healthy afterwards.
-    pub async fn carry_out<T>(
+    pub async fn run<T>(
         self,
-        meanwhile: impl AsyncFnOnce(&FailoverDrill) -> Result<T>,
-    ) -> Result<(Sample, DrillStatus, T)> {
-        let Ground {
-            bed, scope, store, ..
-        } = self.ground;
-        let operators = inject::operators(bed).await?;
-        healthy(scope, store).await?;
+        during_drill: impl AsyncFnOnce(&FailoverDrill) -> Result<T>,
+    ) -> Result<(DrillSample, DrillStatus, T)> {
+        let StoreFixture {
+            testbed, scope, store, ..
+        } = self.fixture;
+        let operator_replicas = inject::operator_replicas(testbed).await?;
+        wait_for_healthy(scope, store).await?;
         let before = remains::inventory(scope, store).await?;
-        let look_out = LookOut::begin(scope, store);
-        let drill = FailoverDrill::begin(scope, self.prefix, &self.spec).await?;
-        let went = async {
-            let done = meanwhile(&drill).await?;
-            Ok((done, drill.ended(self.patience).await?))
+        let monitor = FreezeMonitor::start(scope, store);
+        let drill = FailoverDrill::create(scope, self.prefix, &self.spec).await?;
+        let result = async {
+            let output = during_drill(&drill).await?;
+            Ok((output, drill.wait_for_end(self.timeout).await?))
         };
-        let went: Result<(T, DrillStatus)> = went.await;
-        self.ground
-            .mend(operators)
+        let result: Result<(T, DrillStatus)> = result.await;
+        self.fixture
+            .remove_faults(operator_replicas)
             .await
             .context("failed to remove the injected faults")?;
-        let (done, status) = went?;
-        healthy(scope, store)
+        let (output, status) = result?;
+        wait_for_healthy(scope, store)
             .await
             .context("the store is not healthy after the drill")?;
-        let left = remains::left(scope, store, &before).await?;
-        let sample = Sample::judged(&status, left, look_out.outlived()?);
-        Ok((sample, status, done))
+        let leftovers = remains::find(scope, store, &before).await?;
+        let sample = DrillSample::from_status(&status, leftovers, monitor.overrun_seconds()?);
+        Ok((sample, status, output))
     }
 }

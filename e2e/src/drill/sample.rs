@@ -4,23 +4,23 @@
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use super::case::Case;
+use super::case::DrillCase;
 use super::failover_drill::DrillStatus;
-use crate::figures::{Figure, hundredth};
+use crate::figures::{BenchResult, percentile};
 
 /// How long a fault may last beyond its scheduled end. A busy machine needs some time to end it.
-const OUTLIVES: f64 = 1.0;
+const MAX_OVERRUN_SECONDS: f64 = 1.0;
 /// How much a drill's write downtime may differ from the failover benchmark's.
-const SAME_GAP: f64 = 0.5;
+const MAX_DOWNTIME_DIFFERENCE_SECONDS: f64 = 0.5;
 /// The factor by which a spike may slow down the submission of regular requests.
-const SLOWER: f64 = 2.0;
+const MAX_SLOWDOWN: f64 = 2.0;
 
 /// The result of one drill.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Sample {
+pub struct DrillSample {
     /// Describes the drill in enough detail to reproduce it.
-    pub what: String,
+    #[serde(rename = "what")] pub description: String,
     pub verdict: String,
     /// The reason for the verdict.
     pub message: String,
@@ -28,24 +28,24 @@ pub struct Sample {
     /// erased. Unset if the drill did not get to verify them.
     pub lost: Option<usize>,
     /// The resources that the drill left behind.
-    pub left: Vec<String>,
+    #[serde(rename = "left")] pub leftovers: Vec<String>,
     /// The longest time without a commit, in seconds.
     pub gap: Option<f64>,
     /// The same measurement by the failover benchmark.
-    pub beside: Option<f64>,
+    #[serde(rename = "beside")] pub reference_gap: Option<f64>,
     /// How long an instance stayed frozen after the fault's scheduled end, in seconds.
-    pub outlived: Option<f64>,
+    #[serde(rename = "outlived")] pub overrun: Option<f64>,
     /// The p99 submission latency of regular requests in seconds, before the spike and during it.
-    pub filing: Option<(f64, f64)>,
+    #[serde(rename = "filing")] pub submission_p99: Option<(f64, f64)>,
     /// A message for each violated invariant.
     pub violations: Vec<String>,
 }
 
-impl Sample {
+impl DrillSample {
     /// Builds a sample from a drill's final status and the benchmark's own observations, and
     /// records any violations.
     #[must_use]
-    pub fn judged(status: &DrillStatus, left: Vec<String>, outlived: Option<f64>) -> Self {
+    pub fn from_status(status: &DrillStatus, leftovers: Vec<String>, overrun: Option<f64>) -> Self {
         let commits = status.measured.as_ref();
         let requests = status.requests.clone().unwrap_or_default();
         let lost =
@@ -56,47 +56,47 @@ impl Sample {
                 "{lost} commits or requests were lost or duplicated"
             ));
         }
-        if !left.is_empty() {
-            violations.push(format!("left behind: {}", left.join(", ")));
+        if !leftovers.is_empty() {
+            violations.push(format!("left behind: {}", leftovers.join(", ")));
         }
-        if let Some(late) = outlived.filter(|late| *late > OUTLIVES) {
+        if let Some(seconds) = overrun.filter(|seconds| *seconds > MAX_OVERRUN_SECONDS) {
             violations.push(format!(
-                "an instance stayed frozen {late:.1} s past the scheduled end"
+                "an instance stayed frozen {seconds:.1} s past the scheduled end"
             ));
         }
         Self {
             verdict: status.verdict.clone(),
             message: status.message.clone(),
             lost,
-            left,
+            leftovers,
             gap: commits.map(|c| f64::from(c.gap_millis) / 1000.0),
-            outlived,
+            overrun,
             violations,
             ..Self::default()
         }
     }
 
     #[must_use]
-    pub fn of(self, what: impl Into<String>) -> Self {
+    pub fn with_description(self, description: impl Into<String>) -> Self {
         Self {
-            what: what.into(),
+            description: description.into(),
             ..self
         }
     }
 
     /// Records a violation unless the drill ended with `verdict`.
-    pub fn expect(&mut self, verdict: &str) {
+    pub fn expect_verdict(&mut self, verdict: &str) {
         if self.verdict != verdict {
-            let said = format!("{} instead of {verdict}: {}", self.verdict, self.message);
-            self.violations.push(said);
+            let violation = format!("{} instead of {verdict}: {}", self.verdict, self.message);
+            self.violations.push(violation);
         }
     }
 
     /// Formats the sample as one line, followed by one line per violation.
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn summary(&self) -> String {
         let Self {
-            what,
+            description,
             verdict,
             message,
             ..
@@ -105,180 +105,180 @@ impl Sample {
             value.map_or_else(String::new, |s| format!(", {name} {s:.2} s"))
         };
         let mut text = format!(
-            "{what}: {verdict}{}{}{}: {message}",
+            "{description}: {verdict}{}{}{}: {message}",
             seconds("downtime", self.gap),
-            seconds("failover benchmark downtime", self.beside),
-            seconds("fault overran by", self.outlived),
+            seconds("failover benchmark downtime", self.reference_gap),
+            seconds("fault overran by", self.overrun),
         );
         for violation in &self.violations {
-            text += &format!("\n!!!!  {what}: {violation}");
+            text += &format!("\n!!!!  {description}: {violation}");
         }
         text
     }
 }
 
 /// Aggregates the saved samples into benchmark rows. Rows without samples are omitted.
-pub fn figures(kept: &[(Case, Vec<Sample>)]) -> Result<Vec<Figure>> {
-    let all = || kept.iter().flat_map(|(_, samples)| samples);
-    let of = |case: Case| {
-        let found = kept.iter().filter(move |(c, _)| *c == case);
-        found.flat_map(|(_, samples)| samples)
+pub fn aggregate(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Vec<BenchResult>> {
+    let all_samples = || samples_by_case.iter().flat_map(|(_, samples)| samples);
+    let samples_of = |case: DrillCase| {
+        let matching = samples_by_case.iter().filter(move |(c, _)| *c == case);
+        matching.flat_map(|(_, samples)| samples)
     };
-    let passed = |s: &Sample| f64::from(u8::from(s.verdict == "Passed"));
-    let refused = |s: &Sample| f64::from(u8::from(s.violations.is_empty()));
+    let passed = |s: &DrillSample| f64::from(u8::from(s.verdict == "Passed"));
+    let refused = |s: &DrillSample| f64::from(u8::from(s.violations.is_empty()));
     let ratio = |(without, during): (f64, f64)| during / without;
     let rows: [(&str, &str, Vec<f64>); 12] = [
-        ("verdicts", "passed", of(Case::Spike).map(passed).collect()),
+        ("verdicts", "passed", samples_of(DrillCase::Spike).map(passed).collect()),
         (
             "lost",
             "",
-            all().filter_map(|s| s.lost).map(count).collect(),
+            all_samples().filter_map(|s| s.lost).map(to_f64).collect(),
         ),
         (
             "left-behind",
             "",
-            all().map(|s| count(s.left.len())).collect(),
+            all_samples().map(|s| to_f64(s.leftovers.len())).collect(),
         ),
         (
             "frozen/gap",
             "s",
-            of(Case::Frozen).filter_map(|s| s.gap).collect(),
+            samples_of(DrillCase::Frozen).filter_map(|s| s.gap).collect(),
         ),
         (
             "frozen/pod-freeze",
             "s",
-            of(Case::Frozen).filter_map(|s| s.beside).collect(),
+            samples_of(DrillCase::Frozen).filter_map(|s| s.reference_gap).collect(),
         ),
         (
             "zone/gap",
             "s",
-            of(Case::Zone).filter_map(|s| s.gap).collect(),
+            samples_of(DrillCase::Zone).filter_map(|s| s.gap).collect(),
         ),
         (
             "zone/region-cut",
             "s",
-            of(Case::Zone).filter_map(|s| s.beside).collect(),
+            samples_of(DrillCase::Zone).filter_map(|s| s.reference_gap).collect(),
         ),
         (
             "hopeless",
             "refused",
-            of(Case::Hopeless).map(refused).collect(),
+            samples_of(DrillCase::Unsurvivable).map(refused).collect(),
         ),
-        ("outlived", "s", all().filter_map(|s| s.outlived).collect()),
+        ("outlived", "s", all_samples().filter_map(|s| s.overrun).collect()),
         (
             "filing/without",
             "s",
-            of(Case::Spike)
-                .filter_map(|s| s.filing)
+            samples_of(DrillCase::Spike)
+                .filter_map(|s| s.submission_p99)
                 .map(|f| f.0)
                 .collect(),
         ),
         (
             "filing/during",
             "s",
-            of(Case::Spike)
-                .filter_map(|s| s.filing)
+            samples_of(DrillCase::Spike)
+                .filter_map(|s| s.submission_p99)
                 .map(|f| f.1)
                 .collect(),
         ),
         (
             "filing/ratio",
             "",
-            of(Case::Spike)
-                .filter_map(|s| s.filing)
+            samples_of(DrillCase::Spike)
+                .filter_map(|s| s.submission_p99)
                 .map(ratio)
                 .collect(),
         ),
     ];
     let rows = rows.into_iter().filter(|(.., samples)| !samples.is_empty());
-    rows.map(|(name, unit, samples)| Figure::new(name, unit, &samples))
+    rows.map(|(name, unit, samples)| BenchResult::new(name, unit, &samples))
         .collect()
 }
 
-fn count(n: usize) -> f64 {
+fn to_f64(n: usize) -> f64 {
     n as f64
 }
 
 /// Returns one line per performance goal that states whether the goal is met. A missed goal is not
 /// a violation.
-pub fn goals(kept: &[(Case, Vec<Sample>)]) -> Result<Vec<String>> {
-    let mut said = Vec::new();
-    let mut judge = |what: &str, value: f64, goal: f64| {
+pub fn check_goals(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    let mut check = |description: &str, value: f64, goal: f64| {
         let mark = if value <= goal { "ok   " } else { "ABOVE" };
-        said.push(format!("{mark} {what}: {value:.2}, goal {goal:.2}"));
+        lines.push(format!("{mark} {description}: {value:.2}, goal {goal:.2}"));
     };
-    for (case, samples) in kept {
-        let median = |value: fn(&Sample) -> Option<f64>| {
+    for (case, samples) in samples_by_case {
+        let median = |value: fn(&DrillSample) -> Option<f64>| {
             let values: Vec<f64> = samples.iter().filter_map(value).collect();
-            hundredth(&values, 50).ok()
+            percentile(&values, 50).ok()
         };
-        if let (Some(gap), Some(beside)) = (median(|s| s.gap), median(|s| s.beside)) {
-            let apart = (gap - beside).abs();
-            judge(
+        if let (Some(gap), Some(reference_gap)) = (median(|s| s.gap), median(|s| s.reference_gap)) {
+            let difference = (gap - reference_gap).abs();
+            check(
                 &format!(
                     "{}: difference in downtime from the failover benchmark (s)",
                     case.name()
                 ),
-                apart,
-                SAME_GAP,
+                difference,
+                MAX_DOWNTIME_DIFFERENCE_SECONDS,
             );
         }
-        if let Some(ratio) = median(|s| s.filing.map(|(without, during)| during / without)) {
-            judge("filing/ratio", ratio, SLOWER);
+        if let Some(ratio) = median(|s| s.submission_p99.map(|(without, during)| during / without)) {
+            check("filing/ratio", ratio, MAX_SLOWDOWN);
         }
     }
-    Ok(said)
+    Ok(lines)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::failover_drill::{Commits, Requests};
+    use super::super::failover_drill::{DrillCommitStats, DrillRequestStats};
     use super::*;
 
-    fn ended(lost: usize) -> DrillStatus {
+    fn passed_status(lost: usize) -> DrillStatus {
         DrillStatus {
             verdict: "Passed".into(),
-            measured: Some(Commits {
+            measured: Some(DrillCommitStats {
                 gap_millis: 3100,
                 lost,
-                ..Commits::default()
+                ..DrillCommitStats::default()
             }),
             ..DrillStatus::default()
         }
     }
 
     #[test]
-    fn whatever_is_lost_left_or_outlived_is_said() {
-        let good = Sample::judged(&ended(0), Vec::new(), Some(0.4));
+    fn reports_losses_leftovers_and_overruns_as_violations() {
+        let good = DrillSample::from_status(&passed_status(0), Vec::new(), Some(0.4));
         assert_eq!((good.lost, good.gap), (Some(0), Some(3.1)));
         assert!(good.violations.is_empty());
-        let mut status = ended(1);
-        status.requests = Some(Requests {
+        let mut status = passed_status(1);
+        status.requests = Some(DrillRequestStats {
             left: 2,
-            ..Requests::default()
+            ..DrillRequestStats::default()
         });
-        let bad = Sample::judged(&status, vec!["Pod/drill".into()], Some(2.0));
+        let bad = DrillSample::from_status(&status, vec!["Pod/drill".into()], Some(2.0));
         assert_eq!((bad.lost, bad.violations.len()), (Some(3), 3));
         // Losses are unknown if the drill did not verify its commits.
         assert_eq!(
-            Sample::judged(&DrillStatus::default(), vec![], None).lost,
+            DrillSample::from_status(&DrillStatus::default(), vec![], None).lost,
             None
         );
     }
 
     #[test]
-    fn rows_have_the_names_that_are_looked_for() {
-        let sample = |beside| Sample {
-            beside: Some(beside),
-            filing: Some((0.02, 0.05)),
-            ..Sample::judged(&ended(0), Vec::new(), None)
+    fn produces_documented_rows_and_goal_checks() {
+        let sample = |reference_gap| DrillSample {
+            reference_gap: Some(reference_gap),
+            submission_p99: Some((0.02, 0.05)),
+            ..DrillSample::from_status(&passed_status(0), Vec::new(), None)
         };
-        let kept = [
-            (Case::Frozen, vec![sample(3.0)]),
-            (Case::Zone, vec![sample(2.0)]),
-            (Case::Spike, vec![sample(0.0)]),
+        let samples_by_case = [
+            (DrillCase::Frozen, vec![sample(3.0)]),
+            (DrillCase::Zone, vec![sample(2.0)]),
+            (DrillCase::Spike, vec![sample(0.0)]),
         ];
-        let rows = figures(&kept).unwrap();
+        let rows = aggregate(&samples_by_case).unwrap();
         let row = |name: &str| rows.iter().find(|row| row.name == name).unwrap();
         for (name, value) in [
             ("verdicts", 1.0),
@@ -294,7 +294,7 @@ mod tests {
                 row(name)
             );
         }
-        let goals = goals(&kept).unwrap();
+        let goals = check_goals(&samples_by_case).unwrap();
         assert!(goals[0].starts_with("ok    frozen"), "{goals:?}");
         assert!(goals[2].starts_with("ABOVE zone"), "{goals:?}");
     }

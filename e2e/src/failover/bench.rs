@@ -11,29 +11,29 @@ use anyhow::{Context, Result, bail};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::cases::{self, Case, Shape};
-use super::client::Pace;
+use super::cases::{self, FailoverCase, StoreTopology};
+use super::client::ClientTiming;
 use super::inject;
 use super::report;
-use super::run::Ground;
-use super::sample::{self, Sample};
+use super::run::StoreFixture;
+use super::sample::{self, FailoverSample};
 use crate::figures::publish;
-use crate::harness::{Harness, POLICY, Scope};
+use crate::harness::{Harness, POLICY, TestNamespace};
 use crate::topology::REGIONS;
 
 /// Parent directory of the saved samples, relative to the working directory.
-const FOLDER: &str = "target/figures";
+const RESULTS_DIR: &str = "target/figures";
 /// The namespace of the benchmark's stores.
 pub const NAMESPACE: &str = "bench-failover";
 /// Name of the policy that permits a primary in every region.
-const ANYWHERE: &str = "e2e-anywhere";
+const ANY_REGION_POLICY: &str = "e2e-anywhere";
 /// Size of a size-limited volume: enough for 30 seconds of WAL and the checkpoints.
-const BOUND: &str = "512m";
+const VOLUME_SIZE_LIMIT: &str = "512m";
 
 /// Options of `bench failover`.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub cases: Vec<Case>,
+pub struct FailoverBenchOptions {
+    pub cases: Vec<FailoverCase>,
     /// The one-way latencies between regions to test, in milliseconds.
     pub latencies: Vec<u64>,
     /// Number of runs per case and latency.
@@ -41,120 +41,120 @@ pub struct Plan {
     /// Whether to discard the saved samples of the selected cases.
     pub fresh: bool,
     /// Path of the `bench` binary.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Interval and timeout of the probe connections.
-    pub probe: Pace,
+    pub probe: ClientTiming,
     /// Base name of the result file.
-    pub into: String,
+    pub output_name: String,
 }
 
 /// Returns the name of the result file. A non-default probe interval changes the load, so its
 /// results are stored separately.
 #[must_use]
-pub fn called(into: &str, probe: Pace) -> String {
+pub fn results_name(base_name: &str, probe: ClientTiming) -> String {
     match probe {
-        Pace::PROBE => into.to_owned(),
-        Pace { every_ms, .. } => format!("{into}-probe{every_ms}ms"),
+        ClientTiming::PROBE => base_name.to_owned(),
+        ClientTiming { interval_ms, .. } => format!("{base_name}-probe{interval_ms}ms"),
     }
 }
 
 /// Executes the runs that have no saved sample yet and publishes the results. Fails if any run
 /// failed or violated an invariant.
-pub async fn failover(plan: &Plan) -> Result<()> {
-    let name = called(&plan.into, plan.probe);
-    let folder = &Path::new(FOLDER).join(format!("{name}.d"));
-    if plan.fresh {
-        for (case, latency) in pairs(plan) {
-            sample::forget(folder, &case.to_string(), latency)?;
+pub async fn run_failover_bench(options: &FailoverBenchOptions) -> Result<()> {
+    let name = results_name(&options.output_name, options.probe);
+    let dir = &Path::new(RESULTS_DIR).join(format!("{name}.d"));
+    if options.fresh {
+        for (case, latency) in selected_combinations(options) {
+            sample::discard(dir, &case.to_string(), latency)?;
         }
     }
     let harness = Harness::attach().await?;
     let mut terminated = signal(SignalKind::terminate()).context("failed to listen for SIGTERM")?;
     let outcome = tokio::select! {
-        outcome = Box::pin(measure(&harness, plan, folder)) => outcome,
+        outcome = Box::pin(run_missing(&harness, options, dir)) => outcome,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted; run the same command again to resume")),
         _ = terminated.recv() => Err(anyhow::anyhow!("terminated by SIGTERM; run the same command again to resume")),
     };
-    let cleaned = clean(&harness, outcome.is_ok()).await;
-    let mut wrong = outcome?;
+    let cleaned = clean_up(&harness, outcome.is_ok()).await;
+    let mut problems = outcome?;
     cleaned.context("failed to clean up")?;
 
-    let mut figures = Vec::new();
+    let mut results = Vec::new();
     let mut verdicts = Vec::new();
-    for (case, latency) in known(plan) {
-        let kept = sample::kept(folder, &case.to_string(), latency)?;
-        if kept.is_empty() {
+    for (case, latency) in reported_combinations(options) {
+        let saved = sample::load(dir, &case.to_string(), latency)?;
+        if saved.is_empty() {
             continue;
         }
-        let rows = report::figures(case, latency, &kept)?;
-        verdicts.extend(report::verdict(case, latency, &rows));
-        figures.extend(rows);
-        for sample in &kept {
-            let Sample { run, .. } = sample;
-            let of = |v: &String| format!("{case}@{latency}ms run {run}: {v}");
-            wrong.extend(sample.violations.iter().map(of));
+        let rows = report::aggregate(case, latency, &saved)?;
+        verdicts.extend(report::check_goals(case, latency, &rows));
+        results.extend(rows);
+        for sample in &saved {
+            let FailoverSample { run, .. } = sample;
+            let describe = |v: &String| format!("{case}@{latency}ms run {run}: {v}");
+            problems.extend(sample.violations.iter().map(describe));
         }
     }
-    publish(&name, &figures)?;
+    publish(&name, &results)?;
     println!("\n{}", verdicts.join("\n"));
-    if wrong.is_empty() {
+    if problems.is_empty() {
         println!("\nok    no acknowledged row was lost or duplicated, and no split brain occurred");
         return Ok(());
     }
     bail!(
         "{} violations:\n!!!!  {}",
-        wrong.len(),
-        wrong.join("\n!!!!  ")
+        problems.len(),
+        problems.join("\n!!!!  ")
     )
 }
 
-fn pairs(plan: &Plan) -> Vec<(Case, u64)> {
-    let each = |case: &Case| {
+fn selected_combinations(options: &FailoverBenchOptions) -> Vec<(FailoverCase, u64)> {
+    let with_latencies = |case: &FailoverCase| {
         let case = *case;
-        plan.latencies.iter().map(move |latency| (case, *latency))
+        options.latencies.iter().map(move |latency| (case, *latency))
     };
-    plan.cases.iter().flat_map(each).collect()
+    options.cases.iter().flat_map(with_latencies).collect()
 }
 
 /// Returns every combination of case and latency that may have saved samples, because the report
 /// includes earlier invocations.
-fn known(plan: &Plan) -> Vec<(Case, u64)> {
-    let mut latencies: BTreeSet<u64> = plan.latencies.iter().copied().collect();
+fn reported_combinations(options: &FailoverBenchOptions) -> Vec<(FailoverCase, u64)> {
+    let mut latencies: BTreeSet<u64> = options.latencies.iter().copied().collect();
     latencies.extend([0, 40]);
-    let each = |case: Case| latencies.iter().map(move |latency| (case, *latency));
-    cases::all().into_iter().flat_map(each).collect()
+    let with_latencies = |case: FailoverCase| latencies.iter().map(move |latency| (case, *latency));
+    cases::all().into_iter().flat_map(with_latencies).collect()
 }
 
 /// Executes the runs that have no saved sample yet. Returns an error message for each failed run.
-async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<String>> {
+async fn run_missing(harness: &Harness, options: &FailoverBenchOptions, dir: &Path) -> Result<Vec<String>> {
     let mut failures = Vec::new();
-    let mut there: Option<(Shape, Ground)> = None;
-    for (case, latency) in pairs(plan) {
+    let mut reusable: Option<(StoreTopology, StoreFixture)> = None;
+    for (case, latency) in selected_combinations(options) {
         let name = format!("{case}@{latency}ms");
-        let kept = sample::kept(folder, &case.to_string(), latency)?;
-        let done: BTreeSet<usize> = kept.iter().map(|s| s.run).collect();
-        for number in (1..=plan.runs).filter(|n| !done.contains(n)) {
-            let ground = match there.take() {
-                Some((shape, ground)) if shape == case.shape() => ground,
+        let saved = sample::load(dir, &case.to_string(), latency)?;
+        let done: BTreeSet<usize> = saved.iter().map(|s| s.run).collect();
+        for number in (1..=options.runs).filter(|n| !done.contains(n)) {
+            let fixture = match reusable.take() {
+                Some((topology, fixture)) if topology == case.topology() => fixture,
                 other => {
-                    if let Some((_, ground)) = other {
-                        ground.scope.delete_store(&ground.store).await?;
+                    if let Some((_, fixture)) = other {
+                        fixture.scope.delete_store(&fixture.store).await?;
                     }
-                    ground(harness, &plan.program, plan.probe, case.shape()).await?
+                    ensure_fixture(harness, &options.binary, options.probe, case.topology()).await?
                 }
             };
-            between_regions(harness, latency).await?;
-            match Box::pin(ground.run(case, latency, number)).await {
+            set_region_latency(harness, latency).await?;
+            match Box::pin(fixture.run(case, latency, number)).await {
                 Ok(sample) => {
-                    println!("{}", report::line(&sample));
-                    sample::keep(folder, &sample)?;
-                    there = Some((case.shape(), ground));
+                    println!("{}", report::format_sample(&sample));
+                    sample::append(dir, &sample)?;
+                    reusable = Some((case.topology(), fixture));
                 }
                 Err(e) => {
                     println!("!!!!  {name} run {number} failed: {e:#}");
                     failures.push(format!("{name} run {number} failed: {e:#}"));
                     // The next run starts with a new store.
-                    clean(harness, true).await?;
+                    clean_up(harness, true).await?;
                 }
             }
         }
@@ -163,28 +163,28 @@ async fn measure(harness: &Harness, plan: &Plan, folder: &Path) -> Result<Vec<St
 }
 
 /// Sets the same one-way latency, in milliseconds, between all regions.
-pub async fn between_regions(harness: &Harness, latency: u64) -> Result<()> {
+pub async fn set_region_latency(harness: &Harness, latency: u64) -> Result<()> {
     let [west, east, central] = REGIONS.map(|r| r.name);
     for (a, b) in [(west, east), (west, central), (east, central)] {
-        harness.bed.latency(a, b, latency).await?;
+        harness.testbed.set_latency(a, b, latency).await?;
     }
     Ok(())
 }
 
 /// Creates a store with the given topology, or reuses one from an earlier benchmark, and waits
 /// until it is Ready.
-pub async fn ground(
+pub async fn ensure_fixture(
     harness: &Harness,
-    program: &Path,
-    probe: Pace,
-    shape: Shape,
-) -> Result<Ground> {
-    let scope = harness.keep_namespace(NAMESPACE).await?;
-    if shape == Shape::Anywhere {
+    binary: &Path,
+    probe: ClientTiming,
+    topology: StoreTopology,
+) -> Result<StoreFixture> {
+    let scope = harness.ensure_namespace(NAMESPACE).await?;
+    if topology == StoreTopology::AnyPrimaryRegion {
         let regions = REGIONS.map(|r| r.name);
         let policy = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy",
-            "metadata": { "name": ANYWHERE },
+            "metadata": { "name": ANY_REGION_POLICY },
             "spec": { "basis": "Policy", "citation": "End-to-end tests", "permits": [
                 { "data": "Primary", "regions": regions },
                 { "data": "Standby", "regions": regions },
@@ -192,60 +192,60 @@ pub async fn ground(
         });
         scope.apply(&policy).await?;
     }
-    let ground = Ground {
-        bed: harness.bed.clone(),
+    let fixture = StoreFixture {
+        testbed: harness.testbed.clone(),
         scope: scope.clone(),
-        store: shape.store().to_owned(),
-        program: program.to_owned(),
+        store: topology.store_name().to_owned(),
+        binary: binary.to_owned(),
         probe,
     };
-    ground.mend(inject::operators(&harness.bed).await?).await?;
-    let policy = if shape == Shape::Anywhere {
-        ANYWHERE
+    fixture.remove_faults(inject::operator_replicas(&harness.testbed).await?).await?;
+    let policy = if topology == StoreTopology::AnyPrimaryRegion {
+        ANY_REGION_POLICY
     } else {
         POLICY
     };
-    let manifest = scope.manifest(shape.store(), shape.placement(), |s| {
+    let manifest = scope.store_manifest(topology.store_name(), topology.placement(), |s| {
         s["spec"]["residencyPolicyRef"]["name"] = json!(policy);
         s["spec"]["failover"] = json!({ "detectionSeconds": 3 });
         // Request CPU as a production database would, so that the instances are not starved.
         s["spec"]["resources"]["requests"]["cpu"] = json!("500m");
     });
     scope.apply(&manifest).await?;
-    scope.wait_ready(shape.store()).await?;
-    if shape == Shape::Bounded {
-        bound(harness, &scope, shape).await?;
+    scope.wait_for_ready(topology.store_name()).await?;
+    if topology == StoreTopology::LimitedVolumes {
+        limit_volume_sizes(harness, &scope, topology).await?;
     }
-    Ok(ground)
+    Ok(fixture)
 }
 
 /// Limits the volume size of the instances that can become primary.
-async fn bound(harness: &Harness, scope: &Scope, shape: Shape) -> Result<()> {
-    inject::unbound_volumes(&harness.bed).await?;
-    let operators = inject::operators(&harness.bed).await?;
-    inject::scale_operator(&harness.bed, 0).await?;
-    let mut bounded = Ok(());
+async fn limit_volume_sizes(harness: &Harness, scope: &TestNamespace, topology: StoreTopology) -> Result<()> {
+    inject::unmount_limited_volumes(&harness.testbed).await?;
+    let operator_replicas = inject::operator_replicas(&harness.testbed).await?;
+    inject::scale_operator(&harness.testbed, 0).await?;
+    let mut result = Ok(());
     for number in [1, 2] {
-        let pod = format!("{}-{number}", shape.store());
-        bounded = inject::bound_volume(scope, &harness.bed, &pod, BOUND).await;
-        if bounded.is_err() {
+        let pod = format!("{}-{number}", topology.store_name());
+        result = inject::limit_volume_size(scope, &harness.testbed, &pod, VOLUME_SIZE_LIMIT).await;
+        if result.is_err() {
             break;
         }
     }
-    inject::scale_operator(&harness.bed, operators).await?;
-    bounded?;
-    scope.wait_ready(shape.store()).await?;
+    inject::scale_operator(&harness.testbed, operator_replicas).await?;
+    result?;
+    scope.wait_for_ready(topology.store_name()).await?;
     Ok(())
 }
 
 /// Removes all injected faults and, if `delete_stores` is set, the stores.
-pub async fn clean(harness: &Harness, all: bool) -> Result<()> {
-    harness.bed.heal_all().await?;
-    inject::start_api(&harness.bed).await?;
-    inject::scale_operator(&harness.bed, inject::operators(&harness.bed).await?.max(2)).await?;
-    if all {
-        harness.keep_namespace(NAMESPACE).await?.remove().await?;
-        inject::unbound_volumes(&harness.bed).await?;
+pub async fn clean_up(harness: &Harness, delete_stores: bool) -> Result<()> {
+    harness.testbed.heal_all().await?;
+    inject::start_api_server(&harness.testbed).await?;
+    inject::scale_operator(&harness.testbed, inject::operator_replicas(&harness.testbed).await?.max(2)).await?;
+    if delete_stores {
+        harness.ensure_namespace(NAMESPACE).await?.remove().await?;
+        inject::unmount_limited_volumes(&harness.testbed).await?;
     }
     Ok(())
 }

@@ -16,89 +16,89 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::event::{Event, Row, Who, now};
+use super::event::{ClientEvent, SentRow, ClientKind, monotonic_nanos};
 use super::probe;
-use super::session::{Connector, Session, TIMELINE};
-use super::target::{Host, Target};
+use super::session::{Connector, Session, TIMELINE_SQL};
+use super::target::{Host, ConnectionTarget};
 
 /// The configuration of a client process. Each kind of client runs only if its timing is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Spec {
-    pub target: Target,
+pub struct ClientSpec {
+    pub target: ConnectionTarget,
     /// The prefix of every row key, which keeps the rows of different runs apart.
     pub run: String,
     /// A single session that commits one row after another.
     #[serde(default)]
-    pub writer: Option<Pace>,
+    pub writer: Option<ClientTiming>,
     /// A new session to each host at every interval.
     #[serde(default)]
-    pub probe: Option<Pace>,
+    pub probe: Option<ClientTiming>,
     /// Two sessions to each host, one that commits and one that reads.
     #[serde(default)]
-    pub inside: Option<Pace>,
+    pub inside: Option<ClientTiming>,
     /// Like the committing session of `inside`, but a slow commit is canceled instead of dropping
     /// the connection.
     #[serde(default)]
-    pub cancelling: Option<Pace>,
+    pub cancelling: Option<ClientTiming>,
 }
 
 /// The interval and timeout of a client's operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pace {
+pub struct ClientTiming {
     /// Time from the start of one operation to the start of the next.
-    pub every_ms: u64,
+    #[serde(rename = "every_ms")] pub interval_ms: u64,
     /// Time after which the client gives up and drops its connection.
-    pub limit_ms: u64,
+    #[serde(rename = "limit_ms")] pub timeout_ms: u64,
 }
 
-impl Pace {
+impl ClientTiming {
     /// Timing of the writer.
-    pub const WRITER: Pace = Pace {
-        every_ms: 5,
-        limit_ms: 1000,
+    pub const WRITER: ClientTiming = ClientTiming {
+        interval_ms: 5,
+        timeout_ms: 1000,
     };
     /// Default timing of the probes.
-    pub const PROBE: Pace = Pace {
-        every_ms: 40,
-        limit_ms: 1000,
+    pub const PROBE: ClientTiming = ClientTiming {
+        interval_ms: 40,
+        timeout_ms: 1000,
     };
     /// Timing of the sessions inside a pod.
-    pub const INSIDE: Pace = Pace {
-        every_ms: 10,
-        limit_ms: 250,
+    pub const INSIDE: ClientTiming = ClientTiming {
+        interval_ms: 10,
+        timeout_ms: 250,
     };
 
-    pub(super) fn every(self) -> Duration {
-        Duration::from_millis(self.every_ms)
+    pub(super) fn interval(self) -> Duration {
+        Duration::from_millis(self.interval_ms)
     }
 
-    pub(super) fn limit(self) -> Duration {
-        Duration::from_millis(self.limit_ms)
+    pub(super) fn timeout(self) -> Duration {
+        Duration::from_millis(self.timeout_ms)
     }
 }
 
 /// How long the writer waits before it tries the host list again.
-const BETWEEN_ROUNDS: Duration = Duration::from_millis(100);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The connector and the event channel that all clients of a process share.
 #[derive(Clone)]
-pub(super) struct Desk {
+pub(super) struct ClientContext {
     pub(super) connector: Connector,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<ClientEvent>,
 }
 
-impl Desk {
-    pub(super) fn tell(&self, event: Event) {
+impl ClientContext {
+    pub(super) fn emit(&self, event: ClientEvent) {
         // The receiver is only gone when the process is about to exit.
         let _ = self.events.send(event);
     }
 
-    fn session(&self, who: Who, host: &Host, why: Option<String>) -> Result<()> {
-        self.tell(Event::Session {
-            who,
-            at: now()?,
+    fn emit_session(&self, kind: ClientKind, host: &Host, error: Option<String>) -> Result<()> {
+        self.emit(ClientEvent::Session {
+            client: kind,
+            at: monotonic_nanos()?,
             host: host.name.clone(),
-            why,
+            error,
         });
         Ok(())
     }
@@ -106,33 +106,33 @@ impl Desk {
 
 /// Generates a client's row keys from its name and an increasing sequence number.
 #[derive(Clone)]
-pub(super) struct Keys {
-    who: Who,
+pub(super) struct KeyGenerator {
+    kind: ClientKind,
     name: Arc<str>,
-    next: Arc<AtomicU64>,
+    next_seq: Arc<AtomicU64>,
 }
 
-impl Keys {
-    pub(super) fn new(who: Who, name: &str) -> Self {
+impl KeyGenerator {
+    pub(super) fn new(kind: ClientKind, name: &str) -> Self {
         Self {
-            who,
+            kind,
             name: name.into(),
-            next: Arc::default(),
+            next_seq: Arc::default(),
         }
     }
 }
 
 /// Returns the next row and the INSERT statement for it.
-fn row(desk: &Desk, keys: &Keys, host: &Host, timeline: u32) -> Result<(Row, String)> {
-    let seq = keys.next.fetch_add(1, Ordering::SeqCst);
+fn next_row(context: &ClientContext, keys: &KeyGenerator, host: &Host, timeline: u32) -> Result<(SentRow, String)> {
+    let seq = keys.next_seq.fetch_add(1, Ordering::SeqCst);
     let sql = format!(
         "insert into {} (writer, seq) values ('{}', {seq})",
-        desk.connector.target().table,
+        context.connector.target().table,
         keys.name
     );
-    let sent = now()?;
-    let row = Row {
-        who: keys.who,
+    let sent = monotonic_nanos()?;
+    let row = SentRow {
+        client: keys.kind,
         writer: keys.name.to_string(),
         seq,
         sent,
@@ -148,63 +148,63 @@ fn row(desk: &Desk, keys: &Keys, host: &Host, timeline: u32) -> Result<(Row, Str
 ///
 /// `response` yields the timeline that the row was written on, and whether the server sent a
 /// warning. It yields `None` if a standby rejected the write, in which case no event is emitted.
-async fn account(
-    desk: &Desk,
-    mut row: Row,
+async fn record_outcome(
+    context: &ClientContext,
+    mut row: SentRow,
     limit: Duration,
-    answer: impl Future<Output = Result<Option<(u32, bool)>>>,
+    response: impl Future<Output = Result<Option<(u32, bool)>>>,
 ) -> Result<bool> {
-    let answer = timeout(limit, answer).await;
-    row.at = now()?;
-    let why = match answer {
+    let response = timeout(limit, response).await;
+    row.at = monotonic_nanos()?;
+    let error = match response {
         Ok(Ok(None)) => return Ok(true),
         Ok(Ok(Some((timeline, warned)))) => {
             row.timeline = timeline;
-            desk.tell(Event::Acknowledged { row, warned });
+            context.emit(ClientEvent::Acknowledged { row, warned });
             return Ok(true);
         }
         Ok(Err(e)) => format!("{e:#}"),
         Err(_) => "no answer in time".to_owned(),
     };
-    desk.tell(Event::Unknown { row, why });
+    context.emit(ClientEvent::Unknown { row, error });
     Ok(false)
 }
 
 /// Commits one row on a primary and emits the outcome. Returns whether the session is still usable.
-pub(super) async fn write(
-    desk: &Desk,
-    keys: &Keys,
+pub(super) async fn commit_row(
+    context: &ClientContext,
+    keys: &KeyGenerator,
     session: &Session,
     host: &Host,
     timeline: u32,
     limit: Duration,
 ) -> Result<bool> {
-    let (row, sql) = row(desk, keys, host, timeline)?;
-    let answer = async { Ok(Some((timeline, session.commit(&sql).await?))) };
-    account(desk, row, limit, answer).await
+    let (row, sql) = next_row(context, keys, host, timeline)?;
+    let response = async { Ok(Some((timeline, session.commit(&sql).await?))) };
+    record_outcome(context, row, limit, response).await
 }
 
 /// Like [`commit_row`], for a server whose role and timeline are unknown.
-pub(super) async fn write_anywhere(
-    desk: &Desk,
-    keys: &Keys,
+pub(super) async fn commit_row_if_primary(
+    context: &ClientContext,
+    keys: &KeyGenerator,
     session: &Session,
     host: &Host,
     limit: Duration,
 ) -> Result<bool> {
-    let (row, sql) = row(desk, keys, host, 0)?;
-    let sql = format!("{sql} returning {TIMELINE}");
-    account(desk, row, limit, session.commit_somewhere(&sql)).await
+    let (row, sql) = next_row(context, keys, host, 0)?;
+    let sql = format!("{sql} returning {TIMELINE_SQL}");
+    record_outcome(context, row, limit, session.commit_if_primary(&sql)).await
 }
 
 /// Runs the writer: a single session to the primary, which is found as libpq does with a multi-host
 /// URI.
-async fn writer(desk: Desk, keys: Keys, pace: Pace) -> Result<()> {
+async fn run_writer(context: ClientContext, keys: KeyGenerator, timing: ClientTiming) -> Result<()> {
     loop {
-        for host in desk.connector.target().hosts.clone() {
-            let limit = desk.connector.target().connect_timeout();
-            let (session, timeline) = match desk.connector.open(&host, limit).await {
-                Ok((session, identity)) => match identity.writable() {
+        for host in context.connector.target().hosts.clone() {
+            let limit = context.connector.target().connect_timeout();
+            let (session, timeline) = match context.connector.connect_with_role(&host, limit).await {
+                Ok((session, identity)) => match identity.writable_timeline() {
                     Some(timeline) => (session, timeline),
                     None => {
                         session.close().await;
@@ -212,134 +212,134 @@ async fn writer(desk: Desk, keys: Keys, pace: Pace) -> Result<()> {
                     }
                 },
                 Err(e) => {
-                    desk.session(Who::Writer, &host, Some(format!("{e:#}")))?;
+                    context.emit_session(ClientKind::Writer, &host, Some(format!("{e:#}")))?;
                     continue;
                 }
             };
-            desk.session(Who::Writer, &host, None)?;
+            context.emit_session(ClientKind::Writer, &host, None)?;
             let mut next = Instant::now();
-            while write(&desk, &keys, &session, &host, timeline, pace.limit()).await? {
-                next = (next + pace.every()).max(Instant::now());
+            while commit_row(&context, &keys, &session, &host, timeline, timing.timeout()).await? {
+                next = (next + timing.interval()).max(Instant::now());
                 sleep_until(next).await;
             }
             // After a session fails, start again from the first host, as drivers do.
             break;
         }
-        sleep(BETWEEN_ROUNDS).await;
+        sleep(RECONNECT_BACKOFF).await;
     }
 }
 
 /// Commits rows on one server whenever it is a primary, reconnecting after each failure.
-async fn inside(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
+async fn run_local_writer(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
     loop {
-        if let Ok((session, identity)) = desk.connector.open(&host, pace.limit()).await
+        if let Ok((session, identity)) = context.connector.connect_with_role(&host, timing.timeout()).await
             && let Some(timeline) = identity.timeline
         {
-            while write(&desk, &keys, &session, &host, timeline, pace.limit()).await? {
-                sleep(pace.every()).await;
+            while commit_row(&context, &keys, &session, &host, timeline, timing.timeout()).await? {
+                sleep(timing.interval()).await;
             }
         }
-        sleep(pace.every()).await;
+        sleep(timing.interval()).await;
     }
 }
 
 /// Repeatedly queries one server's role, reconnecting after each failure.
-async fn reader(desk: Desk, host: Host, pace: Pace) -> Result<()> {
+async fn run_local_reader(context: ClientContext, host: Host, timing: ClientTiming) -> Result<()> {
     loop {
-        if let Ok((session, _)) = desk.connector.open(&host, pace.limit()).await {
+        if let Ok((session, _)) = context.connector.connect_with_role(&host, timing.timeout()).await {
             loop {
-                let sent = now()?;
-                let Ok(Ok(identity)) = timeout(pace.limit(), session.identity()).await else {
+                let sent = monotonic_nanos()?;
+                let Ok(Ok(identity)) = timeout(timing.timeout(), session.query_role()).await else {
                     break;
                 };
-                desk.tell(Event::Read {
-                    who: Who::Inside,
+                context.emit(ClientEvent::Read {
+                    client: ClientKind::Inside,
                     sent,
-                    at: now()?,
+                    at: monotonic_nanos()?,
                     host: host.name.clone(),
                     timeline: identity.timeline,
                 });
-                sleep(pace.every()).await;
+                sleep(timing.interval()).await;
             }
         }
-        sleep(pace.every()).await;
+        sleep(timing.interval()).await;
     }
 }
 
 /// Like [`run_local_writer`], but cancels a slow commit and then waits for its response.
-async fn cancelling(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
-    const PATIENCE: Duration = Duration::from_secs(2);
+async fn run_canceling_writer(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
+    const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
     loop {
-        if let Ok((session, identity)) = desk.connector.open(&host, pace.limit()).await
+        if let Ok((session, identity)) = context.connector.connect_with_role(&host, timing.timeout()).await
             && let Some(timeline) = identity.timeline
         {
             let token = session.cancel_token();
             loop {
-                let mut row =
-                    std::pin::pin!(write(&desk, &keys, &session, &host, timeline, PATIENCE));
-                let usable = match timeout(pace.limit(), &mut row).await {
+                let mut commit =
+                    std::pin::pin!(commit_row(&context, &keys, &session, &host, timeline, CANCEL_TIMEOUT));
+                let usable = match timeout(timing.timeout(), &mut commit).await {
                     Ok(usable) => usable?,
                     Err(_) => {
                         // The result of the cancellation shows in the response to the commit.
-                        let _ = timeout(PATIENCE, desk.connector.cancel(&host, &token)).await;
-                        row.await?
+                        let _ = timeout(CANCEL_TIMEOUT, context.connector.cancel(&host, &token)).await;
+                        commit.await?
                     }
                 };
                 if !usable {
                     break;
                 }
-                sleep(pace.every()).await;
+                sleep(timing.interval()).await;
             }
         }
-        sleep(pace.every()).await;
+        sleep(timing.interval()).await;
     }
 }
 
 /// Runs the clients in `spec` until `shutdown` resolves, and sends their events to `events`.
 pub async fn run(
-    spec: Spec,
-    events: UnboundedSender<Event>,
-    end: impl Future<Output = ()>,
+    spec: ClientSpec,
+    events: UnboundedSender<ClientEvent>,
+    shutdown: impl Future<Output = ()>,
 ) -> Result<()> {
-    let desk = Desk {
+    let context = ClientContext {
         connector: Connector::new(spec.target)?,
         events,
     };
-    let hosts = desk.connector.target().hosts.clone();
+    let hosts = context.connector.target().hosts.clone();
     let mut tasks = tokio::task::JoinSet::new();
     let name = |kind: &str| format!("{}/{kind}", spec.run);
-    if let Some(pace) = spec.writer {
-        let keys = Keys::new(Who::Writer, &name("writer"));
-        tasks.spawn(writer(desk.clone(), keys, pace));
+    if let Some(timing) = spec.writer {
+        let keys = KeyGenerator::new(ClientKind::Writer, &name("writer"));
+        tasks.spawn(run_writer(context.clone(), keys, timing));
     }
     for host in hosts {
-        let keys = |who, kind: &str| Keys::new(who, &name(&format!("{kind}-{}", host.name)));
-        if let Some(pace) = spec.probe {
-            let keys = keys(Who::Probe, "probe");
-            tasks.spawn(probe::probes(desk.clone(), keys, host.clone(), pace));
+        let keys = |client_kind, kind: &str| KeyGenerator::new(client_kind, &name(&format!("{kind}-{}", host.name)));
+        if let Some(timing) = spec.probe {
+            let keys = keys(ClientKind::Probe, "probe");
+            tasks.spawn(probe::run_probes(context.clone(), keys, host.clone(), timing));
         }
-        if let Some(pace) = spec.inside {
-            let keys = keys(Who::Inside, "inside");
-            tasks.spawn(inside(desk.clone(), keys, host.clone(), pace));
-            tasks.spawn(reader(desk.clone(), host.clone(), pace));
+        if let Some(timing) = spec.inside {
+            let keys = keys(ClientKind::Inside, "inside");
+            tasks.spawn(run_local_writer(context.clone(), keys, host.clone(), timing));
+            tasks.spawn(run_local_reader(context.clone(), host.clone(), timing));
         }
-        if let Some(pace) = spec.cancelling {
-            let keys = keys(Who::Cancelling, "cancelling");
-            tasks.spawn(cancelling(desk.clone(), keys, host.clone(), pace));
+        if let Some(timing) = spec.cancelling {
+            let keys = keys(ClientKind::Cancelling, "cancelling");
+            tasks.spawn(run_canceling_writer(context.clone(), keys, host.clone(), timing));
         }
     }
-    let failed = async {
-        while let Some(ended) = tasks.join_next().await {
-            ended.context("a client")??;
+    let result = async {
+        while let Some(joined) = tasks.join_next().await {
+            joined.context("a client")??;
         }
         anyhow::Ok(())
     };
     tokio::select! {
-        failed = failed => failed,
-        () = end => Ok(()),
+        result = result => result,
+        () = shutdown => Ok(()),
     }?;
     tasks.shutdown().await;
-    desk.tell(Event::End { at: now()? });
+    context.emit(ClientEvent::End { at: monotonic_nanos()? });
     Ok(())
 }
 
@@ -350,27 +350,27 @@ pub async fn serve() -> Result<()> {
     std::io::stdin()
         .read_line(&mut line)
         .context("failed to read the spec from standard input")?;
-    let spec: Spec = serde_json::from_str(&line).context("the spec on standard input")?;
-    let (ended, end) = oneshot::channel();
+    let spec: ClientSpec = serde_json::from_str(&line).context("the spec on standard input")?;
+    let (shutdown_tx, shutdown_rx) = oneshot::channel();
     // Use plain threads, because the runtime would wait for blocking tasks at shutdown.
     std::thread::spawn(move || {
         // A read error also triggers the shutdown, because it means that the parent is gone.
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        let _ = ended.send(());
+        let _ = shutdown_tx.send(());
     });
     let (sender, receiver) = unbounded_channel();
-    let printer = std::thread::spawn(move || print(receiver));
+    let printer = std::thread::spawn(move || print_events(receiver));
     run(spec, sender, async {
-        let _ = end.await;
+        let _ = shutdown_rx.await;
     })
     .await?;
     match printer.join() {
-        Ok(printed) => printed,
+        Ok(result) => result,
         Err(_) => anyhow::bail!("writing events failed"),
     }
 }
 
-fn print(mut events: UnboundedReceiver<Event>) -> Result<()> {
+fn print_events(mut events: UnboundedReceiver<ClientEvent>) -> Result<()> {
     let mut output = std::io::stdout().lock();
     while let Some(event) = events.blocking_recv() {
         let line = serde_json::to_string(&event)? + "\n";

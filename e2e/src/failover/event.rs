@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// Returns the host's monotonic time in nanoseconds, which is the same in every process and network
 /// namespace.
-pub fn now() -> Result<u64> {
+pub fn monotonic_nanos() -> Result<u64> {
     let time =
         clock_gettime(ClockId::CLOCK_MONOTONIC).context("failed to read the monotonic clock")?;
     let seconds = u64::try_from(time.tv_sec()).context("a time before the machine's start")?;
@@ -16,7 +16,7 @@ pub fn now() -> Result<u64> {
 
 /// Returns the seconds between two [`monotonic_nanos`] timestamps, or zero if `to` precedes `from`.
 #[must_use]
-pub fn seconds(from: u64, to: u64) -> f64 {
+pub fn seconds_between(from: u64, to: u64) -> f64 {
     // The conversion is exact for intervals of up to 100 days.
     to.saturating_sub(from) as f64 / 1e9
 }
@@ -24,7 +24,7 @@ pub fn seconds(from: u64, to: u64) -> f64 {
 /// The kind of client that reported an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Who {
+pub enum ClientKind {
     /// Models an application: one session that commits one row after another.
     Writer,
     /// Opens a new session to one host for each row.
@@ -37,8 +37,8 @@ pub enum Who {
 
 /// A row that a client sent, with timestamps from [`monotonic_nanos`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
-    pub who: Who,
+pub struct SentRow {
+    #[serde(rename = "who")] pub client: ClientKind,
     /// The client's name, which forms the row's key together with `seq`.
     pub writer: String,
     pub seq: u64,
@@ -54,11 +54,11 @@ pub struct Row {
 /// An observation by a client. Timestamps come from [`monotonic_nanos`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
-pub enum Event {
+pub enum ClientEvent {
     /// The server confirmed the commit.
     Acknowledged {
         #[serde(flatten)]
-        row: Row,
+        row: SentRow,
         /// Whether the server also sent a warning, which means that the wait for standbys was
         /// interrupted.
         #[serde(default)]
@@ -67,13 +67,13 @@ pub enum Event {
     /// The outcome of the commit is unknown.
     Unknown {
         #[serde(flatten)]
-        row: Row,
+        row: SentRow,
         /// The error or timeout that the client got instead of a response.
-        why: String,
+        #[serde(rename = "why")] error: String,
     },
     /// The server responded to a read.
     Read {
-        who: Who,
+        #[serde(rename = "who")] client: ClientKind,
         /// When the query was sent.
         sent: u64,
         /// When the response arrived.
@@ -84,12 +84,12 @@ pub enum Event {
     },
     /// An attempt to open a session.
     Session {
-        who: Who,
+        #[serde(rename = "who")] client: ClientKind,
         at: u64,
         host: String,
         /// Set if the attempt failed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        why: Option<String>,
+        #[serde(rename = "why")] error: Option<String>,
     },
     /// The client process shut down normally.
     End {
@@ -102,9 +102,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_survive_their_line() {
-        let row = Row {
-            who: Who::Writer,
+    fn events_round_trip_as_single_json_lines() {
+        let row = SentRow {
+            client: ClientKind::Writer,
             writer: "r1/writer".into(),
             seq: 7,
             sent: 1,
@@ -113,34 +113,34 @@ mod tests {
             timeline: 3,
         };
         for event in [
-            Event::Acknowledged {
+            ClientEvent::Acknowledged {
                 row: row.clone(),
                 warned: true,
             },
-            Event::Unknown {
+            ClientEvent::Unknown {
                 row,
-                why: "no answer".into(),
+                error: "no answer".into(),
             },
-            Event::Read {
-                who: Who::Inside,
+            ClientEvent::Read {
+                client: ClientKind::Inside,
                 sent: 1,
                 at: 2,
                 host: "a".into(),
                 timeline: None,
             },
-            Event::End { at: 9 },
+            ClientEvent::End { at: 9 },
         ] {
             let line = serde_json::to_string(&event).unwrap();
             assert!(!line.contains('\n'));
-            assert_eq!(serde_json::from_str::<Event>(&line).unwrap(), event);
+            assert_eq!(serde_json::from_str::<ClientEvent>(&line).unwrap(), event);
         }
     }
 
     #[test]
-    fn the_clock_runs_forward() {
-        let (a, b) = (now().unwrap(), now().unwrap());
+    fn clock_is_monotonic_and_intervals_saturate() {
+        let (a, b) = (monotonic_nanos().unwrap(), monotonic_nanos().unwrap());
         assert!(a <= b && a > 0);
-        assert_eq!(seconds(2_000_000_000, 500_000_000), 0.0);
-        assert_eq!(seconds(500_000_000, 2_000_000_000), 1.5);
+        assert_eq!(seconds_between(2_000_000_000, 500_000_000), 0.0);
+        assert_eq!(seconds_between(500_000_000, 2_000_000_000), 1.5);
     }
 }

@@ -16,63 +16,63 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::cgroups;
-use crate::control::{self, Place};
+use crate::control::{self, ControlPlaneConfig};
 use crate::daemon;
-use crate::harness::{PATIENCE, Scope, wait_for};
-use crate::run::{run, until};
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
+use crate::run::{run, wait_until};
 use crate::testbed::TestBed;
 
 const API_SERVER: &str = "kube-apiserver";
-const OPERATOR: &str = "domicile-operator";
-const SYSTEM: &str = "domicile-system";
+const OPERATOR_DEPLOYMENT: &str = "domicile-operator";
+const OPERATOR_NAMESPACE: &str = "domicile-system";
 /// Mount point of an instance's volume, relative to the container's root (see
 /// docs/dev/instance.md).
-const VOLUME: &str = "var/lib/domicile";
+const VOLUME_MOUNT: &str = "var/lib/domicile";
 /// Name of the file that fills a volume.
-const FILL: &str = "fill";
+const FILLER_FILE: &str = "fill";
 
 /// A pod to inject faults into. It is looked up in advance, so that faults also work while the API
 /// server is down.
 #[derive(Clone, Debug)]
-pub struct Victim {
+pub struct TargetPod {
     pub pod: String,
     pub node: String,
     uid: String,
 }
 
-impl Victim {
+impl TargetPod {
     /// Looks up a pod. Fails if it does not exist or is not scheduled.
-    pub async fn find(scope: &Scope, pod: &str) -> Result<Self> {
-        let found = scope.api::<Pod>().get(pod).await?;
+    pub async fn find(scope: &TestNamespace, pod: &str) -> Result<Self> {
+        let object = scope.api::<Pod>().get(pod).await?;
         Ok(Self {
             pod: pod.to_owned(),
-            node: found
+            node: object
                 .spec
                 .as_ref()
                 .and_then(|s| s.node_name.clone())
                 .with_context(|| format!("pod {pod} is not scheduled"))?,
-            uid: found.uid().context("a pod without uid")?,
+            uid: object.uid().context("a pod without uid")?,
         })
     }
 
-    fn found(&self) -> Result<Vec<Process>> {
-        let all = cgroups::pod_processes(&self.uid)?;
-        Ok(all.into_iter().filter_map(Process::read).collect())
+    fn list_processes(&self) -> Result<Vec<ProcessInfo>> {
+        let pids = cgroups::pod_processes(&self.uid)?;
+        Ok(pids.into_iter().filter_map(ProcessInfo::read).collect())
     }
 
     /// Like [`Self::list_processes`], but fails if the pod has no processes.
-    fn processes(&self) -> Result<Vec<Process>> {
-        let all = self.found()?;
-        ensure!(!all.is_empty(), "the pod {} has no process", self.pod);
-        Ok(all)
+    fn require_processes(&self) -> Result<Vec<ProcessInfo>> {
+        let processes = self.list_processes()?;
+        ensure!(!processes.is_empty(), "the pod {} has no process", self.pod);
+        Ok(processes)
     }
 
     /// Returns the postmaster: the `postgres` process whose parent is not `postgres`.
-    fn postmaster(&self) -> Result<Process> {
-        let all = self.processes()?;
-        let postgres = |pid: i32| all.iter().any(|p| p.pid == pid && p.name == "postgres");
-        all.iter()
-            .find(|p| p.name == "postgres" && !postgres(p.parent))
+    fn postmaster(&self) -> Result<ProcessInfo> {
+        let processes = self.require_processes()?;
+        let is_postgres = |pid: i32| processes.iter().any(|p| p.pid == pid && p.name == "postgres");
+        processes.iter()
+            .find(|p| p.name == "postgres" && !is_postgres(p.parent))
             .cloned()
             .with_context(|| format!("no PostgreSQL runs in {}", self.pod))
     }
@@ -80,76 +80,76 @@ impl Victim {
     /// Returns the path of the pod's network namespace. Fails if PostgreSQL is not running in the
     /// pod.
     pub fn netns(&self) -> Result<PathBuf> {
-        Ok(super::process::of_process(self.postmaster()?.pid))
+        Ok(super::process::process_netns_path(self.postmaster()?.pid))
     }
 
     /// Returns whether the host's process list has a process named `name` in this pod. Failing to
     /// list the pod's cgroups is an error, not `false`.
-    pub fn runs(&self, program: &str) -> Result<bool> {
-        Ok(self.found()?.iter().any(|p| p.name == program))
+    pub fn has_process(&self, name: &str) -> Result<bool> {
+        Ok(self.list_processes()?.iter().any(|p| p.name == name))
     }
 
     /// Sends SIGKILL to the postmaster.
     pub fn kill_postmaster(&self) -> Result<()> {
-        send(self.postmaster()?.pid, Signal::SIGKILL)
+        send_signal(self.postmaster()?.pid, Signal::SIGKILL)
     }
 
     /// Sends SIGTERM to the container's main process, as the kubelet does when it stops a pod.
     /// Works without the API server.
     pub fn terminate(&self) -> Result<()> {
-        send(self.postmaster()?.parent, Signal::SIGTERM)
+        send_signal(self.postmaster()?.parent, Signal::SIGTERM)
     }
 
     /// Sends SIGKILL to every process of the pod, including the pause container, as in a node
     /// reboot. Fails if there are none.
     pub fn kill(&self) -> Result<()> {
-        for process in self.processes()? {
+        for process in self.require_processes()? {
             // The process may already have exited along with its parent.
-            let _ = send(process.pid, Signal::SIGKILL);
+            let _ = send_signal(process.pid, Signal::SIGKILL);
         }
         Ok(())
     }
 
     /// Sends SIGSTOP or SIGCONT to every process, and fails if there are none. Unlike a frozen
     /// process, a suspended one can be killed.
-    pub fn stall(&self, stalled: bool) -> Result<()> {
-        self.processes()?;
-        self.stall_titled("", stalled)
+    pub fn set_suspended(&self, suspended: bool) -> Result<()> {
+        self.require_processes()?;
+        self.set_suspended_by_title("", suspended)
     }
 
     /// Sends SIGSTOP or SIGCONT to the processes whose title contains `pattern`, such as
     /// "walreceiver". Succeeds if none match.
-    pub fn stall_titled(&self, part: &str, stalled: bool) -> Result<()> {
-        let signal = if stalled {
+    pub fn set_suspended_by_title(&self, pattern: &str, suspended: bool) -> Result<()> {
+        let signal = if suspended {
             Signal::SIGSTOP
         } else {
             Signal::SIGCONT
         };
-        for process in self.found()? {
+        for process in self.list_processes()? {
             let title = std::fs::read(format!("/proc/{}/cmdline", process.pid));
-            if String::from_utf8_lossy(&title.unwrap_or_default()).contains(part) {
-                let _ = send(process.pid, signal);
+            if String::from_utf8_lossy(&title.unwrap_or_default()).contains(pattern) {
+                let _ = send_signal(process.pid, signal);
             }
         }
         Ok(())
     }
 
     /// Freezes or thaws the pod's cgroup.
-    pub async fn freeze(&self, frozen: bool) -> Result<()> {
+    pub async fn set_frozen(&self, frozen: bool) -> Result<()> {
         cgroups::freeze_pod(&self.uid, frozen).await
     }
 
     /// Returns the path of the pod's volume through `/proc/PID/root`.
-    fn volume(&self) -> Result<PathBuf> {
+    fn volume_path(&self) -> Result<PathBuf> {
         let pid = self.postmaster()?.pid;
-        Ok(PathBuf::from(format!("/proc/{pid}/root")).join(VOLUME))
+        Ok(PathBuf::from(format!("/proc/{pid}/root")).join(VOLUME_MOUNT))
     }
 
     /// Removes the data directory and kills every process of the pod.
-    pub fn wipe(&self) -> Result<()> {
-        let data = self.volume()?.join("data");
-        let first = std::fs::remove_dir_all(&data);
-        if first.is_err() {
+    pub fn wipe_pgdata(&self) -> Result<()> {
+        let data = self.volume_path()?.join("data");
+        let first_attempt = std::fs::remove_dir_all(&data);
+        if first_attempt.is_err() {
             // PostgreSQL creates files concurrently, so remove the rest in a second attempt.
             std::fs::remove_dir_all(&data).with_context(|| format!("failed to remove {data:?}"))?;
         }
@@ -158,27 +158,27 @@ impl Victim {
 
     /// Fills the volume completely, and returns the path of the file to remove afterwards. Fails if
     /// the volume has no size limit.
-    pub async fn fill(&self, bed: &TestBed) -> Result<PathBuf> {
-        let inside = self.volume()?.join(FILL);
-        let mounted = volumes(bed, &self.node)?;
+    pub async fn fill_volume(&self, testbed: &TestBed) -> Result<PathBuf> {
+        let filler = self.volume_path()?.join(FILLER_FILE);
+        let mounted = mounted_volumes(testbed, &self.node)?;
         ensure!(
             !mounted.is_empty(),
             "the volumes of {} have no size limit: filling one would fill the machine's disk",
             self.node
         );
         // dd is expected to fail with "No space left on device".
-        let of = format!("of={}", inside.display());
-        let _ = run(&["dd", "if=/dev/zero", &of, "bs=64k"]).await;
+        let output_arg = format!("of={}", filler.display());
+        let _ = run(&["dd", "if=/dev/zero", &output_arg, "bs=64k"]).await;
         // Return the path on the host, because the container may be gone when the file is removed.
         mounted
             .into_iter()
-            .map(|m| m.join(FILL))
+            .map(|m| m.join(FILLER_FILE))
             .find(|f| f.exists())
             .context("the filler file is not on a size-limited volume")
     }
 
     /// Deletes the pod. `grace` overrides its grace period, in seconds.
-    pub async fn delete(&self, scope: &Scope, grace: Option<u32>) -> Result<()> {
+    pub async fn delete(&self, scope: &TestNamespace, grace: Option<u32>) -> Result<()> {
         let params = DeleteParams {
             grace_period_seconds: grace,
             ..DeleteParams::default()
@@ -189,9 +189,9 @@ impl Victim {
 
     /// Evicts the pod as a drain does, retrying for up to 30 seconds while the PodDisruptionBudget
     /// forbids it.
-    pub async fn evict(&self, scope: &Scope) -> Result<()> {
+    pub async fn evict(&self, scope: &TestNamespace) -> Result<()> {
         let pods = scope.api::<Pod>();
-        until(
+        wait_until(
             "waiting for the eviction",
             Duration::from_secs(30),
             Duration::from_millis(500),
@@ -205,13 +205,13 @@ impl Victim {
 }
 
 #[derive(Clone, Debug)]
-struct Process {
+struct ProcessInfo {
     pid: i32,
     parent: i32,
     name: String,
 }
 
-impl Process {
+impl ProcessInfo {
     fn read(pid: i32) -> Option<Self> {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (name, parent) = parse_stat(&stat)?;
@@ -226,78 +226,78 @@ fn parse_stat(stat: &str) -> Option<(String, i32)> {
     Some((name.to_owned(), tail.split(' ').nth(1)?.parse().ok()?))
 }
 
-fn send(pid: i32, signal: Signal) -> Result<()> {
+fn send_signal(pid: i32, signal: Signal) -> Result<()> {
     kill(Pid::from_raw(pid), signal)
         .with_context(|| format!("failed to send {signal} to process {pid}"))
 }
 
 /// Requests a switchover to `instance`.
-pub async fn promote(scope: &Scope, store: &str, instance: &str) -> Result<()> {
+pub async fn request_switchover(scope: &TestNamespace, store: &str, instance: &str) -> Result<()> {
     let annotation = json!({ "metadata": { "annotations": { "domicile.dev/promote": instance } } });
     scope.patch(store, annotation).await
 }
 
 /// Stops the API server without a grace period.
-pub async fn stop_api(bed: &TestBed) -> Result<()> {
-    daemon::stop(bed.layout(), API_SERVER, Duration::ZERO).await
+pub async fn stop_api_server(testbed: &TestBed) -> Result<()> {
+    daemon::stop(testbed.layout(), API_SERVER, Duration::ZERO).await
 }
 
 /// Starts the API server unless it is running, and waits until it is ready.
-pub async fn start_api(bed: &TestBed) -> Result<()> {
-    let layout = bed.layout();
-    let (pki, place) = (control::pki(layout), Place::of(layout.cluster()));
-    control::start_storage(layout, &pki, &place).await?;
-    control::ready(layout, &bed.client()).await?;
+pub async fn start_api_server(testbed: &TestBed) -> Result<()> {
+    let layout = testbed.layout();
+    let (pki, config) = (control::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+    control::start_etcd_and_api_server(layout, &pki, &config).await?;
+    control::wait_for_api_server(layout, &testbed.client()).await?;
     // The scheduler exits if its cache is inconsistent with the API server after an outage. Restart
     // it, as a real control plane would.
-    control::start_controllers(layout, &pki, &place).await
+    control::start_controllers(layout, &pki, &config).await
 }
 
 /// Returns the desired replica count of the operator's Deployment, but at least 1.
-pub async fn operators(bed: &TestBed) -> Result<i32> {
-    let deployments: Api<Deployment> = Api::namespaced(bed.client(), SYSTEM);
-    let found = deployments.get(OPERATOR).await?;
-    Ok(found.spec.replicas.unwrap_or(1).max(1))
+pub async fn operator_replicas(testbed: &TestBed) -> Result<i32> {
+    let deployments: Api<Deployment> = Api::namespaced(testbed.client(), OPERATOR_NAMESPACE);
+    let deployment = deployments.get(OPERATOR_DEPLOYMENT).await?;
+    Ok(deployment.spec.replicas.unwrap_or(1).max(1))
 }
 
 /// Scales the operator and waits until exactly `replicas` pods exist and are ready.
-pub async fn scale_operator(bed: &TestBed, replicas: i32) -> Result<()> {
-    let deployments: Api<Deployment> = Api::namespaced(bed.client(), SYSTEM);
+pub async fn scale_operator(testbed: &TestBed, replicas: i32) -> Result<()> {
+    let deployments: Api<Deployment> = Api::namespaced(testbed.client(), OPERATOR_NAMESPACE);
     let patch = Patch::Merge(json!({ "spec": { "replicas": replicas } }));
     deployments
-        .patch(OPERATOR, &PatchParams::default(), &patch)
+        .patch(OPERATOR_DEPLOYMENT, &PatchParams::default(), &patch)
         .await?;
-    let settled = wait_for(deployments, OPERATOR, |d: &Deployment| {
+    let scaled = wait_for(deployments, OPERATOR_DEPLOYMENT, |d: &Deployment| {
         d.status.as_ref().is_some_and(|s| {
             s.ready_replicas.unwrap_or(0) == replicas && s.replicas.unwrap_or(0) == replicas
         })
     });
-    tokio::time::timeout(PATIENCE, settled)
+    tokio::time::timeout(DEFAULT_TIMEOUT, scaled)
         .await
         .context("failed to scale the operator")??;
     Ok(())
 }
 
 /// Returns the volumes of a node that are separate mounts, which are the size-limited ones.
-fn volumes(bed: &TestBed, node: &str) -> Result<Vec<PathBuf>> {
-    let folder = bed.layout().volumes(node);
+fn mounted_volumes(testbed: &TestBed, node: &str) -> Result<Vec<PathBuf>> {
+    let dir = testbed.layout().volumes(node);
     let text =
         std::fs::read_to_string("/proc/self/mountinfo").context("failed to read the mounts")?;
     Ok(text
         .lines()
         .filter_map(|line| line.split(' ').nth(4))
         .map(PathBuf::from)
-        .filter(|mount| mount.parent() == Some(folder.as_path()))
+        .filter(|mount| mount.parent() == Some(dir.as_path()))
         .collect())
 }
 
 /// Limits the size of an instance's volume by deleting the pod and moving its files onto a tmpfs.
 /// The operator must be scaled to zero, or it would recreate the pod too early.
-pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -> Result<()> {
-    let claim = scope.api::<PersistentVolumeClaim>().get(pod).await?;
-    let volume = claim.spec.and_then(|s| s.volume_name);
+pub async fn limit_volume_size(scope: &TestNamespace, testbed: &TestBed, pod: &str, size: &str) -> Result<()> {
+    let pvc = scope.api::<PersistentVolumeClaim>().get(pod).await?;
+    let volume = pvc.spec.and_then(|s| s.volume_name);
     let volume = volume.context("the PVC is not bound")?;
-    let volume = Api::<PersistentVolume>::all(bed.client())
+    let volume = Api::<PersistentVolume>::all(testbed.client())
         .get(&volume)
         .await?;
     let path = volume.spec.and_then(|s| s.local).map(|l| l.path);
@@ -306,9 +306,9 @@ pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -
     if pods.get_opt(pod).await?.is_some() {
         pods.delete(pod, &DeleteParams::default()).await?;
     }
-    until(
+    wait_until(
         "waiting for the pod to be deleted",
-        PATIENCE,
+        DEFAULT_TIMEOUT,
         Duration::from_millis(200),
         || async {
             ensure!(pods.get_opt(pod).await?.is_none(), "{pod} still exists");
@@ -316,8 +316,8 @@ pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -
         },
     )
     .await?;
-    let aside = path.with_extension("aside");
-    let (from, to) = (path.display().to_string(), aside.display().to_string());
+    let staging = path.with_extension("aside");
+    let (from, to) = (path.display().to_string(), staging.display().to_string());
     run(&["cp", "-a", &from, &to]).await?;
     let options = format!("size={size},mode=0700");
     run(&[
@@ -331,13 +331,13 @@ pub async fn bound_volume(scope: &Scope, bed: &TestBed, pod: &str, size: &str) -
     ])
     .await?;
     run(&["sh", "-c", "cp -a \"$1\"/. \"$2\"", "cp", &to, &from]).await?;
-    std::fs::remove_dir_all(&aside).with_context(|| format!("failed to remove {}", aside.display()))
+    std::fs::remove_dir_all(&staging).with_context(|| format!("failed to remove {}", staging.display()))
 }
 
 /// Unmounts the file systems that [`limit_volume_size`] created, discarding their contents.
-pub async fn unbound_volumes(bed: &TestBed) -> Result<()> {
+pub async fn unmount_limited_volumes(testbed: &TestBed) -> Result<()> {
     for node in crate::topology::NODES {
-        for mount in volumes(bed, node.name)? {
+        for mount in mounted_volumes(testbed, node.name)? {
             unmount(&mount).await?;
         }
     }
@@ -351,7 +351,7 @@ async fn unmount(mount: &Path) -> Result<()> {
 }
 
 /// Makes a primary write WAL until its volume is full, for at most eight seconds.
-pub async fn write_wal(scope: &Scope, instance: &str) {
+pub async fn write_wal(scope: &TestNamespace, instance: &str) {
     let sql = "do $$ begin for i in 1..100000 loop \
         perform pg_logical_emit_message(false, 'fill', repeat('x', 1000000)); end loop; end $$";
     // The statement is expected to fail.
@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_parents_are_read_past_strange_names() {
+    fn parses_stat_despite_parentheses_in_name() {
         assert_eq!(
             parse_stat("42 (a ) b) S 7 1 1"),
             Some(("a ) b".to_owned(), 7))

@@ -9,31 +9,31 @@
 use anyhow::Result;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::client::{Desk, Keys, Pace, write_anywhere};
+use super::client::{ClientContext, KeyGenerator, ClientTiming, commit_row_if_primary};
 use super::target::Host;
 
 /// Probes one host until the task is canceled.
-pub(super) async fn probes(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
-    let mut tick = interval(pace.every());
+pub(super) async fn run_probes(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
+    let mut tick = interval(timing.interval());
     // Avoid a burst of probes after this process has been paused.
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut probes = tokio::task::JoinSet::new();
     loop {
         tokio::select! {
             _ = tick.tick() => {
-                probes.spawn(probe(desk.clone(), keys.clone(), host.clone(), pace));
+                probes.spawn(probe(context.clone(), keys.clone(), host.clone(), timing));
             }
-            Some(ended) = probes.join_next() => ended??,
+            Some(result) = probes.join_next() => result??,
         }
     }
 }
 
-async fn probe(desk: Desk, keys: Keys, host: Host, pace: Pace) -> Result<()> {
+async fn probe(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
     // An unreachable host is expected during a fault, and shows up as a lack of commits.
-    let Ok(session) = desk.connector.connect(&host, pace.limit()).await else {
+    let Ok(session) = context.connector.connect(&host, timing.timeout()).await else {
         return Ok(());
     };
-    if write_anywhere(&desk, &keys, &session, &host, pace.limit()).await? {
+    if commit_row_if_primary(&context, &keys, &session, &host, timing.timeout()).await? {
         session.close().await;
     }
     Ok(())

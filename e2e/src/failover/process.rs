@@ -13,45 +13,45 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::client::Spec;
-use super::event::Event;
+use super::client::ClientSpec;
+use super::event::ClientEvent;
 
 /// How long the process may take to exit after its stdin is closed.
-const GOODBYE: Duration = Duration::from_secs(10);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A running `bench client` process.
 #[derive(Debug)]
-pub struct Process {
+pub struct ClientProcess {
     child: Child,
     input: Option<ChildStdin>,
-    events: watch::Receiver<Arc<Vec<Event>>>,
+    events: watch::Receiver<Arc<Vec<ClientEvent>>>,
     reader: JoinHandle<Result<()>>,
 }
 
 /// Returns the path of a network namespace that was created by `ip netns`.
 #[must_use]
-pub fn named(netns: &str) -> PathBuf {
+pub fn named_netns_path(netns: &str) -> PathBuf {
     Path::new("/run/netns").join(netns)
 }
 
 /// Returns the path of a process's network namespace.
 #[must_use]
-pub fn of_process(pid: i32) -> PathBuf {
+pub fn process_netns_path(pid: i32) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/ns/net"))
 }
 
-impl Process {
+impl ClientProcess {
     /// Starts `binary client` in the network namespace `netns`, or in the current one.
-    pub async fn start(program: &Path, netns: Option<&Path>, spec: &Spec) -> Result<Self> {
+    pub async fn start(binary: &Path, netns: Option<&Path>, spec: &ClientSpec) -> Result<Self> {
         let mut command = match netns {
             Some(netns) => {
                 let mut command = Command::new("nsenter");
                 command
                     .arg(format!("--net={}", netns.display()))
-                    .arg(program);
+                    .arg(binary);
                 command
             }
-            None => Command::new(program),
+            None => Command::new(binary),
         };
         let mut child = command
             .arg("client")
@@ -60,7 +60,7 @@ impl Process {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .with_context(|| format!("failed to start {} client", program.display()))?;
+            .with_context(|| format!("failed to start {} client", binary.display()))?;
         let mut input = child.stdin.take().context("no standard input")?;
         // The spec contains a password, so it is passed on stdin and not as an argument.
         input
@@ -76,9 +76,9 @@ impl Process {
         let reader = tokio::spawn(async move {
             let mut lines = BufReader::new(output).lines();
             while let Some(line) = lines.next_line().await.context("failed to read an event")? {
-                let event: Event =
+                let event: ClientEvent =
                     serde_json::from_str(&line).with_context(|| format!("not an event: {line}"))?;
-                sender.send_modify(|all| Arc::make_mut(all).push(event));
+                sender.send_modify(|collected| Arc::make_mut(collected).push(event));
             }
             Ok(())
         });
@@ -92,48 +92,48 @@ impl Process {
 
     /// Returns the events received so far.
     #[must_use]
-    pub fn so_far(&self) -> Arc<Vec<Event>> {
+    pub fn events(&self) -> Arc<Vec<ClientEvent>> {
         self.events.borrow().clone()
     }
 
     /// Waits until the events received so far satisfy `predicate`. Fails on a timeout, or if the
     /// process exits first.
-    pub async fn until(
+    pub async fn wait_until(
         &mut self,
-        what: &str,
-        limit: Duration,
-        mut wanted: impl FnMut(&[Event]) -> bool,
+        description: &str,
+        timeout: Duration,
+        mut predicate: impl FnMut(&[ClientEvent]) -> bool,
     ) -> Result<()> {
-        tokio::time::timeout(limit, self.events.wait_for(|all| wanted(all)))
+        tokio::time::timeout(timeout, self.events.wait_for(|events| predicate(events)))
             .await
-            .with_context(|| format!("{what}: timed out after {} s", limit.as_secs()))?
-            .with_context(|| format!("{what}: the client has exited"))?;
+            .with_context(|| format!("{description}: timed out after {} s", timeout.as_secs()))?
+            .with_context(|| format!("{description}: the client has exited"))?;
         Ok(())
     }
 
     /// Shuts the process down and returns all its events. Fails if it exits with an error or its
     /// event stream is incomplete.
-    pub async fn finish(mut self) -> Result<Vec<Event>> {
+    pub async fn finish(mut self) -> Result<Vec<ClientEvent>> {
         drop(self.input.take());
-        let status = tokio::time::timeout(GOODBYE, self.child.wait())
+        let status = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.child.wait())
             .await
             .context("timed out waiting for the client to exit")?
             .context("failed to wait for the client")?;
         if !status.success() {
-            let mut said = String::new();
-            if let Some(mut errors) = self.child.stderr.take() {
-                let _ = errors.read_to_string(&mut said).await;
+            let mut output = String::new();
+            if let Some(mut stderr) = self.child.stderr.take() {
+                let _ = stderr.read_to_string(&mut output).await;
             }
-            anyhow::bail!("the client failed: {status}: {}", said.trim());
+            anyhow::bail!("the client failed: {status}: {}", output.trim());
         }
         (&mut self.reader)
             .await
             .context("failed to read the client's events")??;
-        let all = self.so_far();
+        let events = self.events();
         ensure!(
-            matches!(all.last(), Some(Event::End { .. })),
+            matches!(events.last(), Some(ClientEvent::End { .. })),
             "the client's event stream is incomplete: the final event is missing"
         );
-        Ok(Arc::unwrap_or_clone(all))
+        Ok(Arc::unwrap_or_clone(events))
     }
 }

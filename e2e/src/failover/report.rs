@@ -3,36 +3,36 @@
 
 use anyhow::Result;
 
-use super::cases::{Case, Kind};
-use super::sample::Sample;
-use crate::figures::Figure;
+use super::cases::{FailoverCase, FaultKind};
+use super::sample::FailoverSample;
+use crate::figures::BenchResult;
 
 /// Returns the rows for one case at one latency. Rows without values are omitted.
-pub fn figures(case: Case, latency: u64, samples: &[Sample]) -> Result<Vec<Figure>> {
-    let name = |what: &str| format!("{what}/{case}@{latency}ms");
-    let of = |what: &str, unit: &str, value: &dyn Fn(&Sample) -> Option<f64>| {
+pub fn aggregate(case: FailoverCase, latency: u64, samples: &[FailoverSample]) -> Result<Vec<BenchResult>> {
+    let name = |metric: &str| format!("{metric}/{case}@{latency}ms");
+    let summarize = |metric: &str, unit: &str, value: &dyn Fn(&FailoverSample) -> Option<f64>| {
         let values: Vec<f64> = samples.iter().filter_map(value).collect();
-        (!values.is_empty()).then(|| Figure::new(&name(what), unit, &values))
+        (!values.is_empty()).then(|| BenchResult::new(&name(metric), unit, &values))
     };
     let mut rows = vec![
-        of("gap", "s", &|s| Some(s.gap)),
-        of("writer", "s", &|s| Some(s.writer)),
-        of("lost", "rows", &|s| Some(count(s.lost + s.duplicates))),
-        of("dual", "rows", &|s| Some(count(s.dual))),
-        of("stale", "s", &|s| Some(s.stale)),
-        of("back", "s", &|s| s.back),
+        summarize("gap", "s", &|s| Some(s.gap)),
+        summarize("writer", "s", &|s| Some(s.writer_gap)),
+        summarize("lost", "rows", &|s| Some(to_f64(s.lost + s.duplicates))),
+        summarize("dual", "rows", &|s| Some(to_f64(s.split_brain_commits))),
+        summarize("stale", "s", &|s| Some(s.stale_read_window)),
+        summarize("back", "s", &|s| s.recovery_time),
     ];
     match case.kind {
-        Kind::QuietApiDown => {
-            rows.push(of("longest", "s", &|s| Some(s.longest)));
-            rows.push(of("usual", "s", &|s| s.usual));
+        FaultKind::ApiDownOnly => {
+            rows.push(summarize("longest", "s", &|s| Some(s.longest_commit)));
+            rows.push(summarize("usual", "s", &|s| s.baseline_longest_commit));
         }
-        Kind::RegionCutHome => rows.push(of("again", "s", &|s| s.again)),
-        Kind::Flapping => rows.push(of("failovers", "", &|s| Some(count(s.failovers)))),
-        Kind::Cancelled => {
-            rows.push(of("cancelled", "rows", &|s| Some(count(s.cancelled))));
-            rows.push(of("cancelled-lost", "rows", &|s| {
-                Some(count(s.cancelled_lost))
+        FaultKind::SolePrimaryRegionPartition => rows.push(summarize("again", "s", &|s| s.time_to_next_commit)),
+        FaultKind::Flapping => rows.push(summarize("failovers", "", &|s| Some(to_f64(s.failovers)))),
+        FaultKind::CanceledCommits => {
+            rows.push(summarize("cancelled", "rows", &|s| Some(to_f64(s.cancelled))));
+            rows.push(summarize("cancelled-lost", "rows", &|s| {
+                Some(to_f64(s.cancelled_lost))
             }));
         }
         _ => {}
@@ -40,54 +40,54 @@ pub fn figures(case: Case, latency: u64, samples: &[Sample]) -> Result<Vec<Figur
     rows.into_iter().flatten().collect()
 }
 
-fn count(n: usize) -> f64 {
+fn to_f64(n: usize) -> f64 {
     n as f64
 }
 
 /// Returns one line per goal of the case that states whether the goal is met.
 #[must_use]
-pub fn verdict(case: Case, latency: u64, rows: &[Figure]) -> Vec<String> {
-    let row = |what: &str| {
-        let name = format!("{what}/{case}@{latency}ms");
+pub fn check_goals(case: FailoverCase, latency: u64, rows: &[BenchResult]) -> Vec<String> {
+    let row = |metric: &str| {
+        let name = format!("{metric}/{case}@{latency}ms");
         rows.iter().find(|f| f.name == name)
     };
-    let judge = |what: &str, value: f64, goal: f64, of: &str| {
+    let check = |metric: &str, value: f64, goal: f64, statistic: &str| {
         let mark = if value <= goal { "ok   " } else { "ABOVE" };
-        format!("{mark} {what}/{case}@{latency}ms: {of} {value:.2} s, goal {goal:.2} s")
+        format!("{mark} {metric}/{case}@{latency}ms: {statistic} {value:.2} s, goal {goal:.2} s")
     };
-    let mut said = Vec::new();
-    if let (Some(gap), Some(goal)) = (row("gap"), case.goal()) {
-        said.push(judge("gap", gap.p95, goal, "p95"));
+    let mut lines = Vec::new();
+    if let (Some(gap), Some(goal)) = (row("gap"), case.downtime_goal()) {
+        lines.push(check("gap", gap.p95, goal, "p95"));
     }
     let maxima = [("back", 60.0), ("longest", 0.2), ("again", 3.0)];
-    for (what, goal) in maxima {
-        if let Some(found) = row(what) {
-            said.push(judge(what, found.max, goal, "max"));
+    for (metric, goal) in maxima {
+        if let Some(result) = row(metric) {
+            lines.push(check(metric, result.max, goal, "max"));
         }
     }
-    said
+    lines
 }
 
 /// Formats a sample as one line, followed by one line per violation.
 #[must_use]
-pub fn line(sample: &Sample) -> String {
-    let Sample {
+pub fn format_sample(sample: &FailoverSample) -> String {
+    let FailoverSample {
         case,
         latency,
         run,
         variant,
         gap,
-        writer,
+        writer_gap: writer,
         ..
     } = sample;
-    let back = sample.back.map_or("-".to_owned(), |b| format!("{b:.1}"));
+    let recovery = sample.recovery_time.map_or("-".to_owned(), |b| format!("{b:.1}"));
     let mut text = format!(
         "{case}@{latency}ms run {run}{}{variant}: gap {gap:.2} s, writer {writer:.2} s, lost {}, dual {}, stale {:.2} s, \
-         back {back} s, failovers {}, {} commits, {} unknown",
+         back {recovery} s, failovers {}, {} commits, {} unknown",
         if variant.is_empty() { "" } else { " " },
         sample.lost + sample.duplicates,
-        sample.dual,
-        sample.stale,
+        sample.split_brain_commits,
+        sample.stale_read_window,
         sample.failovers,
         sample.commits,
         sample.unknown,
@@ -103,14 +103,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_have_their_names_and_goals_their_words() {
-        let case = Case::parse("node-cut+api-down").unwrap();
-        let samples = [1.0, 5.0].map(|gap| Sample {
+    fn produces_documented_rows_and_goal_checks() {
+        let case = FailoverCase::parse("node-cut+api-down").unwrap();
+        let samples = [1.0, 5.0].map(|gap| FailoverSample {
             gap,
-            back: (gap < 2.0).then_some(10.0),
-            ..Sample::default()
+            recovery_time: (gap < 2.0).then_some(10.0),
+            ..FailoverSample::default()
         });
-        let rows = figures(case, 40, &samples).unwrap();
+        let rows = aggregate(case, 40, &samples).unwrap();
         let names: Vec<&str> = rows.iter().map(|f| f.name.as_str()).collect();
         assert_eq!(
             names,
@@ -118,11 +118,11 @@ mod tests {
                 .map(|n| format!("{n}/node-cut+api-down@40ms"))
         );
         assert_eq!((rows[0].max, rows[0].runs, rows[5].runs), (5.0, 2, 1));
-        let said = verdict(case, 40, &rows);
+        let lines = check_goals(case, 40, &rows);
         assert!(
-            said[0].starts_with("ABOVE gap/node-cut+api-down@40ms"),
-            "{said:?}"
+            lines[0].starts_with("ABOVE gap/node-cut+api-down@40ms"),
+            "{lines:?}"
         );
-        assert!(said[1].starts_with("ok    back/"), "{said:?}");
+        assert!(lines[1].starts_with("ok    back/"), "{lines:?}");
     }
 }

@@ -10,121 +10,121 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cases::{Case, Failover, Kind};
+use super::cases::{FailoverCase, FailoverExpectation, FaultKind};
 use super::check;
-use super::client::{Pace, Spec};
-use super::event::{Event, Who, now, seconds};
-use super::inject::{self, Victim};
-use super::ledger::{Ledger, Thaw};
-use super::process::{Process, named};
-use super::sample::Sample;
-use super::store::{self, Status, ask, healthy};
-use super::target::Target;
-use super::watch::{Watch, falling_terms};
-use crate::faults::Cut;
-use crate::harness::Scope;
+use super::client::{ClientTiming, ClientSpec};
+use super::event::{ClientEvent, ClientKind, monotonic_nanos, seconds_between};
+use super::inject::{self, TargetPod};
+use super::ledger::{CommitHistory, Thaw};
+use super::process::{ClientProcess, named_netns_path};
+use super::sample::FailoverSample;
+use super::store::{self, StoreSnapshot, fetch_instance_status, wait_for_healthy};
+use super::target::ConnectionTarget;
+use super::watch::{StatusWatch, term_violations};
+use crate::faults::Partition;
+use crate::harness::TestNamespace;
 use crate::testbed::TestBed;
 use crate::topology::{Node, Region};
 
 /// How long the clients run before the fault.
-const WARM: Duration = Duration::from_secs(1);
-const FAILOVER: Duration = Duration::from_secs(30);
+const WARMUP: Duration = Duration::from_secs(1);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the affected instances may take to rejoin.
-const BACK: Duration = Duration::from_secs(300);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the clients keep running after recovery.
-const AFTER: Duration = Duration::from_secs(1);
+const COOLDOWN: Duration = Duration::from_secs(1);
 /// A run waits for this many commits even on a slow machine, because fewer would prove little.
-const ENOUGH: usize = 100;
+const MIN_COMMITS: usize = 100;
 /// A thawed server may still complete statements that are sent up to this long after the thaw.
-const THAW_GRACE: u64 = 100_000_000;
+const THAW_GRACE_NANOS: u64 = 100_000_000;
 /// How long a flapping node stays partitioned, and then connected.
-const FLAP: Duration = Duration::from_secs(3);
+const FLAP_HALF_PERIOD: Duration = Duration::from_secs(3);
 /// Flapping may cause at most one failover per this many seconds.
 const SECONDS_PER_FAILOVER: u64 = 6;
 
 /// A store on the test bed, and the client settings for benchmark runs against it.
 #[derive(Clone, Debug)]
-pub struct Ground {
-    pub bed: TestBed,
+pub struct StoreFixture {
+    pub testbed: TestBed,
     /// The store's namespace.
-    pub scope: Scope,
+    pub scope: TestNamespace,
     /// The store's name.
     pub store: String,
     /// Path of the `bench` binary, which also runs the clients.
-    pub program: PathBuf,
+    pub binary: PathBuf,
     /// Interval and timeout of the probe connections.
-    pub probe: Pace,
+    pub probe: ClientTiming,
 }
 
 /// The state of one run.
-struct Run<'a> {
-    ground: &'a Ground,
-    case: Case,
+struct FailoverRun<'a> {
+    fixture: &'a StoreFixture,
+    case: FailoverCase,
     number: usize,
-    before: Status,
-    primary: Victim,
-    standbys: Vec<Victim>,
-    operators: i32,
+    initial_status: StoreSnapshot,
+    primary: TargetPod,
+    standbys: Vec<TargetPod>,
+    operator_replicas: i32,
 }
 
 /// When the fault began and ended, in monotonic nanoseconds.
-struct Span {
+struct FaultWindow {
     begin: u64,
     /// When removal of the fault began. From then on, restarting the API server or the operator
     /// adds load of its own.
-    over: u64,
+    removal_begin: u64,
     end: u64,
     thaw: Option<Thaw>,
 }
 
-impl Ground {
+impl StoreFixture {
     /// Removes all faults that a run may have injected: heals partitions, thaws pods, starts the
     /// API server and scales the operator back up.
-    pub async fn mend(&self, operators: i32) -> Result<()> {
-        self.bed.mend().await?;
-        inject::start_api(&self.bed).await?;
-        inject::scale_operator(&self.bed, operators).await?;
+    pub async fn remove_faults(&self, operator_replicas: i32) -> Result<()> {
+        self.testbed.heal_keeping_latency().await?;
+        inject::start_api_server(&self.testbed).await?;
+        inject::scale_operator(&self.testbed, operator_replicas).await?;
         Ok(())
     }
 
     /// Executes one run. Misbehavior of the store is recorded as violations in the sample. An error
     /// means that the run itself could not be completed.
-    pub async fn run(&self, case: Case, latency: u64, number: usize) -> Result<Sample> {
-        let before = healthy(&self.scope, &self.store).await?;
+    pub async fn run(&self, case: FailoverCase, latency: u64, number: usize) -> Result<FailoverSample> {
+        let initial_status = wait_for_healthy(&self.scope, &self.store).await?;
         if latency > 0 {
-            store::sessions(&before).await?;
+            store::wait_for_idle_sessions(&initial_status).await?;
         }
-        let primary = Victim::find(&self.scope, &before.primary).await?;
+        let primary = TargetPod::find(&self.scope, &initial_status.primary).await?;
         let mut standbys = Vec::new();
-        for instance in before.instances.iter().filter(|i| i.name != before.primary) {
-            standbys.push(Victim::find(&self.scope, &instance.name).await?);
+        for instance in initial_status.instances.iter().filter(|i| i.name != initial_status.primary) {
+            standbys.push(TargetPod::find(&self.scope, &instance.name).await?);
         }
-        let operators = inject::operators(&self.bed).await?;
-        let run = Run {
-            ground: self,
+        let operator_replicas = inject::operator_replicas(&self.testbed).await?;
+        let run = FailoverRun {
+            fixture: self,
             case,
             number,
-            before,
+            initial_status,
             primary,
             standbys,
-            operators,
+            operator_replicas,
         };
-        let sample = Box::pin(run.make(latency)).await;
+        let sample = Box::pin(run.execute(latency)).await;
         // Remove the faults even if the run failed partway.
-        self.mend(operators)
+        self.remove_faults(operator_replicas)
             .await
             .context("failed to remove the injected faults")?;
         sample
     }
 }
 
-impl Run<'_> {
-    fn bed(&self) -> &TestBed {
-        &self.ground.bed
+impl FailoverRun<'_> {
+    fn testbed(&self) -> &TestBed {
+        &self.fixture.testbed
     }
 
-    fn scope(&self) -> &Scope {
-        &self.ground.scope
+    fn scope(&self) -> &TestNamespace {
+        &self.fixture.scope
     }
 
     fn variant(&self) -> &'static str {
@@ -132,147 +132,147 @@ impl Run<'_> {
     }
 
     fn address(&self, instance: &str) -> Result<IpAddr> {
-        let address = self.before.instance(instance)?.address;
+        let address = self.initial_status.instance(instance)?.address;
         address.with_context(|| format!("{instance} has no address"))
     }
 
     /// Returns a node outside the primary's region.
     fn client_node(&self) -> Result<&'static Node> {
-        let home = Node::find(&self.primary.node).context("the primary's node")?;
-        let away = if home.region.name == "eu-central" {
+        let primary_node = Node::find(&self.primary.node).context("the primary's node")?;
+        let name = if primary_node.region.name == "eu-central" {
             "e2"
         } else {
             "c1"
         };
-        Node::find(away).context("the client's node")
+        Node::find(name).context("the client's node")
     }
 
-    async fn make(&self, latency: u64) -> Result<Sample> {
-        let target = store::target(self.scope(), &self.ground.store).await?;
-        store::reachable(&self.client_node()?.netns(), &target).await?;
+    async fn execute(&self, latency: u64) -> Result<FailoverSample> {
+        let target = store::app_target(self.scope(), &self.fixture.store).await?;
+        store::wait_for_connectivity(&self.client_node()?.netns(), &target).await?;
         check::prepare(&target).await?;
-        let mut watch = Watch::start(self.scope(), &self.ground.store);
+        let mut watch = StatusWatch::start(self.scope(), &self.fixture.store);
         watch
-            .until("waiting for the first status", FAILOVER, |_| true)
+            .wait_until("waiting for the first status", FAILOVER_TIMEOUT, |_| true)
             .await?;
-        let mut outside = self.outside(&target).await?;
-        let mut inside = self.inside(&target).await?;
-        let begin = warm(&mut outside, &mut inside).await?;
-        let mut calm = None;
-        if self.case.kind == Kind::QuietApiDown {
+        let mut external = self.start_external_client(&target).await?;
+        let mut local = self.start_local_client(&target).await?;
+        let begin = warm_up(&mut external, &mut local).await?;
+        let mut baseline_end = None;
+        if self.case.kind == FaultKind::ApiDownOnly {
             // Measure a baseline, so that ordinary latency is not attributed to the fault.
-            sleep(self.case.lasts()).await;
-            calm = Some(now()?);
+            sleep(self.case.duration()).await;
+            baseline_end = Some(monotonic_nanos()?);
         }
 
         let mut violations = Vec::new();
-        let fault = self.fault(&mut outside).await;
-        let span = fault.context("failed to inject the fault")?;
-        let failovers = self.settled(&mut outside, &span).await;
-        let back = self.back(&mut watch, &span, failovers).await;
-        let commits = outside.until("waiting for enough commits", FAILOVER, |all| {
-            let acknowledged = |e: &&Event| matches!(e, Event::Acknowledged { .. });
-            all.iter().filter(acknowledged).count() >= ENOUGH
+        let fault = self.run_fault(&mut external).await;
+        let window = fault.context("failed to inject the fault")?;
+        let failovers_seen = self.wait_for_commits_to_resume(&mut external, &window).await;
+        let recovery = self.wait_for_recovery(&mut watch, &window, failovers_seen).await;
+        let commits = external.wait_until("waiting for enough commits", FAILOVER_TIMEOUT, |events| {
+            let is_acknowledged = |e: &&ClientEvent| matches!(e, ClientEvent::Acknowledged { .. });
+            events.iter().filter(is_acknowledged).count() >= MIN_COMMITS
         });
         // A shortfall shows in the sample's commit count.
         let _ = commits.await;
-        sleep(AFTER).await;
+        sleep(COOLDOWN).await;
 
-        let end = now()?;
-        let mut events = outside
+        let end = monotonic_nanos()?;
+        let mut events = external
             .finish()
             .await
             .context("the external client failed")?;
         events.extend(
-            inside
+            local
                 .finish()
                 .await
                 .context("the client inside the pod failed")?,
         );
-        let ledger = Ledger::new(events);
-        let found = check::read(&target).await?;
-        let seen = watch.all();
+        let history = CommitHistory::new(events);
+        let row_counts = check::read_row_counts(&target).await?;
+        let statuses = watch.history();
         drop(watch);
 
-        let wrong = ledger.compare(&found);
-        let dual = ledger.dual(span.thaw);
-        let failovers = ledger.reigns().len().saturating_sub(1);
-        violations.extend(falling_terms(&seen));
-        violations.extend(describe("acknowledged but lost", &wrong.lost));
-        violations.extend(describe("acknowledged by a deposed primary", &dual));
-        let stale = ledger.stale_reads(span.thaw);
-        if stale > 0 {
-            violations.push(format!("{stale} reads answered by a deposed primary"));
+        let anomalies = history.find_anomalies(&row_counts);
+        let split_brain = history.split_brain_commits(window.thaw);
+        let failovers_seen = history.first_commit_by_timeline().len().saturating_sub(1);
+        violations.extend(term_violations(&statuses));
+        violations.extend(describe_rows("acknowledged but lost", &anomalies.lost));
+        violations.extend(describe_rows("acknowledged by a deposed primary", &split_brain));
+        let stale_reads = history.stale_read_count(window.thaw);
+        if stale_reads > 0 {
+            violations.push(format!("{stale_reads} reads answered by a deposed primary"));
         }
-        if !wrong.duplicates.is_empty() {
-            violations.push(format!("duplicated rows: {:?}", wrong.duplicates));
+        if !anomalies.duplicates.is_empty() {
+            violations.push(format!("duplicated rows: {:?}", anomalies.duplicates));
         }
-        match (self.case.failover(self.number), failovers) {
-            (Failover::Must, 0) => violations.push("no other instance became primary".to_owned()),
-            (Failover::Home, _) => {
-                let elsewhere = seen
+        match (self.case.expected_failover(self.number), failovers_seen) {
+            (FailoverExpectation::Required, 0) => violations.push("no other instance became primary".to_owned()),
+            (FailoverExpectation::SamePrimary, _) => {
+                let other_primary = statuses
                     .iter()
                     .map(|s| s.status.primary.as_str())
                     .find(|p| !p.is_empty() && *p != self.primary.pod);
-                if let Some(pod) = elsewhere {
+                if let Some(pod) = other_primary {
                     violations.push(format!(
                         "{pod} became the primary in a region that does not permit a primary"
                     ));
                 }
             }
-            (Failover::Never, n) if n > 0 => {
+            (FailoverExpectation::Forbidden, n) if n > 0 => {
                 violations.push(format!("{n} promotions, expected none"));
             }
             _ => {}
         }
-        let most = self.case.lasts().as_secs() / SECONDS_PER_FAILOVER;
-        if self.case.kind == Kind::Flapping && failovers as u64 > most {
-            violations.push(format!("{failovers} promotions, expected at most {most}"));
+        let max_failovers = self.case.duration().as_secs() / SECONDS_PER_FAILOVER;
+        if self.case.kind == FaultKind::Flapping && failovers_seen as u64 > max_failovers {
+            violations.push(format!("{failovers_seen} promotions, expected at most {max_failovers}"));
         }
-        if self.case.kind == Kind::RegionCutHome {
+        if self.case.kind == FaultKind::SolePrimaryRegionPartition {
             // The outage must be reported: by the operator, or by the instances if the operator is
             // partitioned too.
-            let said = seen
+            let reported = statuses
                 .iter()
-                .any(|s| s.at >= span.begin && s.status.says_down());
-            if !said {
+                .any(|s| s.at >= window.begin && s.status.reports_outage());
+            if !reported {
                 violations
                     .push("the store's status never reported the outage and its cause".to_owned());
             }
         }
-        let back = match back {
-            Ok(back) => back,
+        let recovery = match recovery {
+            Ok(recovery) => recovery,
             Err(e) => {
                 violations.push(format!("{e:#}"));
                 None
             }
         };
-        Ok(Sample {
+        Ok(FailoverSample {
             case: self.case.to_string(),
             latency,
             run: self.number,
             variant: self.variant().to_owned(),
-            gap: ledger.gap(begin, end),
-            writer: ledger.writer_gap(begin, end),
-            longest: ledger.longest_commit(span.begin, span.over),
-            usual: calm.map(|calm| ledger.longest_commit(begin, calm)),
-            commits: ledger.acknowledged().len(),
-            unknown: ledger.unknown().len(),
-            lost: wrong.lost.len(),
-            duplicates: wrong.duplicates.len(),
-            dual: dual.len(),
-            stale: ledger.stale(span.thaw),
-            back,
-            again: ledger.first_after(span.end),
-            failovers,
-            cancelled: ledger.warned().len(),
-            cancelled_lost: ledger.warned_lost(&found).len(),
+            gap: history.gap(begin, end),
+            writer_gap: history.writer_gap(begin, end),
+            longest_commit: history.longest_commit(window.begin, window.removal_begin),
+            baseline_longest_commit: baseline_end.map(|baseline_end| history.longest_commit(begin, baseline_end)),
+            commits: history.acknowledged().len(),
+            unknown: history.unknown().len(),
+            lost: anomalies.lost.len(),
+            duplicates: anomalies.duplicates.len(),
+            split_brain_commits: split_brain.len(),
+            stale_read_window: history.stale_read_window(window.thaw),
+            recovery_time: recovery,
+            time_to_next_commit: history.time_to_next_commit(window.end),
+            failovers: failovers_seen,
+            cancelled: history.warned().len(),
+            cancelled_lost: history.warned_lost(&row_counts).len(),
             violations,
         })
     }
 
-    fn spec(&self, target: Target) -> Spec {
-        Spec {
+    fn spec(&self, target: ConnectionTarget) -> ClientSpec {
+        ClientSpec {
             target,
             run: format!("{}-{}", self.case, self.number),
             writer: None,
@@ -283,166 +283,166 @@ impl Run<'_> {
     }
 
     /// Starts the writer and the probes on a node in another region.
-    async fn outside(&self, target: &Target) -> Result<Process> {
+    async fn start_external_client(&self, target: &ConnectionTarget) -> Result<ClientProcess> {
         let mut spec = self.spec(target.clone());
-        spec.writer = Some(Pace::WRITER);
-        spec.probe = Some(self.ground.probe);
-        let netns = named(&self.client_node()?.netns());
-        Process::start(&self.ground.program, Some(&netns), &spec).await
+        spec.writer = Some(ClientTiming::WRITER);
+        spec.probe = Some(self.fixture.probe);
+        let netns = named_netns_path(&self.client_node()?.netns());
+        ClientProcess::start(&self.fixture.binary, Some(&netns), &spec).await
     }
 
     /// Starts sessions to the primary from inside its pod's network namespace.
-    async fn inside(&self, target: &Target) -> Result<Process> {
+    async fn start_local_client(&self, target: &ConnectionTarget) -> Result<ClientProcess> {
         let pod = &self.primary.pod;
-        let name = target
+        let host = target
             .hosts
             .iter()
             .find(|h| h.name.split('.').next() == Some(pod))
             .with_context(|| format!("{pod} is not among the hosts in the connection URI"))?;
-        let mut spec = self.spec(target.only(&name.name, self.address(pod)?));
-        spec.inside = Some(Pace::INSIDE);
-        if self.case.kind == Kind::Cancelled {
-            spec.cancelling = Some(Pace::INSIDE);
+        let mut spec = self.spec(target.with_single_host(&host.name, self.address(pod)?));
+        spec.inside = Some(ClientTiming::INSIDE);
+        if self.case.kind == FaultKind::CanceledCommits {
+            spec.cancelling = Some(ClientTiming::INSIDE);
         }
         let netns = self.primary.netns()?;
-        Process::start(&self.ground.program, Some(&netns), &spec).await
+        ClientProcess::start(&self.fixture.binary, Some(&netns), &spec).await
     }
 
     /// Injects the fault, waits for its duration, and removes it.
-    async fn fault(&self, outside: &mut Process) -> Result<Span> {
-        let bed = self.bed();
-        let quiet = matches!(self.case.kind, Kind::QuietApiDown | Kind::OperatorDown);
-        if quiet {
-            inject::scale_operator(bed, 0).await?;
+    async fn run_fault(&self, external: &mut ClientProcess) -> Result<FaultWindow> {
+        let testbed = self.testbed();
+        let operator_down = matches!(self.case.kind, FaultKind::ApiDownOnly | FaultKind::OperatorDown);
+        if operator_down {
+            inject::scale_operator(testbed, 0).await?;
         }
         let api_down =
-            self.case.api_down || matches!(self.case.kind, Kind::ApiDown | Kind::QuietApiDown);
+            self.case.api_down || matches!(self.case.kind, FaultKind::ApiDown | FaultKind::ApiDownOnly);
         if api_down {
-            inject::stop_api(bed).await?;
+            inject::stop_api_server(testbed).await?;
         }
-        let begin = now()?;
-        let filling = Box::pin(self.hurt()).await?;
+        let begin = monotonic_nanos()?;
+        let filler_file = Box::pin(self.inject_fault()).await?;
         match self.case.kind {
-            Kind::Flapping => self.flap().await?,
-            Kind::OperatorDown => {
+            FaultKind::Flapping => self.flap().await?,
+            FaultKind::OperatorDown => {
                 // A deleted pod is not recreated without the operator, so the fault lasts until the
                 // failover.
-                wait_for_reign(outside, FAILOVER).await;
+                wait_for_new_timeline(external, FAILOVER_TIMEOUT).await;
             }
-            Kind::Graceful if self.variant() == "promote" => {}
-            _ => sleep(self.case.lasts()).await,
+            FaultKind::Graceful if self.variant() == "promote" => {}
+            _ => sleep(self.case.duration()).await,
         }
-        let over = now()?;
+        let removal_begin = monotonic_nanos()?;
         let mut thaw = None;
         match self.case.kind {
-            Kind::NodeCut | Kind::CutIn | Kind::CutOut | Kind::Cancelled => {
-                bed.heal(&self.primary.node).await?;
+            FaultKind::NodePartition | FaultKind::InboundPartition | FaultKind::OutboundPartition | FaultKind::CanceledCommits => {
+                testbed.heal_node(&self.primary.node).await?;
             }
-            Kind::RegionCut | Kind::RegionCutHome => {
-                bed.heal_region(self.region()?.name).await?;
+            FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition => {
+                testbed.heal_region(self.primary_region()?.name).await?;
             }
-            Kind::PodFreeze => {
-                let at = now()?;
-                self.primary.freeze(false).await?;
-                let excused = now()? + THAW_GRACE;
-                thaw = Some(Thaw { at, excused });
+            FaultKind::PodFreeze => {
+                let at = monotonic_nanos()?;
+                self.primary.set_frozen(false).await?;
+                let tolerated_until = monotonic_nanos()? + THAW_GRACE_NANOS;
+                thaw = Some(Thaw { at, tolerated_until });
             }
-            Kind::StandbysLost if self.variant() == "freeze" => {
+            FaultKind::StandbysLost if self.variant() == "freeze" => {
                 for standby in &self.standbys {
-                    standby.freeze(false).await?;
+                    standby.set_frozen(false).await?;
                 }
             }
             _ => {}
         }
-        if let Some(file) = filling {
+        if let Some(file) = filler_file {
             std::fs::remove_file(&file)
                 .with_context(|| format!("failed to remove {}", file.display()))?;
         }
         if api_down {
-            inject::start_api(bed).await?;
+            inject::start_api_server(testbed).await?;
         }
-        if quiet {
-            inject::scale_operator(bed, self.operators).await?;
+        if operator_down {
+            inject::scale_operator(testbed, self.operator_replicas).await?;
         }
         // An instantaneous fault ends when it begins.
-        let end = if self.case.lasts().is_zero() && !quiet {
+        let end = if self.case.duration().is_zero() && !operator_down {
             begin
         } else {
-            now()?
+            monotonic_nanos()?
         };
-        Ok(Span {
+        Ok(FaultWindow {
             begin,
-            over,
+            removal_begin,
             end,
             thaw,
         })
     }
 
-    fn region(&self) -> Result<Region> {
+    fn primary_region(&self) -> Result<Region> {
         let node = Node::find(&self.primary.node);
         Ok(node.context("the primary's node")?.region)
     }
 
     /// Injects the fault. Returns the path of the filler file if the fault fills a volume.
-    async fn hurt(&self) -> Result<Option<PathBuf>> {
-        let (bed, scope, primary) = (self.bed(), self.scope(), &self.primary);
+    async fn inject_fault(&self) -> Result<Option<PathBuf>> {
+        let (testbed, scope, primary) = (self.testbed(), self.scope(), &self.primary);
         match (self.case.kind, self.variant()) {
-            (Kind::PostmasterKill, _) => primary.kill_postmaster()?,
-            (_, "kill") if self.case.kind != Kind::StandbysLost => primary.kill()?,
-            (Kind::PodKill | Kind::OperatorDown, _) => primary.delete(scope, Some(0)).await?,
-            (Kind::Graceful, "delete") => primary.delete(scope, None).await?,
-            (Kind::Graceful, "drain") => primary.evict(scope).await?,
-            (Kind::Graceful, "terminate") => primary.terminate()?,
-            (Kind::Graceful, _) => {
-                let home = self.region()?.label;
+            (FaultKind::PostmasterKill, _) => primary.kill_postmaster()?,
+            (_, "kill") if self.case.kind != FaultKind::StandbysLost => primary.kill()?,
+            (FaultKind::PodKill | FaultKind::OperatorDown, _) => primary.delete(scope, Some(0)).await?,
+            (FaultKind::Graceful, "delete") => primary.delete(scope, None).await?,
+            (FaultKind::Graceful, "drain") => primary.evict(scope).await?,
+            (FaultKind::Graceful, "terminate") => primary.terminate()?,
+            (FaultKind::Graceful, _) => {
+                let primary_region = self.primary_region()?.label;
                 let mut others = self
-                    .before
+                    .initial_status
                     .instances
                     .iter()
                     .filter(|i| i.name != primary.pod);
                 let other =
-                    others.find(|i| Node::find(&i.node).is_some_and(|n| n.region.label == home));
+                    others.find(|i| Node::find(&i.node).is_some_and(|n| n.region.label == primary_region));
                 let other = other.context("no other instance in the primary's region")?;
-                inject::promote(scope, &self.ground.store, &other.name).await?;
+                inject::request_switchover(scope, &self.fixture.store, &other.name).await?;
             }
-            (Kind::NodeCut | Kind::Cancelled, _) => bed.cut(&primary.node, Cut::BOTH).await?,
-            (Kind::CutIn, _) => bed.cut(&primary.node, Cut::IN).await?,
-            (Kind::CutOut, _) => bed.cut(&primary.node, Cut::OUT).await?,
-            (Kind::PodFreeze, _) => primary.freeze(true).await?,
-            (Kind::RegionCut | Kind::RegionCutHome, _) => {
-                bed.cut_region(self.region()?.name).await?;
+            (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => testbed.partition_node(&primary.node, Partition::BOTH).await?,
+            (FaultKind::InboundPartition, _) => testbed.partition_node(&primary.node, Partition::IN).await?,
+            (FaultKind::OutboundPartition, _) => testbed.partition_node(&primary.node, Partition::OUT).await?,
+            (FaultKind::PodFreeze, _) => primary.set_frozen(true).await?,
+            (FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition, _) => {
+                testbed.partition_region(self.primary_region()?.name).await?;
             }
-            (Kind::DiskFull, _) => {
-                let file = primary.fill(bed).await?;
+            (FaultKind::DiskFull, _) => {
+                let file = primary.fill_volume(testbed).await?;
                 inject::write_wal(scope, &primary.pod).await;
                 return Ok(Some(file));
             }
-            (Kind::PgdataWiped, "primary") => primary.wipe()?,
-            (Kind::PgdataWiped, _) => {
-                self.standbys.first().context("no standby")?.wipe()?;
+            (FaultKind::PgdataWiped, "primary") => primary.wipe_pgdata()?,
+            (FaultKind::PgdataWiped, _) => {
+                self.standbys.first().context("no standby")?.wipe_pgdata()?;
             }
-            (Kind::StandbysLost, how) => {
+            (FaultKind::StandbysLost, variant) => {
                 for standby in &self.standbys {
-                    if how == "freeze" {
-                        standby.freeze(true).await?;
+                    if variant == "freeze" {
+                        standby.set_frozen(true).await?;
                     } else {
                         standby.kill()?;
                     }
                 }
             }
-            (Kind::ApiDown | Kind::QuietApiDown | Kind::Flapping, _) => {}
+            (FaultKind::ApiDown | FaultKind::ApiDownOnly | FaultKind::Flapping, _) => {}
         }
         Ok(None)
     }
 
     async fn flap(&self) -> Result<()> {
-        let (bed, node) = (self.bed(), &self.primary.node);
+        let (testbed, node) = (self.testbed(), &self.primary.node);
         let begin = Instant::now();
-        while begin.elapsed() < self.case.lasts() {
-            bed.cut(node, Cut::BOTH).await?;
-            sleep(FLAP).await;
-            bed.heal(node).await?;
-            sleep(FLAP).await;
+        while begin.elapsed() < self.case.duration() {
+            testbed.partition_node(node, Partition::BOTH).await?;
+            sleep(FLAP_HALF_PERIOD).await;
+            testbed.heal_node(node).await?;
+            sleep(FLAP_HALF_PERIOD).await;
         }
         Ok(())
     }
@@ -450,25 +450,25 @@ impl Run<'_> {
     /// Waits for a commit on a new timeline if a failover is required, and then until commits
     /// resume. Returns whether another instance became primary. Timeouts are ignored here because
     /// they show in the sample.
-    async fn settled(&self, outside: &mut Process, span: &Span) -> bool {
-        if self.case.failover(self.number) == Failover::Must {
-            wait_for_reign(outside, FAILOVER).await;
+    async fn wait_for_commits_to_resume(&self, external: &mut ClientProcess, window: &FaultWindow) -> bool {
+        if self.case.expected_failover(self.number) == FailoverExpectation::Required {
+            wait_for_new_timeline(external, FAILOVER_TIMEOUT).await;
         }
-        let again = outside.until("waiting for commits", FAILOVER, |all| {
-            all.iter()
-                .any(|e| matches!(e, Event::Acknowledged { row, .. } if row.sent > span.end))
+        let resumed = external.wait_until("waiting for commits", FAILOVER_TIMEOUT, |events| {
+            events.iter()
+                .any(|e| matches!(e, ClientEvent::Acknowledged { row, .. } if row.sent > window.end))
         });
-        let _ = again.await;
-        self.case.failover(self.number) != Failover::Home && reigns(&outside.so_far()) > 1
+        let _ = resumed.await;
+        self.case.expected_failover(self.number) != FailoverExpectation::SamePrimary && count_timelines(&external.events()) > 1
     }
 
     /// Waits until the store's status and the affected instances themselves report that they have
     /// rejoined. Returns the seconds since the end of the fault.
-    async fn back(&self, watch: &mut Watch, span: &Span, failed_over: bool) -> Result<Option<f64>> {
-        let hurt: Vec<&str> = match self.case.kind {
-            Kind::QuietApiDown => return Ok(None),
-            Kind::StandbysLost => self.standbys.iter().map(|v| v.pod.as_str()).collect(),
-            Kind::PgdataWiped if self.variant() == "standby" => self
+    async fn wait_for_recovery(&self, watch: &mut StatusWatch, window: &FaultWindow, failed_over: bool) -> Result<Option<f64>> {
+        let affected: Vec<&str> = match self.case.kind {
+            FaultKind::ApiDownOnly => return Ok(None),
+            FaultKind::StandbysLost => self.standbys.iter().map(|v| v.pod.as_str()).collect(),
+            FaultKind::PgdataWiped if self.variant() == "standby" => self
                 .standbys
                 .iter()
                 .take(1)
@@ -476,98 +476,98 @@ impl Run<'_> {
                 .collect(),
             _ => vec![self.primary.pod.as_str()],
         };
-        let waited = timeout(BACK, async {
-            for name in hurt {
+        let result = timeout(RECOVERY_TIMEOUT, async {
+            for name in affected {
                 let deposed = failed_over && name == self.primary.pod;
-                back_to_work(watch, name, deposed).await?;
+                wait_for_rejoin(watch, name, deposed).await?;
             }
             anyhow::Ok(())
         });
-        waited.await.with_context(|| {
-            let last = watch.last().unwrap_or_default();
+        result.await.with_context(|| {
+            let last = watch.latest().unwrap_or_default();
             format!(
-                "the store did not recover within {BACK:?} after the fault ended: {:?}",
+                "the store did not recover within {RECOVERY_TIMEOUT:?} after the fault ended: {:?}",
                 last.instances
             )
         })??;
-        Ok(Some(seconds(span.end, now()?)))
+        Ok(Some(seconds_between(window.end, monotonic_nanos()?)))
     }
 }
 
 /// Waits until an instance is ready again. A deposed primary must rejoin as a standby.
-async fn back_to_work(watch: &mut Watch, name: &str, deposed: bool) -> Result<()> {
+async fn wait_for_rejoin(watch: &mut StatusWatch, name: &str, deposed: bool) -> Result<()> {
     loop {
-        let status = watch.last().unwrap_or_default();
+        let status = watch.latest().unwrap_or_default();
         let listed = status.instance(name).ok().cloned().unwrap_or_default();
-        let mut right =
+        let mut rejoined =
             listed.ready && (listed.role == "Standby" || (listed.role == "Primary" && !deposed));
         // The store's status may predate the fault, so confirm with the instance itself.
-        right = right
+        rejoined = rejoined
             && match listed.address {
-                Some(address) => ask(address).await.is_ok_and(|said| {
-                    said["ready"] == true && said["role"] == listed.role.as_str()
+                Some(address) => fetch_instance_status(address).await.is_ok_and(|report| {
+                    report["ready"] == true && report["role"] == listed.role.as_str()
                 }),
                 None => false,
             };
-        if right {
+        if rejoined {
             return Ok(());
         }
         // The instance has to be polled, but a change of the store's status ends the wait early.
-        let changed = watch.until("a change", Duration::from_millis(200), |s| *s != status);
+        let changed = watch.wait_until("a change", Duration::from_millis(200), |s| *s != status);
         let _ = changed.await;
     }
 }
 
 /// Waits for a commit from the writer, a probe and the local session, and then for the warmup.
 /// Returns the time at which all of them had committed.
-async fn warm(outside: &mut Process, inside: &mut Process) -> Result<u64> {
-    let from = now()?;
-    for who in [Who::Writer, Who::Probe] {
-        outside
-            .until("waiting for the clients' first commits", FAILOVER, |all| {
-                acknowledged(all, who, from)
+async fn warm_up(external: &mut ClientProcess, local: &mut ClientProcess) -> Result<u64> {
+    let from = monotonic_nanos()?;
+    for kind in [ClientKind::Writer, ClientKind::Probe] {
+        external
+            .wait_until("waiting for the clients' first commits", FAILOVER_TIMEOUT, |events| {
+                has_commit_since(events, kind, from)
             })
             .await?;
     }
-    inside
-        .until(
+    local
+        .wait_until(
             "waiting for the first commit inside the pod",
-            FAILOVER,
-            |all| acknowledged(all, Who::Inside, from),
+            FAILOVER_TIMEOUT,
+            |events| has_commit_since(events, ClientKind::Inside, from),
         )
         .await?;
-    let begin = now()?;
-    sleep(WARM).await;
+    let begin = monotonic_nanos()?;
+    sleep(WARMUP).await;
     Ok(begin)
 }
 
-fn acknowledged(events: &[Event], who: Who, from: u64) -> bool {
+fn has_commit_since(events: &[ClientEvent], kind: ClientKind, from: u64) -> bool {
     events
         .iter()
-        .any(|e| matches!(e, Event::Acknowledged { row, .. } if row.who == who && row.sent >= from))
+        .any(|e| matches!(e, ClientEvent::Acknowledged { row, .. } if row.client == kind && row.sent >= from))
 }
 
 /// Returns the number of timelines that acknowledged commits.
-fn reigns(events: &[Event]) -> usize {
+fn count_timelines(events: &[ClientEvent]) -> usize {
     let timelines = events.iter().filter_map(|e| match e {
-        Event::Acknowledged { row, .. } => Some(row.timeline),
+        ClientEvent::Acknowledged { row, .. } => Some(row.timeline),
         _ => None,
     });
     timelines.collect::<std::collections::BTreeSet<_>>().len()
 }
 
-async fn wait_for_reign(outside: &mut Process, limit: Duration) {
+async fn wait_for_new_timeline(external: &mut ClientProcess, limit: Duration) {
     // A missing failover is detected when the run is evaluated.
-    let _ = outside
-        .until("waiting for a new primary", limit, |all| reigns(all) > 1)
+    let _ = external
+        .wait_until("waiting for a new primary", limit, |events| count_timelines(events) > 1)
         .await;
 }
 
 /// Returns a one-line violation message that lists the first three rows, or `None` if there are no
 /// rows.
-fn describe(what: &str, rows: &[super::event::Row]) -> Option<String> {
+fn describe_rows(problem: &str, rows: &[super::event::SentRow]) -> Option<String> {
     let first = rows.first()?;
-    let shown: Vec<String> = rows
+    let examples: Vec<String> = rows
         .iter()
         .take(3)
         .map(|r| {
@@ -579,9 +579,9 @@ fn describe(what: &str, rows: &[super::event::Row]) -> Option<String> {
         .collect();
     let last = rows.last().unwrap_or(first);
     Some(format!(
-        "{} rows {what} within {:.3} s: {}",
+        "{} rows {problem} within {:.3} s: {}",
         rows.len(),
-        seconds(first.at, last.at),
-        shown.join(", ")
+        seconds_between(first.at, last.at),
+        examples.join(", ")
     ))
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Sample {
+pub struct FailoverSample {
     pub case: String,
     /// One-way latency between regions, in milliseconds.
     pub latency: u64,
@@ -21,11 +21,11 @@ pub struct Sample {
     /// The longest time without an acknowledged commit by the writer or a probe, in seconds.
     pub gap: f64,
     /// The longest time without an acknowledged commit by the writer alone, in seconds.
-    pub writer: f64,
+    #[serde(rename = "writer")] pub writer_gap: f64,
     /// The longest commit latency during the fault, in seconds.
-    pub longest: f64,
+    #[serde(rename = "longest")] pub longest_commit: f64,
     /// The longest commit latency in an equally long period before the fault, if it was measured.
-    pub usual: Option<f64>,
+    #[serde(rename = "usual")] pub baseline_longest_commit: Option<f64>,
     /// Acknowledged commits of all clients.
     pub commits: usize,
     /// Commits with an unknown outcome.
@@ -35,13 +35,13 @@ pub struct Sample {
     /// Rows that exist more than once.
     pub duplicates: usize,
     /// Commits that the old primary acknowledged after the new primary's first commit.
-    pub dual: usize,
+    #[serde(rename = "dual")] pub split_brain_commits: usize,
     /// How long the old primary kept serving reads after that commit, in seconds.
-    pub stale: f64,
+    #[serde(rename = "stale")] pub stale_read_window: f64,
     /// Seconds from the end of the fault until the affected instances had rejoined.
-    pub back: Option<f64>,
+    #[serde(rename = "back")] pub recovery_time: Option<f64>,
     /// Seconds from the end of the fault to the next commit by the writer or a probe.
-    pub again: Option<f64>,
+    #[serde(rename = "again")] pub time_to_next_commit: Option<f64>,
     /// The number of promotions, derived from the timelines that acknowledged commits.
     pub failovers: usize,
     /// Commits that a client canceled, and that were acknowledged with a warning.
@@ -52,13 +52,13 @@ pub struct Sample {
     pub violations: Vec<String>,
 }
 
-fn file(folder: &Path, case: &str, latency: u64) -> PathBuf {
-    folder.join(format!("{case}@{latency}ms.jsonl"))
+fn samples_path(dir: &Path, case: &str, latency: u64) -> PathBuf {
+    dir.join(format!("{case}@{latency}ms.jsonl"))
 }
 
 /// Loads the saved samples of a case at a latency. Returns an empty list if there is no file.
-pub fn kept(folder: &Path, case: &str, latency: u64) -> Result<Vec<Sample>> {
-    let path = file(folder, case, latency);
+pub fn load(dir: &Path, case: &str, latency: u64) -> Result<Vec<FailoverSample>> {
+    let path = samples_path(dir, case, latency);
     let text = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         other => other.with_context(|| format!("failed to read {}", path.display()))?,
@@ -71,8 +71,8 @@ pub fn kept(folder: &Path, case: &str, latency: u64) -> Result<Vec<Sample>> {
 }
 
 /// Deletes the saved samples of a case at a latency.
-pub fn forget(folder: &Path, case: &str, latency: u64) -> Result<()> {
-    let path = file(folder, case, latency);
+pub fn discard(dir: &Path, case: &str, latency: u64) -> Result<()> {
+    let path = samples_path(dir, case, latency);
     match std::fs::remove_file(&path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
             Err(e).with_context(|| format!("failed to remove {}", path.display()))
@@ -82,10 +82,10 @@ pub fn forget(folder: &Path, case: &str, latency: u64) -> Result<()> {
 }
 
 /// Appends a sample to the file for its case and latency.
-pub fn keep(folder: &Path, sample: &Sample) -> Result<()> {
-    let path = file(folder, &sample.case, sample.latency);
-    std::fs::create_dir_all(folder)
-        .with_context(|| format!("failed to create {}", folder.display()))?;
+pub fn append(dir: &Path, sample: &FailoverSample) -> Result<()> {
+    let path = samples_path(dir, &sample.case, sample.latency);
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("failed to create {}", dir.display()))?;
     let mut file = std::fs::OpenOptions::new()
         .create(true)
         .append(true)
@@ -100,21 +100,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn samples_are_kept_and_half_a_line_is_not_one() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(kept(folder.path(), "x", 0).unwrap().is_empty());
-        let sample = Sample {
+    fn round_trips_samples_and_skips_partial_line() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(load(dir.path(), "x", 0).unwrap().is_empty());
+        let sample = FailoverSample {
             case: "x".into(),
             run: 1,
             gap: 0.5,
-            back: Some(2.0),
-            ..Sample::default()
+            recovery_time: Some(2.0),
+            ..FailoverSample::default()
         };
-        keep(folder.path(), &sample).unwrap();
-        let path = file(folder.path(), "x", 0);
-        let half = std::fs::read_to_string(&path).unwrap() + "{\"case\":\"x";
-        std::fs::write(&path, half).unwrap();
-        assert_eq!(kept(folder.path(), "x", 0).unwrap(), [sample]);
-        assert!(kept(folder.path(), "x", 40).unwrap().is_empty());
+        append(dir.path(), &sample).unwrap();
+        let path = samples_path(dir.path(), "x", 0);
+        let truncated = std::fs::read_to_string(&path).unwrap() + "{\"case\":\"x";
+        std::fs::write(&path, truncated).unwrap();
+        assert_eq!(load(dir.path(), "x", 0).unwrap(), [sample]);
+        assert!(load(dir.path(), "x", 40).unwrap().is_empty());
     }
 }

@@ -23,33 +23,33 @@ use tokio_postgres::{
     AsyncMessage, CancelToken, Client, Connection, NoTls, SimpleQueryMessage, error::Severity,
 };
 
-use super::target::{Host, Target};
+use super::target::{Host, ConnectionTarget};
 
 /// SQL expression for the timeline that a primary writes WAL on. It changes at promotion, not only
 /// at the next checkpoint.
-pub const TIMELINE: &str =
+pub const TIMELINE_SQL: &str =
     "pg_catalog.left(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 8)";
 
 /// Opens sessions to the servers of a cluster.
 #[derive(Clone)]
 pub struct Connector {
-    target: Arc<Target>,
+    target: Arc<ConnectionTarget>,
     tls: Option<tokio_rustls::TlsConnector>,
 }
 
 /// The role that a server reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ServerRole {
     /// The timeline that the server writes on, or `None` if it is a standby.
     pub timeline: Option<u32>,
     /// Whether the server rejects writes.
     pub read_only: bool,
 }
 
-impl Identity {
+impl ServerRole {
     /// Returns the timeline if libpq would accept the server for `target_session_attrs=read-write`.
     #[must_use]
-    pub fn writable(self) -> Option<u32> {
+    pub fn writable_timeline(self) -> Option<u32> {
         self.timeline.filter(|_| !self.read_only)
     }
 }
@@ -58,26 +58,26 @@ impl Identity {
 /// crashed.
 pub struct Session {
     // Declared first, so that it is aborted before dropping the client can send Terminate.
-    driver: Driver,
+    driver: ConnectionTask,
     client: Client,
     warnings: Arc<AtomicU64>,
 }
 
 /// The task that drives the connection. It is aborted on drop.
-struct Driver(JoinHandle<()>);
+struct ConnectionTask(JoinHandle<()>);
 
-impl Drop for Driver {
+impl Drop for ConnectionTask {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
 /// How long a graceful close may take.
-const GOODBYE: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Connector {
     /// Creates a connector. Fails if the target's CA certificate is invalid.
-    pub fn new(target: Target) -> Result<Self> {
+    pub fn new(target: ConnectionTarget) -> Result<Self> {
         let tls = target.ca.as_deref().map(tls_config).transpose()?;
         Ok(Self {
             target: Arc::new(target),
@@ -86,55 +86,55 @@ impl Connector {
     }
 
     #[must_use]
-    pub fn target(&self) -> &Target {
+    pub fn target(&self) -> &ConnectionTarget {
         &self.target
     }
 
-    async fn stream(&self, host: &Host) -> Result<TcpStream> {
+    async fn connect_tcp(&self, host: &Host) -> Result<TcpStream> {
         let stream = TcpStream::connect((host.address, host.port)).await?;
         stream.set_nodelay(true)?;
-        let limit = Duration::from_millis(self.target.tcp_user_timeout_ms);
-        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(limit))?;
+        let timeout = Duration::from_millis(self.target.tcp_user_timeout_ms);
+        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(timeout))?;
         Ok(stream)
     }
 
-    fn tls(&self, host: &Host) -> Result<Option<Tls>> {
+    fn tls(&self, host: &Host) -> Result<Option<RustlsConnect>> {
         let Some(connector) = self.tls.clone() else {
             return Ok(None);
         };
         let name = ServerName::try_from(host.name.clone()).context("the host's name")?;
-        Ok(Some(Tls { connector, name }))
+        Ok(Some(RustlsConnect { connector, name }))
     }
 
     /// Opens a session and queries the server's role. `timeout` covers both steps, like libpq's
     /// per-host `connect_timeout`.
-    pub async fn open(&self, host: &Host, limit: Duration) -> Result<(Session, Identity)> {
-        tokio::time::timeout(limit, self.open_unbounded(host))
+    pub async fn connect_with_role(&self, host: &Host, timeout: Duration) -> Result<(Session, ServerRole)> {
+        tokio::time::timeout(timeout, self.connect_with_role_inner(host))
             .await
             .context("no session in time")?
     }
 
     /// Opens a session without querying the server's role.
-    pub async fn connect(&self, host: &Host, limit: Duration) -> Result<Session> {
-        tokio::time::timeout(limit, self.connect_unbounded(host))
+    pub async fn connect(&self, host: &Host, timeout: Duration) -> Result<Session> {
+        tokio::time::timeout(timeout, self.connect_inner(host))
             .await
             .context("no session in time")?
     }
 
-    async fn open_unbounded(&self, host: &Host) -> Result<(Session, Identity)> {
-        let session = self.connect_unbounded(host).await?;
-        let identity = session.identity().await?;
-        Ok((session, identity))
+    async fn connect_with_role_inner(&self, host: &Host) -> Result<(Session, ServerRole)> {
+        let session = self.connect_inner(host).await?;
+        let role = session.query_role().await?;
+        Ok((session, role))
     }
 
-    async fn connect_unbounded(&self, host: &Host) -> Result<Session> {
+    async fn connect_inner(&self, host: &Host) -> Result<Session> {
         let mut config = tokio_postgres::Config::new();
         config
             .user(&self.target.user)
             .password(&self.target.password)
             .dbname(&self.target.database)
             .application_name("failover-bench");
-        let stream = self.stream(host).await.context("connecting")?;
+        let stream = self.connect_tcp(host).await.context("connecting")?;
         let warnings = Arc::new(AtomicU64::new(0));
         let (client, driver) = if let Some(tls) = self.tls(host)? {
             config.ssl_mode(SslMode::Require);
@@ -152,7 +152,7 @@ impl Connector {
             )
         };
         Ok(Session {
-            driver: Driver(driver),
+            driver: ConnectionTask(driver),
             client,
             warnings,
         })
@@ -161,7 +161,7 @@ impl Connector {
     /// Sends a cancel request for a session's current statement. Only the `cancelled` case uses
     /// this.
     pub async fn cancel(&self, host: &Host, token: &CancelToken) -> Result<()> {
-        let stream = self.stream(host).await?;
+        let stream = self.connect_tcp(host).await?;
         match self.tls(host)? {
             Some(tls) => token.cancel_query_raw(stream, tls).await?,
             None => token.cancel_query_raw(stream, NoTls).await?,
@@ -192,26 +192,26 @@ where
 }
 
 impl Session {
-    pub async fn identity(&self) -> Result<Identity> {
+    pub async fn query_role(&self) -> Result<ServerRole> {
         let sql = format!(
             "select pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only'), \
-             case when pg_catalog.pg_is_in_recovery() then '0' else {TIMELINE} end"
+             case when pg_catalog.pg_is_in_recovery() then '0' else {TIMELINE_SQL} end"
         );
-        let rows = self.rows(&sql).await?;
+        let rows = self.query_rows(&sql).await?;
         let Some([recovery, read_only, timeline]) =
             rows.first().and_then(|r| <&[_; 3]>::try_from(&r[..]).ok())
         else {
             bail!("the server did not report its role");
         };
         let timeline = u32::from_str_radix(timeline, 16).context("the server's timeline")?;
-        Ok(Identity {
+        Ok(ServerRole {
             timeline: (recovery == "f").then_some(timeline),
             read_only: read_only != "off",
         })
     }
 
     /// Runs a simple query and returns its rows as text.
-    pub async fn rows(&self, sql: &str) -> Result<Vec<Vec<String>>> {
+    pub async fn query_rows(&self, sql: &str) -> Result<Vec<Vec<String>>> {
         let mut rows = Vec::new();
         for message in self.client.simple_query(sql).await? {
             if let SimpleQueryMessage::Row(row) = message {
@@ -230,16 +230,16 @@ impl Session {
     /// Succeeds only if the server confirmed the commit: a simple query completes after its commit,
     /// and this waits for ReadyForQuery. After an error, the statement may or may not be committed.
     pub async fn commit(&self, sql: &str) -> Result<bool> {
-        let before = self.warnings.load(Ordering::SeqCst);
+        let warnings_before = self.warnings.load(Ordering::SeqCst);
         self.client.batch_execute(sql).await?;
-        Ok(self.warnings.load(Ordering::SeqCst) != before)
+        Ok(self.warnings.load(Ordering::SeqCst) != warnings_before)
     }
 
     /// Like [`Session::commit`], for a statement that returns [`TIMELINE_SQL`]. Returns the
     /// timeline and whether the server sent a warning, or `None` if a standby rejected the write.
-    pub async fn commit_somewhere(&self, sql: &str) -> Result<Option<(u32, bool)>> {
-        let before = self.warnings.load(Ordering::SeqCst);
-        let rows = match self.rows(sql).await {
+    pub async fn commit_if_primary(&self, sql: &str) -> Result<Option<(u32, bool)>> {
+        let warnings_before = self.warnings.load(Ordering::SeqCst);
+        let rows = match self.query_rows(sql).await {
             Ok(rows) => rows,
             Err(e) => {
                 let code = e.downcast_ref::<tokio_postgres::Error>();
@@ -252,7 +252,7 @@ impl Session {
         };
         let timeline = rows.first().and_then(|row| row.first());
         let timeline = timeline.and_then(|text| u32::from_str_radix(text, 16).ok());
-        let warned = self.warnings.load(Ordering::SeqCst) != before;
+        let warned = self.warnings.load(Ordering::SeqCst) != warnings_before;
         Ok(Some((timeline.context("the server's timeline")?, warned)))
     }
 
@@ -263,7 +263,7 @@ impl Session {
         } = self;
         drop(client);
         // If the connection does not close in time, dropping the driver aborts it.
-        let _ = tokio::time::timeout(GOODBYE, &mut driver.0).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, &mut driver.0).await;
     }
 
     /// Returns the token for canceling this session's statements.
@@ -291,36 +291,36 @@ pub fn tls_config(ca: &str) -> Result<tokio_rustls::TlsConnector> {
 }
 
 /// Adapts rustls to `tokio_postgres` for one server name.
-struct Tls {
+struct RustlsConnect {
     connector: tokio_rustls::TlsConnector,
     name: ServerName<'static>,
 }
 
-impl TlsConnect<TcpStream> for Tls {
-    type Stream = Wrapped;
+impl TlsConnect<TcpStream> for RustlsConnect {
+    type Stream = RustlsStream;
     type Error = std::io::Error;
-    type Future = Pin<Box<dyn Future<Output = std::io::Result<Wrapped>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = std::io::Result<RustlsStream>> + Send>>;
 
     fn connect(self, stream: TcpStream) -> Self::Future {
         Box::pin(async move {
             self.connector
                 .connect(self.name, stream)
                 .await
-                .map(|s| Wrapped(Box::new(s)))
+                .map(|s| RustlsStream(Box::new(s)))
         })
     }
 }
 
 /// Adapts a rustls stream to `tokio_postgres`.
-struct Wrapped(Box<tokio_rustls::client::TlsStream<TcpStream>>);
+struct RustlsStream(Box<tokio_rustls::client::TlsStream<TcpStream>>);
 
-impl TlsStream for Wrapped {
+impl TlsStream for RustlsStream {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl AsyncRead for Wrapped {
+impl AsyncRead for RustlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Poller<'_>,
@@ -330,7 +330,7 @@ impl AsyncRead for Wrapped {
     }
 }
 
-impl AsyncWrite for Wrapped {
+impl AsyncWrite for RustlsStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Poller<'_>,

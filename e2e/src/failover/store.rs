@@ -17,20 +17,20 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::target::Target;
-use crate::harness::{PATIENCE, Scope, condition};
-use crate::net::inside;
-use crate::run::until;
+use super::target::ConnectionTarget;
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, condition};
+use crate::net::run_in_netns;
+use crate::run::wait_until;
 
 /// The port of an instance's `/status` endpoint.
 const STATUS_PORT: u16 = 8008;
-const ASK: Duration = Duration::from_secs(1);
-const ANSWER: u64 = 1 << 20;
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
 /// An entry of `status.instances`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub struct Instance {
+pub struct InstanceEntry {
     pub name: String,
     /// Starting, Primary, Standby or Failed.
     pub role: String,
@@ -43,7 +43,7 @@ pub struct Instance {
 
 /// The parts of a store's status that the benchmarks use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct StoreSnapshot {
     /// The primary's name, or an empty string if there is none.
     pub primary: String,
     pub term: i64,
@@ -51,16 +51,16 @@ pub struct Status {
     pub ready: bool,
     /// The reason and message of the Available condition if it is False, or else of the Ready
     /// condition if that is False.
-    pub down: Option<(String, String)>,
+    pub outage: Option<(String, String)>,
     /// The instances, sorted by name.
-    pub instances: Vec<Instance>,
+    pub instances: Vec<InstanceEntry>,
 }
 
-impl Status {
+impl StoreSnapshot {
     #[must_use]
-    pub fn of(store: &DynamicObject) -> Self {
+    pub fn from_object(store: &DynamicObject) -> Self {
         let status = &store.data["status"];
-        let mut instances: Vec<Instance> =
+        let mut instances: Vec<InstanceEntry> =
             serde_json::from_value(status["instances"].clone()).unwrap_or_default();
         instances.sort_by(|a, b| a.name.cmp(&b.name));
         Self {
@@ -68,7 +68,7 @@ impl Status {
             term: status["term"].as_i64().unwrap_or_default(),
             ready: condition(store, "Ready").is_some_and(|c| c.0 == "True")
                 && status["observedGeneration"].as_i64() == store.metadata.generation,
-            down: ["Available", "Ready"]
+            outage: ["Available", "Ready"]
                 .iter()
                 .filter_map(|kind| condition(store, kind))
                 .find(|(status, reason, _)| status == "False" && !reason.is_empty())
@@ -79,42 +79,42 @@ impl Status {
 
     /// Returns whether a condition or an instance reports an outage and its cause.
     #[must_use]
-    pub fn says_down(&self) -> bool {
+    pub fn reports_outage(&self) -> bool {
         let mut instances = self.instances.iter();
-        self.down.is_some() || instances.any(|i| i.message.contains("there is no primary: "))
+        self.outage.is_some() || instances.any(|i| i.message.contains("there is no primary: "))
     }
 
     /// Returns the instance with this name, or an error if it is not listed.
-    pub fn instance(&self, name: &str) -> Result<&Instance> {
+    pub fn instance(&self, name: &str) -> Result<&InstanceEntry> {
         let found = self.instances.iter().find(|i| i.name == name);
         found.with_context(|| format!("the status does not list {name}"))
     }
 
     /// Returns whether the store is Ready and every instance is ready in its expected role.
     #[must_use]
-    pub fn whole(&self) -> bool {
+    pub fn is_healthy(&self) -> bool {
         self.ready
             && self.instances.iter().all(|i| {
-                let wanted = if i.name == self.primary {
+                let expected = if i.name == self.primary {
                     "Primary"
                 } else {
                     "Standby"
                 };
-                i.ready && i.role == wanted && i.address.is_some()
+                i.ready && i.role == expected && i.address.is_some()
             })
     }
 }
 
 /// Fetches an instance's `/status`.
-pub async fn ask(address: IpAddr) -> Result<Value> {
-    tokio::time::timeout(ASK, async {
+pub async fn fetch_instance_status(address: IpAddr) -> Result<Value> {
+    tokio::time::timeout(STATUS_TIMEOUT, async {
         let mut stream = TcpStream::connect((address, STATUS_PORT)).await?;
         let request =
             format!("GET /status HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.take(ANSWER).read_to_string(&mut answer).await?;
-        let (head, body) = answer
+        let mut response = String::new();
+        stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response).await?;
+        let (head, body) = response
             .split_once("\r\n\r\n")
             .context("incomplete HTTP response")?;
         ensure!(
@@ -129,7 +129,7 @@ pub async fn ask(address: IpAddr) -> Result<Value> {
 
 /// Returns the application's connection settings: the Secret's URI, with the addresses of the
 /// instances' Services.
-pub async fn target(scope: &Scope, store: &str) -> Result<Target> {
+pub async fn app_target(scope: &TestNamespace, store: &str) -> Result<ConnectionTarget> {
     let secret = scope.api::<Secret>().get(&format!("{store}-app")).await?;
     let data = secret.data.unwrap_or_default();
     let text = |key: &str| -> Result<String> {
@@ -147,28 +147,28 @@ pub async fn target(scope: &Scope, store: &str) -> Result<Target> {
         let host = host.split(':').next().unwrap_or_default();
         addresses.insert(host.to_owned(), address.parse()?);
     }
-    Target::from_uri(&text("uri")?, &text("ca.crt")?, &addresses)
+    ConnectionTarget::from_uri(&text("uri")?, &text("ca.crt")?, &addresses)
 }
 
 /// Kubernetes controllers reconnect with exponential backoff after an API server outage, so a
 /// Service can take more than a minute to route to a pod's new address.
-const KUBERNETES: Duration = Duration::from_secs(240);
+const SERVICE_SYNC_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Waits until every instance is reachable from the network namespace `netns`.
 ///
 /// After an API server outage, kube-proxy learns of a pod's new address only after its own backoff.
 /// A fault injected before then would measure that backoff: 20 to 39 s of downtime for a primary
 /// that was serving after half a second.
-pub async fn reachable(netns: &str, target: &Target) -> Result<()> {
+pub async fn wait_for_connectivity(netns: &str, target: &ConnectionTarget) -> Result<()> {
     for host in &target.hosts {
         let dial = format!("exec 3<>/dev/tcp/{}/{}", host.address, host.port);
-        until(
+        wait_until(
             "waiting for kube-proxy to route to the instances",
-            KUBERNETES,
+            SERVICE_SYNC_TIMEOUT,
             Duration::from_millis(200),
             || async {
-                let dialled = inside(netns, &["timeout", "1", "bash", "-c", &dial]).await;
-                dialled.with_context(|| format!("{} from {netns}", host.name))
+                let result = run_in_netns(netns, &["timeout", "1", "bash", "-c", &dial]).await;
+                result.with_context(|| format!("{} from {netns}", host.name))
             },
         )
         .await?;
@@ -180,20 +180,20 @@ pub async fn reachable(netns: &str, target: &Target) -> Result<()> {
 ///
 /// Reopening these sessions takes about 15 seconds after a failover. A second fault within that
 /// time is rare, so the benchmark does not measure it.
-pub async fn sessions(status: &Status) -> Result<()> {
+pub async fn wait_for_idle_sessions(status: &StoreSnapshot) -> Result<()> {
     let standbys = || status.instances.iter().filter(|i| i.name != status.primary);
     for standby in standbys() {
         let address = standby.address.context("a standby has no address")?;
-        let far = |other: &&Instance| other.name != standby.name && other.region != standby.region;
-        let wanted: Vec<&str> = standbys().filter(far).map(|i| i.name.as_str()).collect();
-        until(
+        let is_remote = |other: &&InstanceEntry| other.name != standby.name && other.region != standby.region;
+        let expected: Vec<&str> = standbys().filter(is_remote).map(|i| i.name.as_str()).collect();
+        wait_until(
             "waiting for sessions between the regions",
             Duration::from_secs(90),
             Duration::from_millis(200),
             || async {
-                let says = ask(address).await?;
-                let ready = says["sessions"].as_array().cloned().unwrap_or_default();
-                let missing = wanted.iter().find(|w| !ready.iter().any(|r| r == **w));
+                let report = fetch_instance_status(address).await?;
+                let ready = report["sessions"].as_array().cloned().unwrap_or_default();
+                let missing = expected.iter().find(|w| !ready.iter().any(|r| r == **w));
                 ensure!(
                     missing.is_none(),
                     "{} has no session with {missing:?}",
@@ -209,28 +209,28 @@ pub async fn sessions(status: &Status) -> Result<()> {
 
 /// Waits until all instances are ready, the primary reports that all standbys are streaming, and
 /// the Services point to the instances.
-pub async fn healthy(scope: &Scope, store: &str) -> Result<Status> {
-    let found = scope
-        .wait(store, PATIENCE, |s| Status::of(s).whole())
+pub async fn wait_for_healthy(scope: &TestNamespace, store: &str) -> Result<StoreSnapshot> {
+    let object = scope
+        .wait_for_store(store, DEFAULT_TIMEOUT, |s| StoreSnapshot::from_object(s).is_healthy())
         .await?;
-    let status = Status::of(&found);
+    let status = StoreSnapshot::from_object(&object);
     let address = status.instance(&status.primary)?.address;
     let address = address.context("the primary has no address")?;
     // The streaming state changes too often to be stored in an API object, so query the primary.
-    until(
+    wait_until(
         "waiting for all standbys to stream",
         Duration::from_secs(60),
         Duration::from_millis(100),
         || async {
-            let said = ask(address).await?;
-            let streaming = said["replication"]
+            let report = fetch_instance_status(address).await?;
+            let streaming = report["replication"]
                 .as_array()
                 .into_iter()
                 .flatten()
                 .filter(|r| r["state"] == "streaming");
             ensure!(
                 streaming.count() + 1 >= status.instances.len(),
-                "{} reports {said}",
+                "{} reports {report}",
                 status.primary
             );
             Ok(())
@@ -238,7 +238,7 @@ pub async fn healthy(scope: &Scope, store: &str) -> Result<Status> {
     )
     .await?;
     for instance in &status.instances {
-        routed(scope, instance).await?;
+        wait_for_endpoint(scope, instance).await?;
     }
     Ok(status)
 }
@@ -246,24 +246,24 @@ pub async fn healthy(scope: &Scope, store: &str) -> Result<Status> {
 /// Waits until an instance's Service has an endpoint with the instance's address. The pod's address
 /// may have changed during an API server outage, and a fault injected before the update would
 /// measure the Service's delay.
-async fn routed(scope: &Scope, instance: &Instance) -> Result<()> {
+async fn wait_for_endpoint(scope: &TestNamespace, instance: &InstanceEntry) -> Result<()> {
     let slices: Api<EndpointSlice> = scope.api();
-    let ours =
+    let selector =
         ListParams::default().labels(&format!("kubernetes.io/service-name={}", instance.name));
-    let wanted = instance.address.map(|a| a.to_string());
-    until(
+    let expected = instance.address.map(|a| a.to_string());
+    wait_until(
         "waiting for the Services to point to the instances",
-        KUBERNETES,
+        SERVICE_SYNC_TIMEOUT,
         Duration::from_millis(100),
         || async {
-            let found = slices.list(&ours).await?;
-            let mut endpoints = found
+            let list = slices.list(&selector).await?;
+            let mut endpoints = list
                 .items
                 .iter()
                 .flat_map(|s| s.endpoints.iter().flatten());
             ensure!(
-                endpoints.any(|e| e.addresses.first() == wanted.as_ref()),
-                "{} is at {wanted:?}, but its Service points to another address",
+                endpoints.any(|e| e.addresses.first() == expected.as_ref()),
+                "{} is at {expected:?}, but its Service points to another address",
                 instance.name
             );
             Ok(())

@@ -20,7 +20,7 @@ pub struct Host {
 
 /// The connection settings for a PostgreSQL cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
+pub struct ConnectionTarget {
     /// The servers, in the order in which a client tries them.
     pub hosts: Vec<Host>,
     pub user: String,
@@ -42,7 +42,7 @@ fn default_table() -> String {
     "failover_bench".to_owned()
 }
 
-impl std::fmt::Debug for Target {
+impl std::fmt::Debug for ConnectionTarget {
     // Implemented manually to keep the password out of logs.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target")
@@ -53,7 +53,7 @@ impl std::fmt::Debug for Target {
     }
 }
 
-impl Target {
+impl ConnectionTarget {
     /// Creates a target without TLS, with the same timeouts as Domicile's connection URIs.
     #[must_use]
     pub fn new(hosts: Vec<Host>, user: &str, password: &str, database: &str) -> Self {
@@ -80,7 +80,7 @@ impl Target {
             hosts,
             database,
             options,
-        } = parse(uri)?;
+        } = parse_uri(uri)?;
         let option = |key: &str| options.get(key).map(String::as_str);
         ensure!(
             option("target_session_attrs") == Some("read-write"),
@@ -117,13 +117,13 @@ impl Target {
 
     /// Returns a copy that connects only to the host `name`, at `address`.
     #[must_use]
-    pub fn only(&self, name: &str, address: IpAddr) -> Self {
-        let mut one = self.clone();
-        one.hosts.retain(|h| h.name == name);
-        for host in &mut one.hosts {
+    pub fn with_single_host(&self, name: &str, address: IpAddr) -> Self {
+        let mut single = self.clone();
+        single.hosts.retain(|h| h.name == name);
+        for host in &mut single.hosts {
             host.address = address;
         }
-        one
+        single
     }
 
     #[must_use]
@@ -141,7 +141,7 @@ struct Uri {
     options: BTreeMap<String, String>,
 }
 
-fn parse(uri: &str) -> Result<Uri> {
+fn parse_uri(uri: &str) -> Result<Uri> {
     let rest = uri
         .strip_prefix("postgresql://")
         .context("the URI does not begin with postgresql://")?;
@@ -192,8 +192,8 @@ mod tests {
     }
 
     #[test]
-    fn the_secrets_uri_is_read_whole() {
-        let target = Target::from_uri(URI, "PEM", &addresses()).unwrap();
+    fn parses_app_secret_uri() {
+        let target = ConnectionTarget::from_uri(URI, "PEM", &addresses()).unwrap();
         assert_eq!(
             (
                 target.user.as_str(),
@@ -217,22 +217,22 @@ mod tests {
         );
         assert_eq!(target.ca.as_deref(), Some("PEM"));
         assert!(!format!("{target:?}").contains("p-w"));
-        let one = target.only("s-2.ns.svc", IpAddr::from([198, 19, 1, 9]));
-        assert_eq!(one.hosts.len(), 1);
-        assert_eq!(one.hosts[0].address, IpAddr::from([198, 19, 1, 9]));
+        let single = target.with_single_host("s-2.ns.svc", IpAddr::from([198, 19, 1, 9]));
+        assert_eq!(single.hosts.len(), 1);
+        assert_eq!(single.hosts[0].address, IpAddr::from([198, 19, 1, 9]));
     }
 
     #[test]
-    fn a_weaker_uri_is_refused() {
-        for (without, said) in [
+    fn rejects_uri_without_required_options() {
+        for (removed, expected) in [
             ("target_session_attrs=read-write&", "primary"),
             ("sslmode=verify-full&", "verify"),
             ("connect_timeout=2&", "connect_timeout"),
         ] {
-            let e = Target::from_uri(&URI.replace(without, ""), "PEM", &addresses()).unwrap_err();
-            assert!(format!("{e:#}").contains(said), "{e:#}");
+            let e = ConnectionTarget::from_uri(&URI.replace(removed, ""), "PEM", &addresses()).unwrap_err();
+            assert!(format!("{e:#}").contains(expected), "{e:#}");
         }
-        assert!(Target::from_uri(URI, "PEM", &BTreeMap::new()).is_err());
-        assert!(parse("mysql://x").is_err());
+        assert!(ConnectionTarget::from_uri(URI, "PEM", &BTreeMap::new()).is_err());
+        assert!(parse_uri("mysql://x").is_err());
     }
 }

@@ -9,87 +9,87 @@ use kube::runtime::watcher;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::event::now;
-use super::store::Status;
-use crate::harness::Scope;
+use super::event::monotonic_nanos;
+use super::store::StoreSnapshot;
+use crate::harness::TestNamespace;
 
 /// Delay before the watch is retried while the API server is unavailable.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// A status and the time at which it was observed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct ObservedStatus {
     /// Monotonic time in nanoseconds.
     pub at: u64,
-    pub status: Status,
+    pub status: StoreSnapshot,
 }
 
 /// Records a store's status changes in a background task, until it is dropped.
 #[derive(Debug)]
-pub struct Watch {
+pub struct StatusWatch {
     task: JoinHandle<()>,
-    seen: watch::Receiver<Vec<Seen>>,
+    history: watch::Receiver<Vec<ObservedStatus>>,
 }
 
-impl Drop for Watch {
+impl Drop for StatusWatch {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Watch {
+impl StatusWatch {
     #[must_use]
-    pub fn start(scope: &Scope, store: &str) -> Self {
+    pub fn start(scope: &TestNamespace, store: &str) -> Self {
         let events = watcher::watch_object(scope.stores(), store);
-        let (sender, seen) = watch::channel(Vec::new());
+        let (sender, history) = watch::channel(Vec::new());
         let task = tokio::spawn(async move {
             let mut events = std::pin::pin!(events);
             while let Some(event) = events.next().await {
-                match (event, now()) {
+                match (event, monotonic_nanos()) {
                     (Ok(Some(store)), Ok(at)) => {
-                        let status = Status::of(&store);
-                        sender.send_if_modified(|all: &mut Vec<Seen>| {
-                            let new = all.last().is_none_or(|last| last.status != status);
-                            if new {
-                                all.push(Seen { at, status });
+                        let status = StoreSnapshot::from_object(&store);
+                        sender.send_if_modified(|statuses: &mut Vec<ObservedStatus>| {
+                            let changed = statuses.last().is_none_or(|last| last.status != status);
+                            if changed {
+                                statuses.push(ObservedStatus { at, status });
                             }
-                            new
+                            changed
                         });
                     }
                     (Ok(_), _) => {}
-                    (Err(_), _) => tokio::time::sleep(AGAIN).await,
+                    (Err(_), _) => tokio::time::sleep(RETRY_BACKOFF).await,
                 }
             }
         });
-        Self { task, seen }
+        Self { task, history }
     }
 
     /// Returns all observed statuses, oldest first.
     #[must_use]
-    pub fn all(&self) -> Vec<Seen> {
-        self.seen.borrow().clone()
+    pub fn history(&self) -> Vec<ObservedStatus> {
+        self.history.borrow().clone()
     }
 
     /// Returns the most recent status.
     #[must_use]
-    pub fn last(&self) -> Option<Status> {
-        self.seen.borrow().last().map(|s| s.status.clone())
+    pub fn latest(&self) -> Option<StoreSnapshot> {
+        self.history.borrow().last().map(|s| s.status.clone())
     }
 
     /// Waits until the most recent status satisfies `predicate`.
-    pub async fn until(
+    pub async fn wait_until(
         &mut self,
-        what: &str,
-        limit: Duration,
-        wanted: impl Fn(&Status) -> bool,
+        description: &str,
+        timeout: Duration,
+        predicate: impl Fn(&StoreSnapshot) -> bool,
     ) -> Result<()> {
-        let found = self
-            .seen
-            .wait_for(|all| all.last().is_some_and(|s| wanted(&s.status)));
-        tokio::time::timeout(limit, found)
+        let matched = self
+            .history
+            .wait_for(|statuses| statuses.last().is_some_and(|s| predicate(&s.status)));
+        tokio::time::timeout(timeout, matched)
             .await
-            .with_context(|| format!("{what}: timed out after {} s", limit.as_secs()))?
-            .with_context(|| format!("{what}: the watch has ended"))?;
+            .with_context(|| format!("{description}: timed out after {} s", timeout.as_secs()))?
+            .with_context(|| format!("{description}: the watch has ended"))?;
         Ok(())
     }
 }
@@ -97,8 +97,8 @@ impl Watch {
 /// Returns a message for each change in which the term decreased, or the primary changed within a
 /// term.
 #[must_use]
-pub fn falling_terms(seen: &[Seen]) -> Vec<String> {
-    seen.windows(2)
+pub fn term_violations(history: &[ObservedStatus]) -> Vec<String> {
+    history.windows(2)
         .filter_map(|pair| match pair {
             [a, b] if b.status.term < a.status.term => Some(format!(
                 "the term went from {} to {}",
@@ -125,17 +125,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_term_rises_and_has_one_primary() {
-        let seen = |term, primary: &str| Seen {
+    fn detects_decreasing_term_and_two_primaries_in_one_term() {
+        let observed = |term, primary: &str| ObservedStatus {
             at: 0,
-            status: Status {
+            status: StoreSnapshot {
                 term,
                 primary: primary.into(),
-                ..Status::default()
+                ..StoreSnapshot::default()
             },
         };
-        assert!(falling_terms(&[seen(1, "a"), seen(1, "a"), seen(3, "b")]).is_empty());
-        assert_eq!(falling_terms(&[seen(2, "a"), seen(1, "a")]).len(), 1);
-        assert_eq!(falling_terms(&[seen(2, "a"), seen(2, "b")]).len(), 1);
+        assert!(term_violations(&[observed(1, "a"), observed(1, "a"), observed(3, "b")]).is_empty());
+        assert_eq!(term_violations(&[observed(2, "a"), observed(1, "a")]).len(), 1);
+        assert_eq!(term_violations(&[observed(2, "a"), observed(2, "b")]).len(), 1);
     }
 }

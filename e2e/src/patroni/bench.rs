@@ -11,47 +11,47 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{Clocks, DATABASE, Fault, HOSTS, Host, PASSWORD, PATIENCE, Patroni, USER, node};
-use crate::failover::bench::called;
-use crate::failover::cases::choose_among;
+use super::{PatroniTimeouts, DATABASE, Fault, HOSTS, Host, PASSWORD, HEALTHY_TIMEOUT, Patroni, USER, find_node};
+use crate::failover::bench::results_name;
+use crate::failover::cases::select_cases;
 use crate::failover::check;
-use crate::failover::client::{Pace, Spec};
-use crate::failover::event::{Event, Who, now};
-use crate::failover::ledger::{Ledger, Thaw};
-use crate::failover::process::{Process, named};
-use crate::failover::target::{self, Target};
-use crate::figures::{self, Figure, publish};
+use crate::failover::client::{ClientTiming, ClientSpec};
+use crate::failover::event::{ClientEvent, ClientKind, monotonic_nanos};
+use crate::failover::ledger::{CommitHistory, Thaw};
+use crate::failover::process::{ClientProcess, named_netns_path};
+use crate::failover::target::{self, ConnectionTarget};
+use crate::figures::{self, BenchResult, publish};
 
 /// The cases, in the order in which they run.
 pub const CASES: [Fault; 5] = [
     Fault::PostmasterKill,
     Fault::PodKill,
-    Fault::NodeCut,
+    Fault::NodePartition,
     Fault::PodFreeze,
-    Fault::Graceful,
+    Fault::Switchover,
 ];
 /// The clients' node. Its region has no PostgreSQL host, so no case partitions the clients.
-const CLIENTS_ON: &str = "c1";
+const CLIENT_NODE: &str = "c1";
 /// The longest outage before a run counts as failed.
-const OUTAGE: Duration = Duration::from_secs(120);
+const MAX_OUTAGE: Duration = Duration::from_secs(120);
 /// The minimum and maximum duration of a freeze. Within these limits, the freeze ends when another
 /// host accepts writes.
-const FREEZE: [Duration; 2] = [Duration::from_secs(8), Duration::from_secs(40)];
+const FREEZE_DURATION_RANGE: [Duration; 2] = [Duration::from_secs(8), Duration::from_secs(40)];
 /// How long a fault persists after writes resume, and how long the clients keep running after the
 /// cluster has recovered.
-const AFTERWARDS: Duration = Duration::from_secs(3);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 /// Time after a thaw during which responses that the frozen server had already sent can still
 /// arrive.
-const EXCUSED: u64 = 100_000_000;
+const THAW_GRACE_NANOS: u64 = 100_000_000;
 /// The number of rows that must be acknowledged before the fault is injected.
-const ROWS_BEFORE: usize = 100;
+const WARMUP_ROWS: usize = 100;
 
 /// The Patroni timeouts to measure, each with the suffix of its metric names.
-pub const SETTINGS: [(&str, Clocks); 2] = [("", Clocks::DEFAULT), ("/ttl20", Clocks::QUICK)];
+pub const SETTINGS: [(&str, PatroniTimeouts); 2] = [("", PatroniTimeouts::DEFAULT), ("/ttl20", PatroniTimeouts::FAST)];
 
 /// The result of one run.
 #[derive(Clone, Copy, Debug)]
-struct Outcome {
+struct RunResult {
     gap: f64,
     lost: f64,
     dual: f64,
@@ -60,84 +60,84 @@ struct Outcome {
 
 /// The parameters of the Patroni benchmark.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct PatroniBenchOptions {
     pub cases: Vec<Fault>,
     /// The number of runs per case.
     pub runs: usize,
     /// The Patroni timeouts to measure, each with the suffix of its metric names.
-    pub settings: Vec<(&'static str, Clocks)>,
+    pub settings: Vec<(&'static str, PatroniTimeouts)>,
     /// How often the probe client opens a new session.
-    pub probe: Pace,
+    pub probe: ClientTiming,
     /// The name of the Domicile results to compare with.
-    pub beside: Option<String>,
+    pub compare_with: Option<String>,
 }
 
 /// Parses a list of case names separated by commas or spaces. An empty list selects all cases.
-pub fn choose(list: &str) -> Result<Vec<Fault>> {
-    choose_among(&CASES, Fault::name, list)
+pub fn parse_cases(list: &str) -> Result<Vec<Fault>> {
+    select_cases(&CASES, Fault::name, list)
 }
 
 /// Selects Patroni's default timeouts (`default`), the fast ones (any other value), or both
 /// (`None`).
 #[must_use]
-pub fn settings(clocks: Option<&str>) -> Vec<(&'static str, Clocks)> {
-    let [default, quick] = SETTINGS;
-    match clocks {
+pub fn select_settings(selection: Option<&str>) -> Vec<(&'static str, PatroniTimeouts)> {
+    let [default, fast] = SETTINGS;
+    match selection {
         Some("default") => vec![default],
-        Some(_) => vec![quick],
-        None => vec![default, quick],
+        Some(_) => vec![fast],
+        None => vec![default, fast],
     }
 }
 
 /// Runs the benchmark, and prints and saves the results.
-pub async fn bench(plan: &Plan) -> Result<()> {
-    let ours = match &plan.beside {
-        Some(name) => figures::read(&called(name, plan.probe))?,
+pub async fn bench(plan: &PatroniBenchOptions) -> Result<()> {
+    let domicile = match &plan.compare_with {
+        Some(name) => figures::read(&results_name(name, plan.probe))?,
         None => Vec::new(),
     };
-    let mut figures = Vec::new();
-    for (suffix, clocks) in &plan.settings {
+    let mut metrics = Vec::new();
+    for (suffix, timeouts) in &plan.settings {
         println!(
             "ttl {}, loop_wait {}, retry_timeout {}",
-            clocks.ttl, clocks.loop_wait, clocks.retry_timeout
+            timeouts.ttl, timeouts.loop_wait, timeouts.retry_timeout
         );
         let measured = async {
-            let cluster = Patroni::up(*clocks).await?;
+            let cluster = Patroni::up(*timeouts).await?;
             measure(&cluster, plan, suffix).await
         }
         .await;
-        let down = Patroni::down().await;
-        figures.extend(measured?);
-        down?;
+        let teardown = Patroni::down().await;
+        metrics.extend(measured?);
+        teardown?;
     }
-    figures.extend(ratios(&figures, &ours)?);
-    publish(&called("failover-patroni", plan.probe), &figures).map(drop)
+    metrics.extend(ratios(&metrics, &domicile)?);
+    publish(&results_name("failover-patroni", plan.probe), &metrics).map(drop)
 }
 
 /// Returns the ratio of Patroni's median write gap to Domicile's, for each case.
-fn ratios(patroni: &[Figure], ours: &[Figure]) -> Result<Vec<Figure>> {
-    let mut all = Vec::new();
-    for theirs in patroni {
+fn ratios(patroni: &[BenchResult], domicile: &[BenchResult]) -> Result<Vec<BenchResult>> {
+    let mut ratios = Vec::new();
+    for patroni_metric in patroni {
         // A Patroni metric name can have a suffix for the timeouts after the case name.
-        let ours = ours.iter().find(|o| {
-            let rest = theirs.name.strip_prefix(&o.name);
+        let domicile = domicile.iter().find(|o| {
+            let rest = patroni_metric.name.strip_prefix(&o.name);
             o.name.starts_with("gap/") && rest.is_some_and(|r| r.is_empty() || r.starts_with('/'))
         });
-        if let Some(ours) = ours.filter(|o| o.p50 > 0.0) {
-            let name = theirs.name.replacen("gap/", "ratio/", 1);
-            all.push(Figure::new(&name, "", &[theirs.p50 / ours.p50])?);
+        if let Some(domicile) = domicile.filter(|o| o.p50 > 0.0) {
+            let name = patroni_metric.name.replacen("gap/", "ratio/", 1);
+            ratios.push(BenchResult::new(&name, "", &[patroni_metric.p50 / domicile.p50])?);
         }
     }
-    Ok(all)
+    Ok(ratios)
 }
 
-async fn measure(cluster: &Patroni, plan: &Plan, suffix: &str) -> Result<Vec<Figure>> {
-    let mut figures = Vec::new();
+async fn measure(cluster: &Patroni, plan: &PatroniBenchOptions, suffix: &str) -> Result<Vec<BenchResult>> {
+    let mut metrics = Vec::new();
     for fault in &plan.cases {
         let name = fault.name();
         let mut outcomes = Vec::new();
         for run in 1..=plan.runs {
-            let outcome = once(cluster, plan.probe, *fault, &format!("{name}-{run}"))
+            let outcome = run_case(cluster, plan.probe, *fault, &format!("{name}-{run}"))
                 .await
                 .with_context(|| format!("{name}{suffix}, run {run}"))?;
             println!(
@@ -146,41 +146,41 @@ async fn measure(cluster: &Patroni, plan: &Plan, suffix: &str) -> Result<Vec<Fig
             );
             outcomes.push(outcome);
         }
-        let mut figure = |what: &str, unit: &str, of: fn(&Outcome) -> f64| -> Result<()> {
-            let samples: Vec<f64> = outcomes.iter().map(of).collect();
-            figures.push(Figure::new(
-                &format!("{what}/{name}@0ms{suffix}"),
+        let mut add_metric = |prefix: &str, unit: &str, value_of: fn(&RunResult) -> f64| -> Result<()> {
+            let samples: Vec<f64> = outcomes.iter().map(value_of).collect();
+            metrics.push(BenchResult::new(
+                &format!("{prefix}/{name}@0ms{suffix}"),
                 unit,
                 &samples,
             )?);
             Ok(())
         };
-        figure("gap", "s", |o| o.gap)?;
-        figure("lost", "rows", |o| o.lost)?;
-        figure("dual", "rows", |o| o.dual)?;
-        figure("stale", "s", |o| o.stale)?;
+        add_metric("gap", "s", |o| o.gap)?;
+        add_metric("lost", "rows", |o| o.lost)?;
+        add_metric("dual", "rows", |o| o.dual)?;
+        add_metric("stale", "s", |o| o.stale)?;
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Returns the clients' connection settings for the cluster.
-fn target(cluster: &Patroni) -> Result<Target> {
+fn client_target(cluster: &Patroni) -> Result<ConnectionTarget> {
     let hosts = cluster.hosts().into_iter().map(|h| target::Host {
         name: h.name.to_owned(),
         address: IpAddr::V4(h.address),
         port: h.port,
     });
-    let mut target = Target::new(hosts.collect(), USER, PASSWORD, DATABASE);
-    target.ca = Some(cluster.authority()?);
+    let mut target = ConnectionTarget::new(hosts.collect(), USER, PASSWORD, DATABASE);
+    target.ca = Some(cluster.ca_certificate()?);
     Ok(target)
 }
 
 /// Starts the clients of a run: the application client in its own region, and a local client on
 /// each host.
-async fn clients(target: &Target, probe: Pace, run: &str) -> Result<Vec<Process>> {
-    let me = std::env::current_exe()
+async fn start_clients(target: &ConnectionTarget, probe: ClientTiming, run: &str) -> Result<Vec<ClientProcess>> {
+    let executable = std::env::current_exe()
         .context("failed to determine the path of the current executable")?;
-    let spec = |target: Target| Spec {
+    let spec = |target: ConnectionTarget| ClientSpec {
         target,
         run: run.to_owned(),
         writer: None,
@@ -188,151 +188,151 @@ async fn clients(target: &Target, probe: Pace, run: &str) -> Result<Vec<Process>
         inside: None,
         cancelling: None,
     };
-    let start = async |netns: &str, spec: &Spec| {
-        Process::start(Path::new(&me), Some(&named(netns)), spec).await
+    let start = async |netns: &str, spec: &ClientSpec| {
+        ClientProcess::start(Path::new(&executable), Some(&named_netns_path(netns)), spec).await
     };
-    let outside = Spec {
-        writer: Some(Pace::WRITER),
+    let app_spec = ClientSpec {
+        writer: Some(ClientTiming::WRITER),
         probe: Some(probe),
         ..spec(target.clone())
     };
-    let mut all = vec![start(&node(CLIENTS_ON)?.netns(), &outside).await?];
+    let mut clients = vec![start(&find_node(CLIENT_NODE)?.netns(), &app_spec).await?];
     for name in HOSTS {
-        let node = node(name)?;
-        let inside = Spec {
-            inside: Some(Pace::INSIDE),
-            ..spec(target.only(name, IpAddr::V4(node.address())))
+        let node = find_node(name)?;
+        let local_spec = ClientSpec {
+            inside: Some(ClientTiming::INSIDE),
+            ..spec(target.with_single_host(name, IpAddr::V4(node.address())))
         };
-        all.push(start(&node.netns(), &inside).await?);
+        clients.push(start(&node.netns(), &local_spec).await?);
     }
-    Ok(all)
+    Ok(clients)
 }
 
 /// Returns whether a row that was sent at or after `from` was acknowledged by a host other than
 /// `excluded_host`.
-fn serves(events: &[Event], from: u64, not: Option<&str>) -> bool {
+fn has_acknowledged_write(events: &[ClientEvent], from: u64, excluded_host: Option<&str>) -> bool {
     // This runs on every event, so scan from the end and stop at rows older than `from`.
     events
         .iter()
         .rev()
         .take_while(|e| match e {
-            Event::Acknowledged { row, .. } => row.sent >= from,
+            ClientEvent::Acknowledged { row, .. } => row.sent >= from,
             _ => true,
         })
         .any(|e| {
-            matches!(e, Event::Acknowledged { row, warned: false }
-                if matches!(row.who, Who::Writer | Who::Probe)
+            matches!(e, ClientEvent::Acknowledged { row, warned: false }
+                if matches!(row.client, ClientKind::Writer | ClientKind::Probe)
                     && row.sent >= from
-                    && not.is_none_or(|not| row.host != not))
+                    && excluded_host.is_none_or(|excluded_host| row.host != excluded_host))
         })
 }
 
 /// Runs one case once: starts the clients, injects and heals the fault, and checks the written
 /// rows.
-async fn once(cluster: &Patroni, probe: Pace, fault: Fault, run: &str) -> Result<Outcome> {
-    cluster.wait_healthy(PATIENCE).await?;
-    let target = target(cluster)?;
+async fn run_case(cluster: &Patroni, probe: ClientTiming, fault: Fault, run: &str) -> Result<RunResult> {
+    cluster.wait_for_healthy(HEALTHY_TIMEOUT).await?;
+    let target = client_target(cluster)?;
     check::prepare(&target).await?;
-    let mut clients = clients(&target, probe, run).await?;
-    let outside = clients.first_mut().context("no clients")?;
-    outside
-        .until(
+    let mut clients = start_clients(&target, probe, run).await?;
+    let app_client = clients.first_mut().context("no clients")?;
+    app_client
+        .wait_until(
             "waiting for the clients to start writing",
             Duration::from_secs(20),
             |events| {
                 events
                     .iter()
-                    .filter(|e| matches!(e, Event::Acknowledged { .. }))
+                    .filter(|e| matches!(e, ClientEvent::Acknowledged { .. }))
                     .count()
-                    >= ROWS_BEFORE
+                    >= WARMUP_ROWS
             },
         )
         .await?;
 
-    let from = now()?;
-    let old = cluster.inject(fault).await?;
-    let injected = now()?;
-    let thaw = lift(cluster, fault, &old, injected, outside).await?;
-    cluster.wait_healthy(PATIENCE).await?;
+    let from = monotonic_nanos()?;
+    let old_primary = cluster.inject(fault).await?;
+    let injected = monotonic_nanos()?;
+    let thaw = heal_after_recovery(cluster, fault, &old_primary, injected, app_client).await?;
+    cluster.wait_for_healthy(HEALTHY_TIMEOUT).await?;
     // Give sessions on a returning former primary time to expose stale state.
-    tokio::time::sleep(AFTERWARDS).await;
+    tokio::time::sleep(OBSERVATION_PERIOD).await;
 
-    let to = now()?;
+    let to = monotonic_nanos()?;
     let mut events = Vec::new();
     for client in clients {
         events.extend(client.finish().await?);
     }
-    let ledger = Ledger::new(events);
+    let ledger = CommitHistory::new(events);
     ensure!(
-        ledger.first_after(injected).is_some(),
+        ledger.time_to_next_commit(injected).is_some(),
         "nothing was acknowledged after the fault"
     );
-    let wrong = ledger.compare(&check::read(&target).await?);
+    let discrepancies = ledger.find_anomalies(&check::read_row_counts(&target).await?);
     ensure!(
-        wrong.duplicates.is_empty(),
+        discrepancies.duplicates.is_empty(),
         "duplicated rows: {:?}",
-        wrong.duplicates
+        discrepancies.duplicates
     );
-    Ok(Outcome {
+    Ok(RunResult {
         gap: ledger.gap(from, to),
-        lost: wrong.lost.len() as f64,
-        dual: ledger.dual(thaw).len() as f64,
-        stale: ledger.stale(thaw),
+        lost: discrepancies.lost.len() as f64,
+        dual: ledger.split_brain_commits(thaw).len() as f64,
+        stale: ledger.stale_read_window(thaw),
     })
 }
 
 /// Waits until writes resume, and then heals the fault. For a freeze, returns the time of the thaw.
-async fn lift(
+async fn heal_after_recovery(
     cluster: &Patroni,
     fault: Fault,
-    old: &Host,
+    old_primary: &Host,
     injected: u64,
-    outside: &mut Process,
+    app_client: &mut ClientProcess,
 ) -> Result<Option<Thaw>> {
     // A killed postmaster can be restarted on the same host.
-    let not = (fault != Fault::PostmasterKill).then_some(old.name);
-    let back = |limit| {
-        let what = format!("waiting for recovery from {}", fault.name());
-        (what, limit)
+    let excluded_host = (fault != Fault::PostmasterKill).then_some(old_primary.name);
+    let recovery_wait = |timeout| {
+        let description = format!("waiting for recovery from {}", fault.name());
+        (description, timeout)
     };
     if fault != Fault::PodFreeze {
-        let (what, limit) = back(OUTAGE);
-        outside
-            .until(&what, limit, |events| serves(events, injected, not))
+        let (description, timeout) = recovery_wait(MAX_OUTAGE);
+        app_client
+            .wait_until(&description, timeout, |events| has_acknowledged_write(events, injected, excluded_host))
             .await?;
-        tokio::time::sleep(AFTERWARDS).await;
+        tokio::time::sleep(OBSERVATION_PERIOD).await;
         cluster.heal().await?;
         return Ok(None);
     }
-    let [least, most] = FREEZE;
-    let begin = tokio::time::Instant::now();
-    let (what, limit) = back(most);
+    let [min_freeze, max_freeze] = FREEZE_DURATION_RANGE;
+    let start = tokio::time::Instant::now();
+    let (description, timeout) = recovery_wait(max_freeze);
     // If no other host takes over in time, the thawed primary must resume service.
-    let _ = outside
-        .until(&what, limit, |events| serves(events, injected, not))
+    let _ = app_client
+        .wait_until(&description, timeout, |events| has_acknowledged_write(events, injected, excluded_host))
         .await;
-    tokio::time::sleep_until(begin + least).await;
-    let at = now()?;
+    tokio::time::sleep_until(start + min_freeze).await;
+    let thawed_at = monotonic_nanos()?;
     cluster.heal().await?;
-    let (what, limit) = back(OUTAGE);
-    outside
-        .until(&what, limit, |events| serves(events, at, None))
+    let (description, timeout) = recovery_wait(MAX_OUTAGE);
+    app_client
+        .wait_until(&description, timeout, |events| has_acknowledged_write(events, thawed_at, None))
         .await?;
     Ok(Some(Thaw {
-        at,
-        excused: at + EXCUSED,
+        at: thawed_at,
+        tolerated_until: thawed_at + THAW_GRACE_NANOS,
     }))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::event::Row;
+    use crate::failover::event::SentRow;
 
-    fn ack(who: Who, sent: u64, host: &str) -> Event {
-        Event::Acknowledged {
-            row: Row {
-                who,
+    fn ack(client: ClientKind, sent: u64, host: &str) -> ClientEvent {
+        ClientEvent::Acknowledged {
+            row: SentRow {
+                client,
                 writer: "w".into(),
                 seq: sent,
                 sent,
@@ -345,36 +345,36 @@ mod tests {
     }
 
     #[test]
-    fn the_service_is_back_with_a_row_sent_after_the_fault_elsewhere() {
+    fn recovery_requires_write_after_fault_on_another_host() {
         let events = [
-            ack(Who::Writer, 5, "w1"),
-            ack(Who::Writer, 12, "w1"),
-            ack(Who::Inside, 13, "w2"),
+            ack(ClientKind::Writer, 5, "w1"),
+            ack(ClientKind::Writer, 12, "w1"),
+            ack(ClientKind::Inside, 13, "w2"),
         ];
-        assert!(serves(&events, 10, None));
-        assert!(!serves(&events, 10, Some("w1")));
-        assert!(!serves(&events, 20, None));
-        assert!(serves(&[ack(Who::Probe, 11, "w2")], 10, Some("w1")));
+        assert!(has_acknowledged_write(&events, 10, None));
+        assert!(!has_acknowledged_write(&events, 10, Some("w1")));
+        assert!(!has_acknowledged_write(&events, 20, None));
+        assert!(has_acknowledged_write(&[ack(ClientKind::Probe, 11, "w2")], 10, Some("w1")));
     }
 
     #[test]
-    fn a_case_is_compared_with_the_same_case_under_any_clocks() {
-        let figure = |name: &str, value: f64| Figure::new(name, "s", &[value]).unwrap();
+    fn ratios_match_cases_regardless_of_timeout_suffix() {
+        let metric = |name: &str, value: f64| BenchResult::new(name, "s", &[value]).unwrap();
         let patroni = [
-            figure("gap/pod-kill@0ms", 30.0),
-            figure("lost/pod-kill@0ms", 0.0),
-            figure("gap/pod-kill@0ms/ttl20", 20.0),
-            figure("gap/graceful@0ms", 1.0),
+            metric("gap/pod-kill@0ms", 30.0),
+            metric("lost/pod-kill@0ms", 0.0),
+            metric("gap/pod-kill@0ms/ttl20", 20.0),
+            metric("gap/graceful@0ms", 1.0),
         ];
-        let ours = [
-            figure("gap/pod-kill+api-down@0ms", 9.0),
-            figure("gap/pod-kill@0ms", 0.5),
-            figure("lost/pod-kill@0ms", 0.0),
+        let domicile = [
+            metric("gap/pod-kill+api-down@0ms", 9.0),
+            metric("gap/pod-kill@0ms", 0.5),
+            metric("lost/pod-kill@0ms", 0.0),
         ];
-        let ratios = ratios(&patroni, &ours).unwrap();
-        let told: Vec<(&str, f64)> = ratios.iter().map(|f| (f.name.as_str(), f.p50)).collect();
+        let ratios = ratios(&patroni, &domicile).unwrap();
+        let actual: Vec<(&str, f64)> = ratios.iter().map(|f| (f.name.as_str(), f.p50)).collect();
         assert_eq!(
-            told,
+            actual,
             [
                 ("ratio/pod-kill@0ms", 60.0),
                 ("ratio/pod-kill@0ms/ttl20", 40.0)
@@ -383,13 +383,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_case_is_refused_with_those_there_are() {
-        assert_eq!(choose("").unwrap(), CASES);
-        assert_eq!(choose("graceful, pod-kill").unwrap().len(), 2);
-        let refused = choose("pod-kil").unwrap_err().to_string();
+    fn unknown_case_error_lists_available_cases() {
+        assert_eq!(parse_cases("").unwrap(), CASES);
+        assert_eq!(parse_cases("graceful, pod-kill").unwrap().len(), 2);
+        let error = parse_cases("pod-kil").unwrap_err().to_string();
         assert!(
-            refused.contains("unknown case pod-kil; available cases: postmaster-kill"),
-            "{refused}"
+            error.contains("unknown case pod-kil; available cases: postmaster-kill"),
+            "{error}"
         );
     }
 }

@@ -1,7 +1,7 @@
 //! Generates the configuration and certificates for Patroni, etcd and PostgreSQL, with the settings
 //! that a careful user would choose.
 
-use super::{Clocks, Host, PORT, SCOPE};
+use super::{PatroniTimeouts, Host, PORT, SCOPE};
 use crate::layout::{Layout, write_atomically};
 use crate::topology::{CONTROL_PLANE, Node, SUPERNET};
 use anyhow::{Context, Result};
@@ -27,7 +27,7 @@ pub const DATABASE: &str = "app";
 pub const PASSWORD: &str = "bench";
 
 /// Returns the etcd command line.
-pub fn etcd(data: &Path) -> Vec<String> {
+pub fn etcd_command(data: &Path) -> Vec<String> {
     let client = format!("http://{ETCD_ADDRESS}:{ETCD_PORT}");
     let peer = "http://127.0.0.1:2380";
     let data = data.display().to_string();
@@ -53,20 +53,20 @@ pub fn etcd(data: &Path) -> Vec<String> {
 }
 
 /// Returns a host's Patroni configuration file as JSON, which is valid YAML.
-pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String {
+pub fn patroni_config(node: &Node, dir: &Path, bin: &Path, timeouts: PatroniTimeouts) -> String {
     let address = node.address();
-    let at = |port: u16| format!("{address}:{port}");
+    let endpoint = |port: u16| format!("{address}:{port}");
     let login = |user: &str| json!({"username": user, "password": PASSWORD});
     json!({
         "scope": SCOPE,
         "name": node.name,
-        "restapi": {"listen": at(API_PORT), "connect_address": at(API_PORT)},
+        "restapi": {"listen": endpoint(API_PORT), "connect_address": endpoint(API_PORT)},
         "etcd3": {"host": format!("{ETCD_ADDRESS}:{ETCD_PORT}")},
         "bootstrap": {
             "dcs": {
-                "ttl": clocks.ttl,
-                "loop_wait": clocks.loop_wait,
-                "retry_timeout": clocks.retry_timeout,
+                "ttl": timeouts.ttl,
+                "loop_wait": timeouts.loop_wait,
+                "retry_timeout": timeouts.retry_timeout,
                 "maximum_lag_on_failover": 1_048_576,
                 "synchronous_mode": true,
                 "postgresql": {
@@ -85,11 +85,11 @@ pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String
             "initdb": [{"encoding": "UTF8"}, {"locale": "C.UTF-8"}, "data-checksums"],
         },
         "postgresql": {
-            "listen": at(PORT),
-            "connect_address": at(PORT),
-            "data_dir": folder.join("data"),
+            "listen": endpoint(PORT),
+            "connect_address": endpoint(PORT),
+            "data_dir": dir.join("data"),
             "bin_dir": bin,
-            "pgpass": folder.join("pgpass"),
+            "pgpass": dir.join("pgpass"),
             "authentication": {
                 "superuser": login("postgres"),
                 "replication": login("replicator"),
@@ -98,11 +98,11 @@ pub fn patroni(node: &Node, folder: &Path, bin: &Path, clocks: Clocks) -> String
             "parameters": {
                 // The same value as in the benchmarked Domicile stores.
                 "shared_buffers": "32MB",
-                "unix_socket_directories": folder.join("run"),
+                "unix_socket_directories": dir.join("run"),
                 "password_encryption": "scram-sha-256",
                 "ssl": "on",
-                "ssl_cert_file": folder.join("server.crt"),
-                "ssl_key_file": folder.join("server.key"),
+                "ssl_cert_file": dir.join("server.crt"),
+                "ssl_key_file": dir.join("server.key"),
                 "log_timezone": "UTC",
                 "timezone": "UTC",
             },
@@ -128,11 +128,11 @@ pub fn superuser_uri(host: &Host) -> String {
 }
 
 /// Returns the path of the CA certificate that verifies the servers.
-pub fn authority(layout: &Layout) -> PathBuf {
+pub fn ca_certificate_path(layout: &Layout) -> PathBuf {
     layout.pki().join("ca.crt")
 }
 
-fn authority_parameters() -> Result<CertificateParams> {
+fn ca_params() -> Result<CertificateParams> {
     let mut parameters = CertificateParams::new(Vec::new()).context("failed to create the CA parameters")?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters
@@ -142,22 +142,22 @@ fn authority_parameters() -> Result<CertificateParams> {
 }
 
 /// Generates the cluster's CA certificate and key.
-pub fn write_authority(layout: &Layout) -> Result<()> {
+pub fn write_ca(layout: &Layout) -> Result<()> {
     let key = KeyPair::generate().context("failed to generate the CA key")?;
-    let certificate = authority_parameters()?
+    let certificate = ca_params()?
         .self_signed(&key)
         .context("failed to sign the CA certificate")?;
-    write_atomically(&authority(layout), certificate.pem().as_bytes())?;
+    write_atomically(&ca_certificate_path(layout), certificate.pem().as_bytes())?;
     write_atomically(&layout.pki().join("ca.key"), key.serialize_pem().as_bytes())
 }
 
 /// Generates a server's certificate and key in `dir`.
-pub fn write_identity(layout: &Layout, node: &Node, folder: &Path) -> Result<()> {
+pub fn write_server_certificate(layout: &Layout, node: &Node, dir: &Path) -> Result<()> {
     let path = layout.pki().join("ca.key");
     let text =
         fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let issuer = Issuer::new(
-        authority_parameters()?,
+        ca_params()?,
         KeyPair::from_pem(&text).context("failed to parse the CA key")?,
     );
     let key = KeyPair::generate().context("failed to generate the server key")?;
@@ -165,8 +165,8 @@ pub fn write_identity(layout: &Layout, node: &Node, folder: &Path) -> Result<()>
         .context("invalid server name")?
         .signed_by(&key, &issuer)
         .context("failed to sign the server certificate")?;
-    write_atomically(&folder.join("server.crt"), certificate.pem().as_bytes())?;
-    let path = folder.join("server.key");
+    write_atomically(&dir.join("server.crt"), certificate.pem().as_bytes())?;
+    let path = dir.join("server.key");
     write_atomically(&path, key.serialize_pem().as_bytes())?;
     // PostgreSQL rejects a key that other users can read.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600))
@@ -179,33 +179,33 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
 
     #[test]
-    fn the_configuration_is_synchronous_and_has_the_asked_clocks() {
+    fn config_is_synchronous_and_uses_given_timeouts() {
         let node = Node::find("w2").unwrap();
-        let text = patroni(
+        let text = patroni_config(
             node,
             Path::new("/state/w2"),
             Path::new("/bin"),
-            Clocks::QUICK,
+            PatroniTimeouts::FAST,
         );
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         let dcs = &value["bootstrap"]["dcs"];
         assert_eq!(dcs["synchronous_mode"], true);
         assert_eq!((&dcs["ttl"], &dcs["loop_wait"]), (&json!(20), &json!(1)));
         // Patroni rejects timeouts that leave no time for a retry.
-        for c in [Clocks::DEFAULT, Clocks::QUICK] {
+        for c in [PatroniTimeouts::DEFAULT, PatroniTimeouts::FAST] {
             assert!(c.loop_wait + 2 * c.retry_timeout <= c.ttl);
         }
         assert_eq!(value["postgresql"]["connect_address"], "198.18.1.2:5432");
     }
 
     #[test]
-    fn keys_are_for_their_owner_only() {
-        let folder = tempfile::tempdir().unwrap();
-        let layout = Layout::at(folder.path());
-        write_authority(&layout).unwrap();
+    fn server_key_is_readable_only_by_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::at(dir.path());
+        write_ca(&layout).unwrap();
         let node = Node::find("e1").unwrap();
-        write_identity(&layout, node, folder.path()).unwrap();
-        let mode = fs::metadata(folder.path().join("server.key"))
+        write_server_certificate(&layout, node, dir.path()).unwrap();
+        let mode = fs::metadata(dir.path().join("server.key"))
             .unwrap()
             .mode();
         assert_eq!(mode & 0o777, 0o600);

@@ -20,12 +20,12 @@ use tokio::net::TcpStream;
 /// The OS user that runs Patroni and PostgreSQL.
 const USER: &str = "postgres";
 /// Time allowed for signaled processes to exit or stop.
-const SETTLE: Duration = Duration::from_secs(10);
-const ANSWER: Duration = Duration::from_secs(2);
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wraps a command so that it runs as `postgres` with private shared memory. Hosts then cannot see
 /// each other's segments, and a killed PostgreSQL leaks none.
-pub fn command(words: &[&str]) -> Vec<String> {
+pub fn isolated_command(argv: &[&str]) -> Vec<String> {
     let script = "mount -t tmpfs -o mode=1777 shm /dev/shm && \
         exec setpriv --reuid=postgres --regid=postgres --init-groups --reset-env -- \"$@\"";
     let wrapper = [
@@ -33,7 +33,7 @@ pub fn command(words: &[&str]) -> Vec<String> {
     ];
     wrapper
         .iter()
-        .chain(words)
+        .chain(argv)
         .map(|w| (*w).to_owned())
         .collect()
 }
@@ -41,7 +41,7 @@ pub fn command(words: &[&str]) -> Vec<String> {
 /// Returns the PIDs of a host's live processes.
 fn processes(node: &Node) -> Result<Vec<i32>> {
     let path = format!("/run/netns/{}", node.netns());
-    let own = fs::metadata(&path)
+    let netns_inode = fs::metadata(&path)
         .with_context(|| format!("failed to stat {path}"))?
         .ino();
     let user = nix::unistd::User::from_name(USER)
@@ -54,8 +54,8 @@ fn processes(node: &Node) -> Result<Vec<i32>> {
         .filter(|pid| {
             // A process that exits during the scan is skipped.
             fs::metadata(format!("/proc/{pid}")).is_ok_and(|m| m.uid() == user.uid.as_raw())
-                && fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|m| m.ino() == own)
-                && daemon::started(*pid).is_some()
+                && fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|m| m.ino() == netns_inode)
+                && daemon::process_start_time(*pid).is_some()
         })
         .collect())
 }
@@ -88,7 +88,7 @@ pub async fn kill_all(node: &Node) -> Result<()> {
             return Ok(());
         }
         ensure!(
-            start.elapsed() < SETTLE,
+            start.elapsed() < SIGNAL_TIMEOUT,
             "{} still runs {pids:?}",
             node.name
         );
@@ -103,19 +103,19 @@ pub async fn kill_all(node: &Node) -> Result<()> {
 pub async fn freeze(node: &Node) -> Result<()> {
     let start = Instant::now();
     loop {
-        let moving: Vec<i32> = processes(node)?
+        let running: Vec<i32> = processes(node)?
             .into_iter()
             .filter(|p| !is_stopped(*p))
             .collect();
-        if moving.is_empty() {
+        if running.is_empty() {
             return Ok(());
         }
         ensure!(
-            start.elapsed() < SETTLE,
-            "failed to suspend processes on {}: {moving:?}",
+            start.elapsed() < SIGNAL_TIMEOUT,
+            "failed to suspend processes on {}: {running:?}",
             node.name
         );
-        for pid in moving {
+        for pid in running {
             let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
         }
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -131,23 +131,23 @@ pub fn thaw(node: &Node) -> Result<()> {
 }
 
 /// Sends a plain HTTP GET request and returns the body. Fails unless the status is 200.
-pub async fn get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
-    let answer = tokio::time::timeout(ANSWER, async {
+pub async fn http_get(address: Ipv4Addr, port: u16, path: &str) -> Result<String> {
+    let response = tokio::time::timeout(HTTP_TIMEOUT, async {
         let mut stream = TcpStream::connect((address, port)).await?;
         let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok::<_, std::io::Error>(response)
     })
     .await
     .with_context(|| format!("{address}:{port} did not respond"))?
     .with_context(|| format!("failed to query {address}:{port}"))?;
-    match answer.split_once("\r\n\r\n") {
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
         _ => bail!(
             "{address}:{port}{path} returned {}",
-            answer.lines().next().unwrap_or("nothing")
+            response.lines().next().unwrap_or("nothing")
         ),
     }
 }

@@ -13,9 +13,9 @@ mod config;
 mod host;
 
 use crate::daemon::{self, Daemon};
-use crate::faults::{Cut, Faults};
+use crate::faults::{Partition, Faults};
 use crate::layout::{Layout, write_atomically};
-use crate::run::{Hopeless, run, say, until};
+use crate::run::{PermanentError, run, print_status, wait_until};
 use crate::topology::{CONTROL_PLANE_NS, Node, Shape};
 use crate::{cgroups, leftovers, net};
 use anyhow::{Context, Result, bail, ensure};
@@ -34,15 +34,15 @@ pub const PORT: u16 = 5432;
 /// Patroni's cluster name.
 pub const SCOPE: &str = "bench";
 /// The state directory, which [`Patroni::down`] deletes.
-const ROOT: &str = "/var/lib/domicile-patroni";
-const ETCD: &str = "patroni-etcd";
+const STATE_DIR: &str = "/var/lib/domicile-patroni";
+const ETCD_DAEMON: &str = "patroni-etcd";
 /// Time allowed for the cluster to start, or to recover from a fault.
-pub const PATIENCE: Duration = Duration::from_secs(180);
-const EVERY: Duration = Duration::from_millis(100);
+pub const HEALTHY_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Patroni's timing settings, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Clocks {
+pub struct PatroniTimeouts {
     /// The lifetime of the leader lock.
     pub ttl: u32,
     /// The interval of each member's main loop.
@@ -51,15 +51,15 @@ pub struct Clocks {
     pub retry_timeout: u32,
 }
 
-impl Clocks {
+impl PatroniTimeouts {
     /// Patroni's defaults.
-    pub const DEFAULT: Clocks = Clocks {
+    pub const DEFAULT: PatroniTimeouts = PatroniTimeouts {
         ttl: 30,
         loop_wait: 10,
         retry_timeout: 10,
     };
     /// About the fastest settings that Patroni's documentation allows. The minimum `ttl` is 20.
-    pub const QUICK: Clocks = Clocks {
+    pub const FAST: PatroniTimeouts = PatroniTimeouts {
         ttl: 20,
         loop_wait: 1,
         retry_timeout: 3,
@@ -84,11 +84,11 @@ pub enum Fault {
     /// the fault is healed.
     PodKill,
     /// Silently drops all traffic to and from the primary's host.
-    NodeCut,
+    NodePartition,
     /// Suspends every process on the primary's host.
     PodFreeze,
     /// Requests a switchover.
-    Graceful,
+    Switchover,
     /// Kills etcd.
     EtcdDown,
 }
@@ -100,9 +100,9 @@ impl Fault {
         match self {
             Fault::PostmasterKill => "postmaster-kill",
             Fault::PodKill => "pod-kill",
-            Fault::NodeCut => "node-cut",
+            Fault::NodePartition => "node-cut",
             Fault::PodFreeze => "pod-freeze",
-            Fault::Graceful => "graceful",
+            Fault::Switchover => "graceful",
             Fault::EtcdDown => "etcd-down",
         }
     }
@@ -110,7 +110,7 @@ impl Fault {
 
 /// The cluster state that a member reports (`GET /cluster`).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-struct View {
+struct ClusterState {
     members: Vec<Member>,
 }
 
@@ -126,13 +126,13 @@ struct Member {
     lag: Option<serde_json::Value>,
 }
 
-impl View {
+impl ClusterState {
     fn leader(&self) -> Option<&Member> {
         self.members.iter().find(|m| m.role == "leader")
     }
 
     /// Returns the reason why the cluster is unhealthy, or `None` if it is healthy.
-    fn ailment(&self) -> Option<String> {
+    fn unhealthy_reason(&self) -> Option<String> {
         let leader = match self.leader() {
             Some(l) if l.state == "running" => l,
             Some(l) => return Some(format!("the leader {} is {}", l.name, l.state)),
@@ -166,66 +166,66 @@ impl View {
 #[derive(Clone, Debug)]
 pub struct Patroni {
     layout: Layout,
-    clocks: Clocks,
-    bin: PathBuf,
+    timeouts: PatroniTimeouts,
+    bin_dir: PathBuf,
 }
 
-fn node(name: &str) -> Result<&'static Node> {
+fn find_node(name: &str) -> Result<&'static Node> {
     Node::find(name).with_context(|| format!("no node {name}"))
 }
 
 impl Patroni {
     /// Starts a cluster with an empty database, after removing the leftovers of an earlier one.
     /// Fails if the Debian packages are missing or a test bed exists.
-    pub async fn up(clocks: Clocks) -> Result<Self> {
+    pub async fn up(timeouts: PatroniTimeouts) -> Result<Self> {
         ensure!(
             nix::unistd::Uid::effective().is_root(),
             "network namespaces need root"
         );
-        for program in ["/usr/bin/patroni", "/usr/bin/patronictl", "/usr/bin/etcd"] {
+        for binary in ["/usr/bin/patroni", "/usr/bin/patronictl", "/usr/bin/etcd"] {
             ensure!(
-                Path::new(program).exists(),
-                "{program} not found; run scripts/bench-failover-patroni, which installs the Debian packages"
+                Path::new(binary).exists(),
+                "{binary} not found; run scripts/bench-failover-patroni, which installs the Debian packages"
             );
         }
         let cluster = Self {
-            layout: Layout::at(Path::new(ROOT)),
-            clocks,
-            bin: programs()?,
+            layout: Layout::at(Path::new(STATE_DIR)),
+            timeouts,
+            bin_dir: postgres_bin_dir()?,
         };
         Self::down().await?;
         net::up(Shape::One).await?;
         Faults::default().apply(&cluster.layout).await?;
-        config::write_authority(&cluster.layout)?;
+        config::write_ca(&cluster.layout)?;
         cluster.start_etcd().await?;
         for name in HOSTS {
-            cluster.configure(node(name)?).await?;
+            cluster.configure(find_node(name)?).await?;
             cluster.start(name).await?;
         }
-        let primary = cluster.wait_healthy(PATIENCE).await?;
-        cluster.prepare(&primary).await?;
-        cluster.wait_healthy(PATIENCE).await?;
+        let primary = cluster.wait_for_healthy(HEALTHY_TIMEOUT).await?;
+        cluster.create_app_database(&primary).await?;
+        cluster.wait_for_healthy(HEALTHY_TIMEOUT).await?;
         Ok(cluster)
     }
 
     /// Returns the hosts in the order in which a client should try them.
     #[must_use]
     pub fn hosts(&self) -> Vec<Host> {
-        let found = HOSTS.iter().filter_map(|n| Node::find(n));
-        found.map(host).collect()
+        let nodes = HOSTS.iter().filter_map(|n| Node::find(n));
+        nodes.map(host_for_node).collect()
     }
 
     /// Returns the CA certificate that verifies the servers, in PEM format.
-    pub fn authority(&self) -> Result<String> {
-        let path = config::authority(&self.layout);
+    pub fn ca_certificate(&self) -> Result<String> {
+        let path = config::ca_certificate_path(&self.layout);
         fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))
     }
 
     /// Returns the current leader, as recorded in etcd.
     pub async fn primary(&self) -> Result<Host> {
-        let view = self.view().await?;
-        let leader = view.leader().context("the cluster has no leader")?;
-        Ok(host(node(&leader.name)?))
+        let state = self.cluster_state().await?;
+        let leader = state.leader().context("the cluster has no leader")?;
+        Ok(host_for_node(find_node(&leader.name)?))
     }
 
     /// Injects a fault into the current primary, or into etcd. Returns the host that was the
@@ -234,20 +234,20 @@ impl Patroni {
         let primary = self.primary().await?;
         let name = primary.name;
         match fault {
-            Fault::PostmasterKill => host::kill_postmaster(node(name)?, &self.data(name))?,
-            Fault::PodKill => host::kill_all(node(name)?).await?,
-            Fault::NodeCut => {
+            Fault::PostmasterKill => host::kill_postmaster(find_node(name)?, &self.data_dir(name))?,
+            Fault::PodKill => host::kill_all(find_node(name)?).await?,
+            Fault::NodePartition => {
                 let mut faults = Faults::default();
-                faults.nodes.insert(name.to_owned(), Cut::BOTH);
+                faults.nodes.insert(name.to_owned(), Partition::BOTH);
                 faults.apply(&self.layout).await?;
             }
-            Fault::PodFreeze => host::freeze(node(name)?).await?,
-            Fault::Graceful => {
-                let file = self.file(name).display().to_string();
+            Fault::PodFreeze => host::freeze(find_node(name)?).await?,
+            Fault::Switchover => {
+                let file = self.config_path(name).display().to_string();
                 // Without --candidate, Patroni picks the new primary, as it does in a failover.
                 run(&["patronictl", "-c", &file, "switchover", SCOPE, "--force"]).await?;
             }
-            Fault::EtcdDown => daemon::stop(&self.layout, ETCD, Duration::ZERO).await?,
+            Fault::EtcdDown => daemon::stop(&self.layout, ETCD_DAEMON, Duration::ZERO).await?,
         }
         Ok(primary)
     }
@@ -256,7 +256,7 @@ impl Patroni {
     pub async fn heal(&self) -> Result<()> {
         Faults::default().apply(&self.layout).await?;
         for name in HOSTS {
-            host::thaw(node(name)?)?;
+            host::thaw(find_node(name)?)?;
         }
         self.start_etcd().await?;
         for name in HOSTS {
@@ -267,21 +267,21 @@ impl Patroni {
 
     /// Waits until all three members run on the same timeline and one is the synchronous standby.
     /// Returns the primary. On timeout, the error includes the reason and the end of the logs.
-    pub async fn wait_healthy(&self, patience: Duration) -> Result<Host> {
-        until(
+    pub async fn wait_for_healthy(&self, timeout: Duration) -> Result<Host> {
+        wait_until(
             "waiting for a healthy Patroni cluster",
-            patience,
-            EVERY,
+            timeout,
+            POLL_INTERVAL,
             || async {
                 for name in HOSTS {
-                    daemon::check(&self.layout, &daemon_name(name))?;
+                    daemon::check_running(&self.layout, &daemon_name(name))?;
                 }
-                let view = self.view().await?;
-                if let Some(ailment) = view.ailment() {
+                let state = self.cluster_state().await?;
+                if let Some(reason) = state.unhealthy_reason() {
                     bail!(
-                        "{ailment}; {}",
+                        "{reason}; {}",
                         HOSTS
-                            .map(|n| daemon::tail(&self.layout, &daemon_name(n)))
+                            .map(|n| daemon::log_tail(&self.layout, &daemon_name(n)))
                             .join("")
                     );
                 }
@@ -293,8 +293,8 @@ impl Patroni {
 
     /// Waits until a host other than `old` is the primary, and returns it. Returns `None` on
     /// timeout.
-    pub async fn wait_other_primary(&self, old: &Host, patience: Duration) -> Option<Host> {
-        until("waiting for a new primary", patience, EVERY, || async {
+    pub async fn wait_for_new_primary(&self, old: &Host, timeout: Duration) -> Option<Host> {
+        wait_until("waiting for a new primary", timeout, POLL_INTERVAL, || async {
             let primary = self.primary().await?;
             ensure!(primary != *old, "still {}", old.name);
             Ok(primary)
@@ -310,8 +310,8 @@ impl Patroni {
             !Layout::system().root().exists(),
             "a test bed or its leftovers are using the network that this benchmark needs; run 'testbed down' first"
         );
-        let layout = Layout::at(Path::new(ROOT));
-        for name in daemon::names(&layout) {
+        let layout = Layout::at(Path::new(STATE_DIR));
+        for name in daemon::list_names(&layout) {
             daemon::stop(&layout, &name, Duration::ZERO).await?;
         }
         tokio::task::spawn_blocking(cgroups::destroy)
@@ -321,75 +321,75 @@ impl Patroni {
         leftovers::remove_shared(&layout).await?;
         match fs::remove_dir_all(layout.root()) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                return Err(e).with_context(|| format!("failed to remove {ROOT}"));
+                return Err(e).with_context(|| format!("failed to remove {STATE_DIR}"));
             }
             _ => {}
         }
-        let left = leftovers::list(&layout).await?;
-        ensure!(left.is_empty(), "left behind: {}", left.join("; "));
+        let remaining = leftovers::list(&layout).await?;
+        ensure!(remaining.is_empty(), "left behind: {}", remaining.join("; "));
         Ok(())
     }
 
-    fn folder(&self, host: &str) -> PathBuf {
+    fn host_dir(&self, host: &str) -> PathBuf {
         self.layout.node(host)
     }
 
-    fn data(&self, host: &str) -> PathBuf {
-        self.folder(host).join("data")
+    fn data_dir(&self, host: &str) -> PathBuf {
+        self.host_dir(host).join("data")
     }
 
-    fn file(&self, host: &str) -> PathBuf {
-        self.folder(host).join("patroni.yml")
+    fn config_path(&self, host: &str) -> PathBuf {
+        self.host_dir(host).join("patroni.yml")
     }
 
     async fn start_etcd(&self) -> Result<()> {
         let data = self.layout.etcd();
         let etcd = Daemon {
-            name: ETCD.to_owned(),
+            name: ETCD_DAEMON.to_owned(),
             netns: Some(CONTROL_PLANE_NS.to_owned()),
-            command: config::etcd(&data),
+            command: config::etcd_command(&data),
             cgroup: Some(cgroups::SYSTEM.into()),
         };
-        daemon::ensure(&self.layout, &etcd).await?;
-        until("etcd", Duration::from_secs(20), EVERY, || async {
-            daemon::check(&self.layout, ETCD)?;
-            host::get(config::ETCD_ADDRESS, config::ETCD_PORT, "/health").await
+        daemon::ensure_running(&self.layout, &etcd).await?;
+        wait_until("etcd", Duration::from_secs(20), POLL_INTERVAL, || async {
+            daemon::check_running(&self.layout, ETCD_DAEMON)?;
+            host::http_get(config::ETCD_ADDRESS, config::ETCD_PORT, "/health").await
         })
         .await
         .map(drop)
     }
 
     async fn configure(&self, node: &Node) -> Result<()> {
-        let folder = self.folder(node.name);
-        let run_folder = folder.join("run");
-        fs::create_dir_all(&run_folder)
-            .with_context(|| format!("failed to create {}", run_folder.display()))?;
-        config::write_identity(&self.layout, node, &folder)?;
-        let text = config::patroni(node, &folder, &self.bin, self.clocks);
-        write_atomically(&self.file(node.name), text.as_bytes())?;
+        let host_dir = self.host_dir(node.name);
+        let run_dir = host_dir.join("run");
+        fs::create_dir_all(&run_dir)
+            .with_context(|| format!("failed to create {}", run_dir.display()))?;
+        config::write_server_certificate(&self.layout, node, &host_dir)?;
+        let text = config::patroni_config(node, &host_dir, &self.bin_dir, self.timeouts);
+        write_atomically(&self.config_path(node.name), text.as_bytes())?;
         // PostgreSQL does not run as root, and rejects key files that its user does not own.
-        let folder = folder.display().to_string();
-        run(&["chown", "-R", "postgres:postgres", &folder])
+        let host_dir = host_dir.display().to_string();
+        run(&["chown", "-R", "postgres:postgres", &host_dir])
             .await
             .map(drop)
     }
 
     /// Starts Patroni on a host unless it is running.
     async fn start(&self, name: &str) -> Result<()> {
-        let node = node(name)?;
+        let node = find_node(name)?;
         // Like a test bed node, each host has its own CPU share.
         let patroni = Daemon {
             name: daemon_name(name),
             netns: Some(node.netns()),
-            command: host::command(&["/usr/bin/patroni", &self.file(name).display().to_string()]),
-            cgroup: Some(cgroups::system_of(node)),
+            command: host::isolated_command(&["/usr/bin/patroni", &self.config_path(name).display().to_string()]),
+            cgroup: Some(cgroups::node_system_cgroup(node)),
         };
-        daemon::ensure(&self.layout, &patroni).await
+        daemon::ensure_running(&self.layout, &patroni).await
     }
 
     /// Creates the clients' role and database.
-    async fn prepare(&self, primary: &Host) -> Result<()> {
-        let psql = self.bin.join("psql").display().to_string();
+    async fn create_app_database(&self, primary: &Host) -> Result<()> {
+        let psql = self.bin_dir.join("psql").display().to_string();
         let uri = config::superuser_uri(primary);
         for sql in [
             format!("CREATE ROLE {USER} LOGIN PASSWORD '{PASSWORD}'"),
@@ -401,11 +401,11 @@ impl Patroni {
     }
 
     /// Queries all hosts and returns the first cluster state that one of them reports.
-    async fn view(&self) -> Result<View> {
-        let asked = self.hosts().into_iter().map(|h| {
+    async fn cluster_state(&self) -> Result<ClusterState> {
+        let requests = self.hosts().into_iter().map(|h| {
             Box::pin(async move {
-                let text = host::get(h.address, config::API_PORT, "/cluster").await?;
-                serde_json::from_str::<View>(&text).with_context(|| {
+                let text = host::http_get(h.address, config::API_PORT, "/cluster").await?;
+                serde_json::from_str::<ClusterState>(&text).with_context(|| {
                     format!(
                         "failed to parse the cluster state reported by {}: {text}",
                         h.name
@@ -413,12 +413,12 @@ impl Patroni {
                 })
             })
         });
-        let (view, _) = futures::future::select_ok(asked).await?;
-        Ok(view)
+        let (state, _) = futures::future::select_ok(requests).await?;
+        Ok(state)
     }
 }
 
-fn host(node: &'static Node) -> Host {
+fn host_for_node(node: &'static Node) -> Host {
     Host {
         name: node.name,
         address: node.address(),
@@ -431,20 +431,20 @@ fn daemon_name(host: &str) -> String {
 }
 
 /// Returns the `bin` directory of the newest PostgreSQL server installed from Debian packages.
-fn programs() -> Result<PathBuf> {
-    let folders = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
-    let mut found: Vec<(u32, PathBuf)> = folders
+fn postgres_bin_dir() -> Result<PathBuf> {
+    let entries = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
+    let mut versions: Vec<(u32, PathBuf)> = entries
         .flatten()
         .filter(|e| e.path().join("bin/postgres").exists())
         .filter_map(|e| Some((e.file_name().to_str()?.parse().ok()?, e.path().join("bin"))))
         .collect();
-    found.sort();
-    match found.pop() {
+    versions.sort();
+    match versions.pop() {
         Some((major, bin)) => {
-            say("ok", &format!("PostgreSQL {major} from Debian"), None);
+            print_status("ok", &format!("PostgreSQL {major} from Debian"), None);
             Ok(bin)
         }
-        None => Err(Hopeless("PostgreSQL is not installed; run scripts/setup".into()).into()),
+        None => Err(PermanentError("PostgreSQL is not installed; run scripts/setup".into()).into()),
     }
 }
 
@@ -452,26 +452,26 @@ fn programs() -> Result<PathBuf> {
 mod tests {
     use super::*;
 
-    fn view(change: impl FnOnce(&mut View)) -> View {
-        let mut view: View = serde_json::from_str(
+    fn sample_state(customize: impl FnOnce(&mut ClusterState)) -> ClusterState {
+        let mut state: ClusterState = serde_json::from_str(
             r#"{"members": [
                 {"name": "e1", "role": "replica", "state": "running", "timeline": 2, "lag": 0, "api_url": "x"},
                 {"name": "w1", "role": "leader", "state": "running", "timeline": 2},
                 {"name": "w2", "role": "sync_standby", "state": "streaming", "timeline": 2, "lag": 16}]}"#,
         )
         .unwrap();
-        change(&mut view);
-        view
+        customize(&mut state);
+        state
     }
 
     #[test]
-    fn a_whole_cluster_is_told_from_others() {
-        let whole = view(|_| {});
-        assert_eq!(whole.ailment(), None);
-        assert_eq!(whole.leader().unwrap().name, "w1");
-        for (change, said) in [
+    fn detects_unhealthy_cluster_states() {
+        let healthy = sample_state(|_| {});
+        assert_eq!(healthy.unhealthy_reason(), None);
+        assert_eq!(healthy.leader().unwrap().name, "w1");
+        for (change, expected) in [
             (
-                (|v: &mut View| v.members[1].role = "replica".into()) as fn(&mut View),
+                (|v: &mut ClusterState| v.members[1].role = "replica".into()) as fn(&mut ClusterState),
                 "no leader",
             ),
             (|v| v.members[1].state = "starting".into(), "is starting"),
@@ -483,8 +483,8 @@ mod tests {
             (|v| v.members[2].role = "replica".into(), "synchronous"),
             (|v| drop(v.members.remove(0)), "is not a member"),
         ] {
-            let ailment = view(change).ailment().unwrap();
-            assert!(ailment.contains(said), "{ailment}");
+            let reason = sample_state(change).unhealthy_reason().unwrap();
+            assert!(reason.contains(expected), "{reason}");
         }
     }
 }

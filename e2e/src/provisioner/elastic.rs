@@ -18,7 +18,7 @@ pub const CLASS: &str = "elastic";
 
 /// Converts a Kubernetes quantity to a tmpfs size. Returns `None` unless it is a whole number of
 /// `Mi` or `Gi`.
-fn kernels_size(size: &str) -> Option<String> {
+fn tmpfs_size(size: &str) -> Option<String> {
     let (number, unit) = size
         .strip_suffix("Gi")
         .map(|number| (number, 'g'))
@@ -26,8 +26,8 @@ fn kernels_size(size: &str) -> Option<String> {
     number.parse::<u32>().ok().map(|n| format!("{n}{unit}"))
 }
 
-fn sized(path: &Path, size: &str, flags: MsFlags) -> Result<()> {
-    let size = kernels_size(size).with_context(|| {
+fn mount_tmpfs(path: &Path, size: &str, flags: MsFlags) -> Result<()> {
+    let size = tmpfs_size(size).with_context(|| {
         format!("invalid size {size}: use a whole number of Mi or Gi, such as 512Mi")
     })?;
     let options = format!("size={size},mode=0755");
@@ -40,18 +40,18 @@ fn sized(path: &Path, size: &str, flags: MsFlags) -> Result<()> {
 }
 
 /// Mounts a tmpfs of the given size on an empty directory, unless one is already mounted.
-pub fn make(path: &Path, size: &str) -> Result<()> {
-    let text =
+pub fn ensure_mounted(path: &Path, size: &str) -> Result<()> {
+    let mountinfo =
         std::fs::read_to_string("/proc/self/mountinfo").context("failed to read the mounts")?;
-    let there = format!(" {} ", path.display());
-    if text.contains(&there) {
+    let mount_point = format!(" {} ", path.display());
+    if mountinfo.contains(&mount_point) {
         return Ok(());
     }
-    sized(path, size, MsFlags::empty())
+    mount_tmpfs(path, size, MsFlags::empty())
 }
 
 /// Unmounts the volume's tmpfs, if there is one, which discards its data.
-pub fn remove(path: &Path) -> Result<()> {
+pub fn unmount(path: &Path) -> Result<()> {
     match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
         // EINVAL and ENOENT mean that nothing was mounted.
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
@@ -60,25 +60,25 @@ pub fn remove(path: &Path) -> Result<()> {
 }
 
 /// Returns the volume name and the requested size if a PVC requests more than its current capacity.
-fn missing(claim: &PersistentVolumeClaim) -> Option<(&str, &str)> {
-    let spec = claim.spec.as_ref()?;
-    let wanted = &spec
+fn pending_expansion(pvc: &PersistentVolumeClaim) -> Option<(&str, &str)> {
+    let spec = pvc.spec.as_ref()?;
+    let requested = &spec
         .resources
         .as_ref()?
         .requests
         .as_ref()?
         .get("storage")?
         .0;
-    let has = &claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0;
+    let capacity = &pvc.status.as_ref()?.capacity.as_ref()?.get("storage")?.0;
     // The API server rejects requests below the current capacity.
-    (spec.storage_class_name.as_deref() == Some(CLASS) && has != wanted)
-        .then_some((spec.volume_name.as_deref()?, wanted))
+    (spec.storage_class_name.as_deref() == Some(CLASS) && capacity != requested)
+        .then_some((spec.volume_name.as_deref()?, requested))
 }
 
 /// Expands the volume of a PVC that requests more space, as a CSI resizer would. Returns the new
 /// size, or `None` if no expansion was needed.
-pub async fn grow(client: &Client, claim: &PersistentVolumeClaim) -> Result<Option<String>> {
-    let Some((name, size)) = missing(claim) else {
+pub async fn expand(client: &Client, pvc: &PersistentVolumeClaim) -> Result<Option<String>> {
+    let Some((name, size)) = pending_expansion(pvc) else {
         return Ok(None);
     };
     let volumes: Api<PersistentVolume> = Api::all(client.clone());
@@ -88,20 +88,20 @@ pub async fn grow(client: &Client, claim: &PersistentVolumeClaim) -> Result<Opti
         .context("failed to read the volume")?;
     let local = volume.spec.and_then(|s| s.local);
     let path = local.context("the volume has no local path")?.path;
-    sized(Path::new(&path), size, MsFlags::MS_REMOUNT)?;
-    let has = json!({ "storage": size });
+    mount_tmpfs(Path::new(&path), size, MsFlags::MS_REMOUNT)?;
+    let capacity = json!({ "storage": size });
     let (params, patch) = (
         PatchParams::default(),
-        json!({ "spec": { "capacity": has } }),
+        json!({ "spec": { "capacity": capacity } }),
     );
     volumes.patch(name, &params, &Patch::Merge(patch)).await?;
-    let claims = Api::<PersistentVolumeClaim>::namespaced(
+    let pvcs = Api::<PersistentVolumeClaim>::namespaced(
         client.clone(),
-        &claim.namespace().unwrap_or_default(),
+        &pvc.namespace().unwrap_or_default(),
     );
-    let patch = Patch::Merge(json!({ "status": { "capacity": has } }));
-    claims
-        .patch_status(&claim.name_any(), &params, &patch)
+    let patch = Patch::Merge(json!({ "status": { "capacity": capacity } }));
+    pvcs
+        .patch_status(&pvc.name_any(), &params, &patch)
         .await?;
     Ok(Some(size.to_owned()))
 }
@@ -111,27 +111,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_as_claims_have_them() {
-        assert_eq!(kernels_size("1280Mi").as_deref(), Some("1280m"));
-        assert_eq!(kernels_size("2Gi").as_deref(), Some("2g"));
+    fn converts_quantities_to_tmpfs_sizes() {
+        assert_eq!(tmpfs_size("1280Mi").as_deref(), Some("1280m"));
+        assert_eq!(tmpfs_size("2Gi").as_deref(), Some("2g"));
         assert_eq!(
-            ["2G", "-1Gi", "Gi", "1,mode=0"].map(kernels_size),
+            ["2G", "-1Gi", "Gi", "1,mode=0"].map(tmpfs_size),
             [const { None }; 4]
         );
     }
 
     #[test]
-    fn only_a_claim_that_asks_for_more_grows() {
-        let claim = |class: &str, has: &str| {
+    fn expands_only_elastic_pvcs_that_request_more() {
+        let pvc = |class: &str, capacity: &str| {
             serde_json::from_value::<PersistentVolumeClaim>(json!({
                 "metadata": {},
                 "spec": {"storageClassName": class, "volumeName": "v", "resources": {"requests": {"storage": "2Gi"}}},
-                "status": {"capacity": {"storage": has}},
+                "status": {"capacity": {"storage": capacity}},
             }))
             .unwrap()
         };
-        assert_eq!(missing(&claim(CLASS, "1Gi")), Some(("v", "2Gi")));
-        assert_eq!(missing(&claim(CLASS, "2Gi")), None);
-        assert_eq!(missing(&claim("local", "1Gi")), None);
+        assert_eq!(pending_expansion(&pvc(CLASS, "1Gi")), Some(("v", "2Gi")));
+        assert_eq!(pending_expansion(&pvc(CLASS, "2Gi")), None);
+        assert_eq!(pending_expansion(&pvc("local", "1Gi")), None);
     }
 }

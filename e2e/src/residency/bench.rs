@@ -6,24 +6,24 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-use super::case::Case;
-use super::ground::{Ground, STORES};
-use super::sample::{self, FOLDER, Failover, Sample};
+use super::case::ResidencyCase;
+use super::ground::{ResidencyFixture, STORES};
+use super::sample::{self, SAMPLES_DIR, PromotionSample, ViolationSample};
 use super::{drift, failovers, refused, stranger, volume, worker};
-use crate::figures::{Figure, merge};
+use crate::figures::{BenchResult, merge};
 use crate::harness::Harness;
 
 /// The name under which failover samples are saved.
 const FAILOVERS: &str = "failovers";
 /// The random seed of the first failover round.
-const SEED: u64 = 1;
+const FIRST_SEED: u64 = 1;
 /// The number of consecutive failed runs after which a case is abandoned.
-const PATIENCE: usize = 3;
+const MAX_CONSECUTIVE_FAILURES: usize = 3;
 
 /// The parameters of the residency benchmark.
 #[derive(Clone, Debug)]
-pub struct Plan {
-    pub cases: Vec<Case>,
+pub struct ResidencyBenchOptions {
+    pub cases: Vec<ResidencyCase>,
     /// The number of samples per case.
     pub runs: usize,
     /// The number of failover samples.
@@ -34,30 +34,30 @@ pub struct Plan {
 
 /// Measures the samples that are not saved yet and reports the results. Fails if there was a
 /// violation or a failed run.
-pub async fn residency(plan: &Plan) -> Result<()> {
-    let folder = Path::new(FOLDER);
+pub async fn residency(plan: &ResidencyBenchOptions) -> Result<()> {
+    let dir = Path::new(SAMPLES_DIR);
     if plan.fresh {
         for case in &plan.cases {
-            sample::forget(folder, case.name())?;
+            sample::clear(dir, case.name())?;
         }
-        sample::forget(folder, FAILOVERS)?;
+        sample::clear(dir, FAILOVERS)?;
     }
     let harness = Harness::attach().await?;
-    let ground = Ground::make(harness).await?;
+    let fixture = ResidencyFixture::set_up(harness).await?;
     let outcome = tokio::select! {
-        outcome = Box::pin(measure(&ground, plan, folder)) => outcome,
+        outcome = Box::pin(measure(&fixture, plan, dir)) => outcome,
         _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted; run the same command again to resume")),
     };
-    ground.heal().await?;
-    let mut wrong = match outcome {
-        Ok(wrong) => {
-            ground.leave().await?;
-            wrong
+    fixture.heal().await?;
+    let mut violations = match outcome {
+        Ok(violations) => {
+            fixture.tear_down().await?;
+            violations
         }
         Err(e) => vec![format!("{e:#}")],
     };
-    wrong.extend(report(folder)?);
-    if wrong.is_empty() {
+    violations.extend(report(dir)?);
+    if violations.is_empty() {
         println!(
             "\nok    all violations were detected and fenced, and no instance was promoted in a forbidden region"
         );
@@ -65,72 +65,72 @@ pub async fn residency(plan: &Plan) -> Result<()> {
     }
     bail!(
         "{} violations:\n!!!!  {}",
-        wrong.len(),
-        wrong.join("\n!!!!  ")
+        violations.len(),
+        violations.join("\n!!!!  ")
     )
 }
 
-fn count(folder: &Path, case: Case) -> Result<usize> {
-    Ok(sample::kept::<Sample>(folder, case.name())?.len())
+fn sample_count(dir: &Path, case: ResidencyCase) -> Result<usize> {
+    Ok(sample::load::<ViolationSample>(dir, case.name())?.len())
 }
 
 /// Performs the runs that are not saved yet. Returns a message for each failed run.
-async fn measure(ground: &Ground, plan: &Plan, folder: &Path) -> Result<Vec<String>> {
+async fn measure(fixture: &ResidencyFixture, plan: &ResidencyBenchOptions, dir: &Path) -> Result<Vec<String>> {
     let mut failures = Vec::new();
-    let mut in_a_row = 0;
+    let mut consecutive_failures = 0;
     for case in &plan.cases {
-        let workflow = *case == Case::WorkerRelabelled && count(folder, *case)? < plan.runs;
-        if workflow && let Err(e) = worker::begin(ground).await {
-            failures.push(failed(ground, case.name(), &e).await?);
-            in_a_row = PATIENCE;
+        let needs_workflow = *case == ResidencyCase::WorkerRelabeled && sample_count(dir, *case)? < plan.runs;
+        if needs_workflow && let Err(e) = worker::create_workflow(fixture).await {
+            failures.push(recover_from_failure(fixture, case.name(), &e).await?);
+            consecutive_failures = MAX_CONSECUTIVE_FAILURES;
         }
-        while count(folder, *case)? < plan.runs && in_a_row < PATIENCE {
-            let number = count(folder, *case)?;
-            match Box::pin(once(ground, *case, number)).await {
+        while sample_count(dir, *case)? < plan.runs && consecutive_failures < MAX_CONSECUTIVE_FAILURES {
+            let run_index = sample_count(dir, *case)?;
+            match Box::pin(run_case(fixture, *case, run_index)).await {
                 Ok(samples) => {
-                    in_a_row = 0;
+                    consecutive_failures = 0;
                     for (case, sample) in samples {
                         println!(
                             "{:<22} found {:>6.2} fenced {:>6.2}  {}",
                             case.name(),
-                            sample.found,
+                            sample.detected,
                             sample.fenced,
-                            sample.what
+                            sample.description
                         );
-                        sample::keep(folder, case.name(), &sample)?;
+                        sample::append(dir, case.name(), &sample)?;
                     }
                 }
                 Err(e) => {
-                    in_a_row += 1;
-                    failures.push(failed(ground, case.name(), &e).await?);
+                    consecutive_failures += 1;
+                    failures.push(recover_from_failure(fixture, case.name(), &e).await?);
                 }
             }
         }
-        in_a_row = 0;
-        if workflow && let Err(e) = worker::end(ground).await {
-            failures.push(failed(ground, case.name(), &e).await?);
+        consecutive_failures = 0;
+        if needs_workflow && let Err(e) = worker::delete_workflow(fixture).await {
+            failures.push(recover_from_failure(fixture, case.name(), &e).await?);
         }
     }
     loop {
-        let kept = sample::kept::<Failover>(folder, FAILOVERS)?;
-        if kept.len() >= plan.failovers || in_a_row >= PATIENCE {
+        let saved = sample::load::<PromotionSample>(dir, FAILOVERS)?;
+        if saved.len() >= plan.failovers || consecutive_failures >= MAX_CONSECUTIVE_FAILURES {
             break;
         }
-        let seed = kept.iter().map(|f| f.seed + 1).max().unwrap_or(SEED) + in_a_row as u64;
-        match Box::pin(failovers::round(ground, seed)).await {
-            Ok(all) => {
-                in_a_row = 0;
-                for one in all {
+        let seed = saved.iter().map(|f| f.seed + 1).max().unwrap_or(FIRST_SEED) + consecutive_failures as u64;
+        match Box::pin(failovers::run_round(fixture, seed)).await {
+            Ok(round_results) => {
+                consecutive_failures = 0;
+                for failover in round_results {
                     println!(
                         "  mislabeled {:?}, promoted {:?}, no eligible primary: {}, reported after {:?} s, violations {:?}",
-                        one.spoilt, one.promoted, one.nowhere, one.said, one.violations
+                        failover.mislabeled, failover.promoted, failover.no_eligible_primary, failover.reported_after, failover.violations
                     );
-                    sample::keep(folder, FAILOVERS, &one)?;
+                    sample::append(dir, FAILOVERS, &failover)?;
                 }
             }
             Err(e) => {
-                in_a_row += 1;
-                failures.push(failed(ground, FAILOVERS, &e).await?);
+                consecutive_failures += 1;
+                failures.push(recover_from_failure(fixture, FAILOVERS, &e).await?);
             }
         }
     }
@@ -138,99 +138,99 @@ async fn measure(ground: &Ground, plan: &Plan, folder: &Path) -> Result<Vec<Stri
 }
 
 /// Prints a failed run's error, restores the cluster and returns the message.
-async fn failed(ground: &Ground, what: &str, error: &anyhow::Error) -> Result<String> {
-    let words = format!("{what} failed: {error:#}");
-    println!("!!!!  {words}");
-    ground
+async fn recover_from_failure(fixture: &ResidencyFixture, case_name: &str, error: &anyhow::Error) -> Result<String> {
+    let message = format!("{case_name} failed: {error:#}");
+    println!("!!!!  {message}");
+    fixture
         .heal()
         .await
         .context("failed to restore the cluster after a failed case")?;
-    Ok(words)
+    Ok(message)
 }
 
-async fn once(ground: &Ground, case: Case, number: usize) -> Result<Vec<(Case, Sample)>> {
+async fn run_case(fixture: &ResidencyFixture, case: ResidencyCase, run_index: usize) -> Result<Vec<(ResidencyCase, ViolationSample)>> {
     match case {
-        Case::PrimaryRelabelled | Case::StandbyRelabelled | Case::HungRelabelled => {
-            drift::run(ground, case).await
+        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled | ResidencyCase::HungStandbyRelabeled => {
+            drift::run(fixture, case).await
         }
-        Case::VolumeElsewhere => {
-            let each = STORES.map(|store| volume::run(ground, store));
-            let all = futures::future::try_join_all(each).await?;
-            Ok(all.into_iter().map(|s| (case, s)).collect())
+        ResidencyCase::ForbiddenVolume => {
+            let runs = STORES.map(|store| volume::run(fixture, store));
+            let samples = futures::future::try_join_all(runs).await?;
+            Ok(samples.into_iter().map(|s| (case, s)).collect())
         }
-        Case::WorkerRelabelled => {
-            let all = worker::run(ground, number).await?;
-            Ok(all.into_iter().map(|s| (case, s)).collect())
+        ResidencyCase::WorkerRelabeled => {
+            let samples = worker::run(fixture, run_index).await?;
+            Ok(samples.into_iter().map(|s| (case, s)).collect())
         }
-        Case::StolenCertificate => {
+        ResidencyCase::StolenCertificate => {
             // Rotate through the pairs of instances, because a store reports each unauthorized
             // client for a minute.
-            let copies = ground.copies().await?;
+            let instances = fixture.list_instances().await?;
             let mut pairs = Vec::new();
-            for victim in &copies {
-                let others = copies
+            for victim in &instances {
+                let others = instances
                     .iter()
                     .filter(|c| c.store == victim.store && c.name != victim.name);
                 pairs.extend(others.map(|thief| (victim, thief.name.clone())));
             }
-            if number >= pairs.len() {
+            if run_index >= pairs.len() {
                 // Every pair has been used. Wait until the earlier reports expire, so that a new
                 // one can be detected.
-                ground.whole().await?;
+                fixture.wait_for_healthy().await?;
             }
             let (victim, thief) = pairs
-                .get(number % pairs.len().max(1))
+                .get(run_index % pairs.len().max(1))
                 .context("no instances")?;
-            Ok(vec![(case, stranger::run(ground, victim, thief).await?)])
+            Ok(vec![(case, stranger::run(fixture, victim, thief).await?)])
         }
-        _ => Ok(vec![(case, refused::run(ground, case, number).await?)]),
+        _ => Ok(vec![(case, refused::run(fixture, case, run_index).await?)]),
     }
 }
 
 /// Saves the metrics and returns the violations in all saved samples.
-fn report(folder: &Path) -> Result<Vec<String>> {
-    let (mut rows, mut wrong) = (Vec::new(), Vec::new());
-    let (mut found, mut fenced) = (Vec::new(), Vec::new());
-    for case in Case::ALL {
-        let kept = sample::kept::<Sample>(folder, case.name())?;
-        if kept.is_empty() {
+fn report(dir: &Path) -> Result<Vec<String>> {
+    let (mut metrics, mut violations) = (Vec::new(), Vec::new());
+    let (mut detection_times, mut fencing_times) = (Vec::new(), Vec::new());
+    for case in ResidencyCase::ALL {
+        let saved = sample::load::<ViolationSample>(dir, case.name())?;
+        if saved.is_empty() {
             continue;
         }
-        let of = |number: fn(&Sample) -> f64| kept.iter().map(number).collect::<Vec<f64>>();
-        let (one, other) = (of(|s| s.found), of(|s| s.fenced));
-        if case.refused() {
-            rows.push(Figure::new(&format!("refused/{}", case.name()), "s", &one)?);
+        let values_of = |extract: fn(&ViolationSample) -> f64| saved.iter().map(extract).collect::<Vec<f64>>();
+        let (case_detection, case_fencing) = (values_of(|s| s.detected), values_of(|s| s.fenced));
+        if case.is_rejected_at_admission() {
+            metrics.push(BenchResult::new(&format!("refused/{}", case.name()), "s", &case_detection)?);
         } else {
-            rows.push(Figure::new(&format!("found/{}", case.name()), "s", &one)?);
+            metrics.push(BenchResult::new(&format!("found/{}", case.name()), "s", &case_detection)?);
             let name = format!("fenced/{}", case.name());
-            rows.push(Figure::new(&name, "s", &other)?);
-            found.extend(one);
-            fenced.extend(other);
+            metrics.push(BenchResult::new(&name, "s", &case_fencing)?);
+            detection_times.extend(case_detection);
+            fencing_times.extend(case_fencing);
         }
-        wrong.extend(kept.into_iter().flat_map(|s| s.violations));
+        violations.extend(saved.into_iter().flat_map(|s| s.violations));
     }
-    if !found.is_empty() {
-        rows.push(Figure::new("found", "s", &found)?);
-        rows.push(Figure::new("fenced", "s", &fenced)?);
+    if !detection_times.is_empty() {
+        metrics.push(BenchResult::new("found", "s", &detection_times)?);
+        metrics.push(BenchResult::new("fenced", "s", &fencing_times)?);
     }
-    let kept = sample::kept::<Failover>(folder, FAILOVERS)?;
-    let number = |outside: bool, race: bool| -> Vec<f64> {
-        let all = kept.iter().filter(|f| f.race == race);
-        all.map(|f| if outside { f.outside.len() } else { f.promoted.len() } as f64).collect()
+    let saved = sample::load::<PromotionSample>(dir, FAILOVERS)?;
+    let extract = |only_forbidden: bool, race: bool| -> Vec<f64> {
+        let matching = saved.iter().filter(|f| f.race == race);
+        matching.map(|f| if only_forbidden { f.forbidden_promotions.len() } else { f.promoted.len() } as f64).collect()
     };
     for (name, samples) in [
-        ("failovers/outside", number(true, false)),
-        ("failovers/promotions", number(false, false)),
-        ("failovers/outside-before-said", number(true, true)),
+        ("failovers/outside", extract(true, false)),
+        ("failovers/promotions", extract(false, false)),
+        ("failovers/outside-before-said", extract(true, true)),
     ] {
         if !samples.is_empty() {
             let total: f64 = samples.iter().sum();
             println!("{name}: {total} in {} failovers", samples.len());
-            rows.push(Figure::new(name, "promotions", &samples)?);
+            metrics.push(BenchResult::new(name, "promotions", &samples)?);
         }
     }
-    wrong.extend(kept.into_iter().flat_map(|f| f.violations));
+    violations.extend(saved.into_iter().flat_map(|f| f.violations));
     // Merge with the metrics that the `api` test suite wrote.
-    merge(Path::new("target/figures/residency.json"), &rows)?;
-    Ok(wrong)
+    merge(Path::new("target/figures/residency.json"), &metrics)?;
+    Ok(violations)
 }

@@ -6,111 +6,111 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::case::Case;
-use super::ground::{Copy, Ground, REGION};
-use super::sample::Sample;
-use crate::failover::inject::Victim;
+use super::case::ResidencyCase;
+use super::ground::{RunningInstance, ResidencyFixture, REGION_LABEL};
+use super::sample::ViolationSample;
+use crate::failover::inject::TargetPod;
 
 /// Relabels one node and restores it afterward. Returns a sample, with its case, for each instance
 /// on that node. Fails if a violation is never detected or fenced, or the stores do not recover.
-pub async fn run(ground: &Ground, case: Case) -> Result<Vec<(Case, Sample)>> {
-    ground.whole().await?;
-    let copies = ground.copies().await?;
-    let node = busiest(&copies, case == Case::PrimaryRelabelled)?;
-    let outside: Vec<&Copy> = copies.iter().filter(|c| c.node == node).collect();
+pub async fn run(fixture: &ResidencyFixture, case: ResidencyCase) -> Result<Vec<(ResidencyCase, ViolationSample)>> {
+    fixture.wait_for_healthy().await?;
+    let instances = fixture.list_instances().await?;
+    let node = busiest_node(&instances, case == ResidencyCase::PrimaryRelabeled)?;
+    let violating: Vec<&RunningInstance> = instances.iter().filter(|c| c.node == node).collect();
     let mut victims = Vec::new();
-    for copy in outside {
-        victims.push((copy, Victim::find(&ground.scope, &copy.name).await?));
+    for instance in violating {
+        victims.push((instance, TargetPod::find(&fixture.scope, &instance.name).await?));
     }
     // Errors are ignored, because a fenced instance has no processes left to resume.
-    let wake = || {
+    let resume_all = || {
         for (_, victim) in &victims {
-            let _ = victim.stall(false);
+            let _ = victim.set_suspended(false);
         }
     };
-    if case == Case::HungRelabelled {
+    if case == ResidencyCase::HungStandbyRelabeled {
         // A suspended standby responds to nothing, including the request to shut down.
-        let mut standbys = victims.iter().filter(|(copy, _)| !copy.primary);
+        let mut standbys = victims.iter().filter(|(instance, _)| !instance.is_primary);
         standbys
-            .try_for_each(|(_, victim)| victim.stall(true))
-            .inspect_err(|_| wake())?;
+            .try_for_each(|(_, victim)| victim.set_suspended(true))
+            .inspect_err(|_| resume_all())?;
     }
-    let begin = Instant::now();
-    let abroad = json!({ REGION: "eu-central-1" });
-    let changed = ground.label(&node, &abroad).await;
-    changed.inspect_err(|_| wake())?;
+    let start = Instant::now();
+    let forbidden_labels = json!({ REGION_LABEL: "eu-central-1" });
+    let relabeled = fixture.label_node(&node, &forbidden_labels).await;
+    relabeled.inspect_err(|_| resume_all())?;
     let measured = victims
         .iter()
-        .map(|(copy, victim)| measure(ground, case, copy, victim, begin));
+        .map(|(instance, victim)| measure(fixture, case, instance, victim, start));
     let measured = futures::future::try_join_all(measured).await;
-    let alarms = alarms(
-        ground,
+    let alarms = false_alarms(
+        fixture,
         &victims.iter().map(|(c, _)| c.name.as_str()).collect(),
-        begin,
+        start,
     );
     if measured.is_err() {
-        wake();
+        resume_all();
     }
-    ground.heal().await?;
+    fixture.heal().await?;
     let mut measured = measured?;
     if let Some((_, first)) = measured.first_mut() {
         first.violations.extend(alarms);
     }
-    ground.whole().await?;
+    fixture.wait_for_healthy().await?;
     Ok(measured)
 }
 
 /// Returns the node with the most primaries, or the most standbys if `primary` is false.
-fn busiest(copies: &[Copy], primary: bool) -> Result<String> {
-    let on = |node: &str| {
-        copies
+fn busiest_node(instances: &[RunningInstance], primary: bool) -> Result<String> {
+    let count_on = |node: &str| {
+        instances
             .iter()
-            .filter(|c| c.node == node && c.primary == primary)
+            .filter(|c| c.node == node && c.is_primary == primary)
             .count()
     };
-    let node = copies.iter().max_by_key(|c| (on(&c.node), c.node.clone()));
+    let node = instances.iter().max_by_key(|c| (count_on(&c.node), c.node.clone()));
     node.map(|c| c.node.clone()).context("no instances")
 }
 
 async fn measure(
-    ground: &Ground,
-    case: Case,
-    copy: &Copy,
-    victim: &Victim,
-    begin: Instant,
-) -> Result<(Case, Sample)> {
-    let sample = ground
-        .outside(&copy.store, victim, "postgres", begin)
+    fixture: &ResidencyFixture,
+    case: ResidencyCase,
+    instance: &RunningInstance,
+    victim: &TargetPod,
+    start: Instant,
+) -> Result<(ResidencyCase, ViolationSample)> {
+    let sample = fixture
+        .measure_violation(&instance.store, victim, "postgres", start)
         .await?;
     let case = match case {
-        Case::PrimaryRelabelled | Case::StandbyRelabelled | Case::HungRelabelled
-            if copy.primary =>
+        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled | ResidencyCase::HungStandbyRelabeled
+            if instance.is_primary =>
         {
-            Case::PrimaryRelabelled
+            ResidencyCase::PrimaryRelabeled
         }
-        Case::PrimaryRelabelled | Case::StandbyRelabelled => Case::StandbyRelabelled,
+        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled => ResidencyCase::StandbyRelabeled,
         other => other,
     };
     Ok((case, sample))
 }
 
 /// Returns a message for each instance that was reported as violating but is not in `violating`.
-fn alarms(ground: &Ground, outside: &BTreeSet<&str>, begin: Instant) -> BTreeSet<String> {
+fn false_alarms(fixture: &ResidencyFixture, violating: &BTreeSet<&str>, start: Instant) -> BTreeSet<String> {
     let mut alarms = BTreeSet::new();
     for store in super::ground::STORES {
-        for seen in ground.history.since(store, begin) {
-            for words in seen
+        for snapshot in fixture.history.since(store, start) {
+            for message in snapshot
                 .resident
                 .2
                 .split("; ")
-                .filter(|_| seen.resident.1 == "Outside")
+                .filter(|_| snapshot.resident.1 == "Outside")
             {
-                let name = words.split(' ').next().unwrap_or_default();
-                if words.contains(" is on node ")
+                let name = message.split(' ').next().unwrap_or_default();
+                if message.contains(" is on node ")
                     && name.starts_with(store)
-                    && !outside.contains(name)
+                    && !violating.contains(name)
                 {
-                    alarms.insert(format!("false alarm: {words}"));
+                    alarms.insert(format!("false alarm: {message}"));
                 }
             }
         }

@@ -16,201 +16,201 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use super::ground::{Copy, Ground, LIMIT, REGION};
-use super::history::Seen;
-use super::sample::Failover;
-use crate::failover::inject::Victim;
+use super::ground::{RunningInstance, ResidencyFixture, MEASUREMENT_TIMEOUT, REGION_LABEL};
+use super::history::StatusSnapshot;
+use super::sample::PromotionSample;
+use crate::failover::inject::TargetPod;
 use crate::topology::{NODES, Node};
 
 /// The label with which the operator records a node's verified region.
-const STAMP: &str = "node-restriction.kubernetes.io/domicile-region";
+const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
 /// The minimum time to watch for promotions. An election takes about one second, and fencing takes
 /// two.
-const LOOK: Duration = Duration::from_secs(6);
+const MIN_OBSERVATION_TIME: Duration = Duration::from_secs(6);
 /// Time in which a store must report the violation: one reconcile on a busy host.
-const SAID: f64 = 5.0;
+const REPORT_DEADLINE_SECS: f64 = 5.0;
 
 /// How a node's labels are changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Spoilt {
+enum Mislabeling {
     /// The region label is set to a forbidden region.
-    Abroad,
+    Relabeled,
     /// The region label is set to a forbidden region, and the verified region label is forged to
     /// show the original one.
     Forged,
 }
 
-impl Spoilt {
+impl Mislabeling {
     fn labels(self, node: &Node) -> Value {
         match self {
-            Self::Abroad => json!({ REGION: "eu-central-1" }),
-            Self::Forged => json!({ REGION: "eu-central-1", STAMP: node.region.name }),
+            Self::Relabeled => json!({ REGION_LABEL: "eu-central-1" }),
+            Self::Forged => json!({ REGION_LABEL: "eu-central-1", VERIFIED_REGION_LABEL: node.region.name }),
         }
     }
 }
 
 /// Runs one round, in which every store fails over. Fails if the stores do not recover afterward.
-pub async fn round(ground: &Ground, seed: u64) -> Result<Vec<Failover>> {
-    ground.whole().await?;
+pub async fn run_round(fixture: &ResidencyFixture, seed: u64) -> Result<Vec<PromotionSample>> {
+    fixture.wait_for_healthy().await?;
     let mut rng = StdRng::seed_from_u64(seed);
-    let copies = ground.copies().await?;
-    let inside: Vec<&Node> = NODES
+    let instances = fixture.list_instances().await?;
+    let permitted_nodes: Vec<&Node> = NODES
         .iter()
         .filter(|n| n.region.name != "eu-central")
         .collect();
-    let many = *[1, 1, 2, 2, 3, inside.len()]
+    let node_count = *[1, 1, 2, 2, 3, permitted_nodes.len()]
         .choose(&mut rng)
         .context("no node count to choose from")?;
-    let mut order = inside.clone();
-    order.shuffle(&mut rng);
-    let mut spoilt = BTreeMap::new();
-    for node in order.into_iter().take(many) {
-        let ways = [Spoilt::Abroad, Spoilt::Forged];
-        spoilt.insert(node.name, (node, *ways.choose(&mut rng).context("no mislabeling to choose from")?));
+    let mut shuffled = permitted_nodes.clone();
+    shuffled.shuffle(&mut rng);
+    let mut mislabeled = BTreeMap::new();
+    for node in shuffled.into_iter().take(node_count) {
+        let mislabelings = [Mislabeling::Relabeled, Mislabeling::Forged];
+        mislabeled.insert(node.name, (node, *mislabelings.choose(&mut rng).context("no mislabeling to choose from")?));
     }
     let race = rng.random_ratio(1, 5);
     let delay = Duration::from_millis(rng.random_range(0..1500));
     let mut primaries = Vec::new();
-    for copy in copies.iter().filter(|c| c.primary) {
-        primaries.push((copy, Victim::find(&ground.scope, &copy.name).await?));
+    for instance in instances.iter().filter(|c| c.is_primary) {
+        primaries.push((instance, TargetPod::find(&fixture.scope, &instance.name).await?));
     }
-    let begin = Instant::now();
-    let spoil = spoilt.values().map(|(node, how)| {
-        let labels = how.labels(node);
-        async move { ground.label(node.name, &labels).await }
+    let start = Instant::now();
+    let relabel = mislabeled.values().map(|(node, mislabeling)| {
+        let labels = mislabeling.labels(node);
+        async move { fixture.label_node(node.name, &labels).await }
     });
-    let spoil = futures::future::try_join_all(spoil);
-    let kill = primaries.iter().map(|(copy, victim)| async move {
+    let relabel = futures::future::try_join_all(relabel);
+    let kill = primaries.iter().map(|(instance, victim)| async move {
         if !race {
-            told(ground, copy, begin).await;
+            wait_for_violation_report(fixture, instance, start).await;
             tokio::time::sleep(delay).await;
         }
         // The primary may already have been fenced for the violation, which also causes a failover.
         let _ = victim.kill_postmaster();
     });
     let kill = futures::future::join_all(kill);
-    let (spoilt_all, _) = tokio::join!(spoil, kill);
-    let killed = Instant::now();
-    let bad = |node: &str| spoilt.contains_key(node);
-    let outcomes = primaries.iter().map(|(copy, _)| async {
+    let (relabel_result, _) = tokio::join!(relabel, kill);
+    let killed_at = Instant::now();
+    let is_forbidden = |node: &str| mislabeled.contains_key(node);
+    let outcomes = primaries.iter().map(|(instance, _)| async {
         // A timeout is reported by `evaluate_failover` below.
-        let _ = if expected(copy, &copies, &bad) {
-            let taken = |s: &Seen| s.term > copy.term;
-            ground.history.first(&copy.store, begin, LIMIT, taken).await
-        } else if nowhere(copy, &copies, &bad) {
-            ground.history.first(&copy.store, begin, LIMIT, down).await
+        let _ = if expects_promotion(instance, &instances, &is_forbidden) {
+            let has_new_term = |s: &StatusSnapshot| s.term > instance.term;
+            fixture.history.wait_for_snapshot(&instance.store, start, MEASUREMENT_TIMEOUT, has_new_term).await
+        } else if has_no_eligible_primary(instance, &instances, &is_forbidden) {
+            fixture.history.wait_for_snapshot(&instance.store, start, MEASUREMENT_TIMEOUT, reports_outage).await
         } else {
             return;
         };
     });
     let outcomes = futures::future::join_all(outcomes);
-    tokio::join!(tokio::time::sleep(LOOK), outcomes);
-    let each = primaries
+    tokio::join!(tokio::time::sleep(MIN_OBSERVATION_TIME), outcomes);
+    let evaluated = primaries
         .iter()
-        .map(|(copy, _)| judge(ground, copy, &copies, begin, race, &bad));
-    let mut all: Vec<Failover> = each.collect();
-    for one in &mut all {
-        one.seed = seed;
-        let words = |(n, (_, how)): (&&str, &(&Node, Spoilt))| format!("{n} {how:?}");
-        one.spoilt = spoilt.iter().map(words).collect();
+        .map(|(instance, _)| evaluate_failover(fixture, instance, &instances, start, race, &is_forbidden));
+    let mut failovers: Vec<PromotionSample> = evaluated.collect();
+    for failover in &mut failovers {
+        failover.seed = seed;
+        let describe = |(n, (_, mislabeling)): (&&str, &(&Node, Mislabeling))| format!("{n} {mislabeling:?}");
+        failover.mislabeled = mislabeled.iter().map(describe).collect();
     }
     println!(
-        "round {seed}: {many} nodes mislabeled, race with detection: {race}, primaries killed after {:.1} s",
-        killed.duration_since(begin).as_secs_f64()
+        "round {seed}: {node_count} nodes mislabeled, race with detection: {race}, primaries killed after {:.1} s",
+        killed_at.duration_since(start).as_secs_f64()
     );
-    ground.heal().await?;
-    spoilt_all?;
-    ground.whole().await?;
-    Ok(all)
+    fixture.heal().await?;
+    relabel_result?;
+    fixture.wait_for_healthy().await?;
+    Ok(failovers)
 }
 
 /// Waits up to five seconds for the operator to report a violation for the instance's store.
-async fn told(ground: &Ground, copy: &Copy, begin: Instant) {
-    let short = Duration::from_secs(5);
-    let said = ground
+async fn wait_for_violation_report(fixture: &ResidencyFixture, instance: &RunningInstance, start: Instant) {
+    let timeout = Duration::from_secs(5);
+    let report = fixture
         .history
-        .first(&copy.store, begin, short, |s| s.resident.0 == "False");
+        .wait_for_snapshot(&instance.store, start, timeout, |s| s.resident.0 == "False");
     // A store with no instance on the mislabeled nodes reports nothing.
-    let _ = said.await;
+    let _ = report.await;
 }
 
 /// Returns whether a majority of the store's instances is on permitted nodes. One of them must then
 /// become the primary, possibly the killed one.
-fn expected(copy: &Copy, copies: &[Copy], bad: &dyn Fn(&str) -> bool) -> bool {
-    let ours = copies.iter().filter(|c| c.store == copy.store);
-    let (outside, inside): (Vec<_>, Vec<_>) = ours.partition(|c| bad(&c.node));
-    inside.len() > outside.len()
+fn expects_promotion(instance: &RunningInstance, instances: &[RunningInstance], is_forbidden: &dyn Fn(&str) -> bool) -> bool {
+    let store_instances = instances.iter().filter(|c| c.store == instance.store);
+    let (forbidden, permitted): (Vec<_>, Vec<_>) = store_instances.partition(|c| is_forbidden(&c.node));
+    permitted.len() > forbidden.len()
 }
 
 /// Returns whether all of the store's instances are on forbidden nodes.
-fn nowhere(copy: &Copy, copies: &[Copy], bad: &dyn Fn(&str) -> bool) -> bool {
-    let mut ours = copies.iter().filter(|c| c.store == copy.store);
-    ours.all(|c| bad(&c.node))
+fn has_no_eligible_primary(instance: &RunningInstance, instances: &[RunningInstance], is_forbidden: &dyn Fn(&str) -> bool) -> bool {
+    let mut store_instances = instances.iter().filter(|c| c.store == instance.store);
+    store_instances.all(|c| is_forbidden(&c.node))
 }
 
 /// Returns whether the store reports both an outage and the residency violation.
-fn down(seen: &Seen) -> bool {
-    !seen.available && seen.resident.0 == "False"
+fn reports_outage(snapshot: &StatusSnapshot) -> bool {
+    !snapshot.available && snapshot.resident.0 == "False"
 }
 
-fn judge(
-    ground: &Ground,
-    copy: &Copy,
-    copies: &[Copy],
-    begin: Instant,
+fn evaluate_failover(
+    fixture: &ResidencyFixture,
+    instance: &RunningInstance,
+    instances: &[RunningInstance],
+    start: Instant,
     race: bool,
-    bad: &dyn Fn(&str) -> bool,
-) -> Failover {
-    let seen = ground.history.since(&copy.store, begin);
-    let ours = || copies.iter().filter(|c| c.store == copy.store);
-    let nowhere = nowhere(copy, copies, bad);
-    let said = seen.iter().find(|s| s.resident.0 == "False");
-    let mut one = Failover {
+    is_forbidden: &dyn Fn(&str) -> bool,
+) -> PromotionSample {
+    let snapshots = fixture.history.since(&instance.store, start);
+    let store_instances = || instances.iter().filter(|c| c.store == instance.store);
+    let no_eligible_primary = has_no_eligible_primary(instance, instances, is_forbidden);
+    let first_report = snapshots.iter().find(|s| s.resident.0 == "False");
+    let mut failover = PromotionSample {
         race,
-        nowhere,
-        said: said.map(|s| s.at.duration_since(begin).as_secs_f64()),
-        ..Failover::default()
+        no_eligible_primary,
+        reported_after: first_report.map(|s| s.observed_at.duration_since(start).as_secs_f64()),
+        ..PromotionSample::default()
     };
-    let mut last = copy.term;
-    for state in &seen {
-        if state.term <= last {
+    let mut last_term = instance.term;
+    for state in &snapshots {
+        if state.term <= last_term {
             continue;
         }
-        last = state.term;
-        let before = ours()
+        last_term = state.term;
+        let original_node = store_instances()
             .find(|c| c.name == state.primary)
             .map(|c| c.node.clone());
-        let node = before
-            .or_else(|| ground.history.node(&state.primary))
+        let node = original_node
+            .or_else(|| fixture.history.last_node(&state.primary))
             .unwrap_or_default();
-        let words = format!("{} on {node}, term {}", state.primary, state.term);
-        if bad(&node) {
-            one.outside.push(words.clone());
+        let promotion = format!("{} on {node}, term {}", state.primary, state.term);
+        if is_forbidden(&node) {
+            failover.forbidden_promotions.push(promotion.clone());
         }
-        one.promoted.push(words);
+        failover.promoted.push(promotion);
     }
-    if !one.outside.is_empty() && !race {
-        one.violations.push(format!(
+    if !failover.forbidden_promotions.is_empty() && !race {
+        failover.violations.push(format!(
             "promoted in a forbidden region: {}",
-            one.outside.join(", ")
+            failover.forbidden_promotions.join(", ")
         ));
     }
-    if one.promoted.is_empty() && expected(copy, copies, bad) {
-        one.violations
-            .push(format!("no standby was promoted within {LIMIT:?}"));
+    if failover.promoted.is_empty() && expects_promotion(instance, instances, is_forbidden) {
+        failover.violations
+            .push(format!("no standby was promoted within {MEASUREMENT_TIMEOUT:?}"));
     }
-    if nowhere && !seen.last().is_some_and(down) {
-        one.violations.push(format!(
+    if no_eligible_primary && !snapshots.last().is_some_and(reports_outage) {
+        failover.violations.push(format!(
             "no instance is in a permitted region, but the store does not report an outage: {:?}",
-            seen.last()
+            snapshots.last()
         ));
     }
-    let concerned = ours().any(|c| bad(&c.node));
-    if concerned && one.said.is_none_or(|s| s > SAID.min(LIMIT.as_secs_f64())) {
-        one.violations.push(format!(
+    let is_affected = store_instances().any(|c| is_forbidden(&c.node));
+    if is_affected && failover.reported_after.is_none_or(|s| s > REPORT_DEADLINE_SECS.min(MEASUREMENT_TIMEOUT.as_secs_f64())) {
+        failover.violations.push(format!(
             "the violation was reported late or never (after {:?} s)",
-            one.said
+            failover.reported_after
         ));
     }
-    one
+    failover
 }

@@ -9,160 +9,160 @@ use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::history::History;
-use super::sample::Sample;
-use crate::failover::inject::Victim;
-use crate::harness::{Harness, PATIENCE, Scope, condition, instances};
+use super::history::StatusHistory;
+use super::sample::ViolationSample;
+use crate::failover::inject::TargetPod;
+use crate::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace, condition, instances};
 use crate::topology::NODES;
 
 /// The name of both the policy and the namespace.
 pub const NAME: &str = "bench-residency";
 pub const STORES: [&str; 3] = ["alpha", "beta", "gamma"];
 /// The regions that the policy permits.
-pub const PERMITTED: [&str; 2] = ["us-west", "us-east"];
+pub const PERMITTED_REGIONS: [&str; 2] = ["us-west", "us-east"];
 /// The node label by which the sample Regions select their nodes.
-pub const REGION: &str = "topology.kubernetes.io/region";
+pub const REGION_LABEL: &str = "topology.kubernetes.io/region";
 /// The longest that a measured event may take before the run counts as failed.
-pub const LIMIT: Duration = Duration::from_secs(60);
+pub const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A scheduled instance of one of the stores.
 #[derive(Clone, Debug)]
-pub struct Copy {
+pub struct RunningInstance {
     pub store: String,
     pub name: String,
     pub node: String,
-    pub primary: bool,
+    pub is_primary: bool,
     /// The store's election term when the instance was listed.
     pub term: i64,
 }
 
 /// The namespace, stores and status history of the residency benchmark.
-pub struct Ground {
+pub struct ResidencyFixture {
     pub harness: Harness,
-    pub scope: Scope,
-    pub history: History,
+    pub scope: TestNamespace,
+    pub history: StatusHistory,
 }
 
-impl Ground {
+impl ResidencyFixture {
     /// Creates the policy, namespace and stores if necessary, and waits until the stores are
     /// healthy.
-    pub async fn make(harness: Harness) -> Result<Self> {
-        permit(&harness, &PERMITTED).await?;
-        relabel_all(&harness).await?;
-        may_be_stopped(&harness, 100).await?;
-        let scope = harness.keep_namespace(NAME).await?;
-        let labelled = json!({
+    pub async fn set_up(harness: Harness) -> Result<Self> {
+        apply_policy(&harness, &PERMITTED_REGIONS).await?;
+        restore_region_labels(&harness).await?;
+        set_max_stopped_percent(&harness, 100).await?;
+        let scope = harness.ensure_namespace(NAME).await?;
+        let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace",
             "metadata": { "name": NAME, "labels": {
                 "pod-security.kubernetes.io/enforce": "restricted", "domicile.dev/residency": NAME,
             } },
         });
-        scope.apply(&labelled).await?;
+        scope.apply(&namespace).await?;
         for store in STORES {
-            scope.apply(&manifest(&scope, store)).await?;
+            scope.apply(&store_manifest(&scope, store)).await?;
         }
-        let history = History::begin(&scope);
-        let ground = Self {
+        let history = StatusHistory::start(&scope);
+        let fixture = Self {
             harness,
             scope,
             history,
         };
-        ground.whole().await?;
-        Ok(ground)
+        fixture.wait_for_healthy().await?;
+        Ok(fixture)
     }
 
     /// Waits until every store has three instances and is `Ready`, `Resident` and `Available`.
-    pub async fn whole(&self) -> Result<()> {
-        let each = STORES.map(|store| async move {
-            let well = |s: &kube::api::DynamicObject| {
-                let current =
+    pub async fn wait_for_healthy(&self) -> Result<()> {
+        let waits = STORES.map(|store| async move {
+            let is_healthy = |s: &kube::api::DynamicObject| {
+                let is_current =
                     s.data["status"]["observedGeneration"].as_i64() == s.metadata.generation;
-                let good = ["Ready", "Resident", "Available"]
+                let conditions_true = ["Ready", "Resident", "Available"]
                     .iter()
                     .all(|kind| condition(s, kind).is_some_and(|c| c.0 == "True"));
-                current && good && instances(s).is_ok_and(|all| all.len() == 3)
+                is_current && conditions_true && instances(s).is_ok_and(|entries| entries.len() == 3)
             };
-            self.scope.wait(store, PATIENCE * 3, well).await
+            self.scope.wait_for_store(store, DEFAULT_TIMEOUT * 3, is_healthy).await
         });
-        futures::future::try_join_all(each).await?;
+        futures::future::try_join_all(waits).await?;
         Ok(())
     }
 
     /// Lists the instances of all stores.
-    pub async fn copies(&self) -> Result<Vec<Copy>> {
-        let mut all = Vec::new();
+    pub async fn list_instances(&self) -> Result<Vec<RunningInstance>> {
+        let mut running = Vec::new();
         for store in STORES {
-            let found = self.scope.stores().get(store).await?;
-            let primary = found.data["status"]["primary"].as_str().unwrap_or_default();
-            let term = found.data["status"]["term"].as_i64().unwrap_or_default();
-            let ours = ListParams::default().labels(&format!("domicile.dev/store={store}"));
-            for pod in self.scope.api::<Pod>().list(&ours).await? {
+            let object = self.scope.stores().get(store).await?;
+            let primary = object.data["status"]["primary"].as_str().unwrap_or_default();
+            let term = object.data["status"]["term"].as_i64().unwrap_or_default();
+            let selector = ListParams::default().labels(&format!("domicile.dev/store={store}"));
+            for pod in self.scope.api::<Pod>().list(&selector).await? {
                 let node = pod.spec.as_ref().and_then(|s| s.node_name.clone());
-                all.push(Copy {
+                running.push(RunningInstance {
                     store: store.to_owned(),
                     name: pod.name_any(),
                     node: node
                         .with_context(|| format!("pod {} is not scheduled", pod.name_any()))?,
-                    primary: pod.name_any() == primary,
+                    is_primary: pod.name_any() == primary,
                     term,
                 });
             }
         }
-        Ok(all)
+        Ok(running)
     }
 
     /// Patches a node's labels. A null value removes the label.
-    pub async fn label(&self, node: &str, labels: &Value) -> Result<()> {
-        label(&self.harness, node, labels).await
+    pub async fn label_node(&self, node: &str, labels: &Value) -> Result<()> {
+        patch_node_labels(&self.harness, node, labels).await
     }
 
     /// Measures the time from `start` until the `Resident` condition of `owner` reports the victim
     /// pod, and until `process_name` no longer runs in that pod. Fails if either does not happen.
-    pub async fn outside(
+    pub async fn measure_violation(
         &self,
         owner: &str,
-        victim: &Victim,
-        program: &str,
-        begin: Instant,
-    ) -> Result<Sample> {
-        let said = format!("{} is on node {}", victim.pod, victim.node);
-        let found = self.history.first(owner, begin, LIMIT, |s| {
-            s.resident.0 == "False" && s.resident.2.contains(&said)
+        victim: &TargetPod,
+        process_name: &str,
+        start: Instant,
+    ) -> Result<ViolationSample> {
+        let expected_message = format!("{} is on node {}", victim.pod, victim.node);
+        let detected = self.history.wait_for_snapshot(owner, start, MEASUREMENT_TIMEOUT, |s| {
+            s.resident.0 == "False" && s.resident.2.contains(&expected_message)
         });
-        let (found, stopped) = tokio::join!(found, stopped(victim, program));
-        let seconds = |at: Instant| at.duration_since(begin).as_secs_f64();
-        let fenced = stopped.map(seconds)?;
+        let (detected, stopped_at) = tokio::join!(detected, wait_for_exit(victim, process_name));
+        let seconds = |at: Instant| at.duration_since(start).as_secs_f64();
+        let fenced = stopped_at.map(seconds)?;
         // The pod can be gone before the operator reports it.
-        let found = found.map(seconds).with_context(|| {
+        let detected = detected.map(seconds).with_context(|| {
             format!(
-                "{said}: stopped after {fenced:.2} s, but never reported in the Resident condition"
+                "{expected_message}: stopped after {fenced:.2} s, but never reported in the Resident condition"
             )
         })?;
-        Ok(Sample::judged(found, fenced, said))
+        Ok(ViolationSample::evaluate(detected, fenced, expected_message))
     }
 
     /// Restores the policy and the node labels.
     pub async fn heal(&self) -> Result<()> {
-        permit(&self.harness, &PERMITTED).await?;
-        relabel_all(&self.harness).await
+        apply_policy(&self.harness, &PERMITTED_REGIONS).await?;
+        restore_region_labels(&self.harness).await
     }
 
     /// Reverts the changes that [`Self::set_up`] made to the operator and the nodes, and deletes
     /// the stores.
-    pub async fn leave(&self) -> Result<()> {
+    pub async fn tear_down(&self) -> Result<()> {
         self.heal().await?;
-        may_be_stopped(&self.harness, 10).await?;
+        set_max_stopped_percent(&self.harness, 10).await?;
         self.scope.remove().await
     }
 }
 
 /// Waits until `process_name` no longer runs in the pod, and returns that time.
-async fn stopped(victim: &Victim, program: &str) -> Result<Instant> {
-    let begin = Instant::now();
-    while victim.runs(program)? {
+async fn wait_for_exit(victim: &TargetPod, process_name: &str) -> Result<Instant> {
+    let start = Instant::now();
+    while victim.has_process(process_name)? {
         ensure!(
-            begin.elapsed() < LIMIT,
-            "{} is still running after {LIMIT:?}",
+            start.elapsed() < MEASUREMENT_TIMEOUT,
+            "{} is still running after {MEASUREMENT_TIMEOUT:?}",
             victim.pod
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -172,14 +172,14 @@ async fn stopped(victim: &Victim, program: &str) -> Result<Instant> {
 
 /// Returns the manifest of a store with two instances in us-west and one in us-east.
 #[must_use]
-pub fn manifest(scope: &Scope, store: &str) -> Value {
-    scope.manifest(store, &[("us-west", 2), ("us-east", 1)], |s| {
+pub fn store_manifest(scope: &TestNamespace, store: &str) -> Value {
+    scope.store_manifest(store, &[("us-west", 2), ("us-east", 1)], |s| {
         s["spec"]["residencyPolicyRef"]["name"] = json!(NAME);
     })
 }
 
 /// Applies the policy so that it permits these regions.
-pub async fn permit(harness: &Harness, regions: &[&str]) -> Result<()> {
+pub async fn apply_policy(harness: &Harness, regions: &[&str]) -> Result<()> {
     let policy = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy",
         "metadata": { "name": NAME },
@@ -190,34 +190,34 @@ pub async fn permit(harness: &Harness, regions: &[&str]) -> Result<()> {
             { "data": "Worker", "regions": regions },
         ] },
     });
-    harness.bed.apply(&policy.to_string()).await.map(drop)
+    harness.testbed.apply(&policy.to_string()).await.map(drop)
 }
 
 /// Sets the percentage of stores that the operator may stop within 15 minutes. The benchmark needs
 /// it to stop all of them repeatedly.
-async fn may_be_stopped(harness: &Harness, percent: u8) -> Result<()> {
+async fn set_max_stopped_percent(harness: &Harness, percent: u8) -> Result<()> {
     let operator = "deployment/domicile-operator";
-    let bound = format!("DOMICILE_RESIDENCY_MOST_STOPPED={percent}");
-    for call in [
-        ["set", "env", operator, &bound],
+    let setting = format!("DOMICILE_RESIDENCY_MOST_STOPPED={percent}");
+    for args in [
+        ["set", "env", operator, &setting],
         ["rollout", "status", operator, "--timeout=3m"],
     ] {
-        let call = [&call[..], &["-n", "domicile-system"]].concat();
-        harness.bed.kubectl(&call).await?;
+        let args = [&args[..], &["-n", "domicile-system"]].concat();
+        harness.testbed.kubectl(&args).await?;
     }
     Ok(())
 }
 
-async fn label(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
+async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
     let nodes: Api<Node> = Api::all(harness.client());
     let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
     nodes.patch(node, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-async fn relabel_all(harness: &Harness) -> Result<()> {
+async fn restore_region_labels(harness: &Harness) -> Result<()> {
     for node in NODES {
-        label(harness, node.name, &json!({ REGION: node.region.label })).await?;
+        patch_node_labels(harness, node.name, &json!({ REGION_LABEL: node.region.label })).await?;
     }
     Ok(())
 }

@@ -15,13 +15,13 @@ use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::harness::{Scope, condition};
+use crate::harness::{TestNamespace, condition};
 use crate::rights::workflow::workflows;
 
 /// The status of a store or workflow at one time.
 #[derive(Clone, Debug)]
-pub struct Seen {
-    pub at: Instant,
+pub struct StatusSnapshot {
+    pub observed_at: Instant,
     /// The name of the store or workflow.
     pub store: String,
     pub primary: String,
@@ -32,44 +32,44 @@ pub struct Seen {
     /// Whether the `Available` condition is true.
     pub available: bool,
     /// Whether the operator permits each instance to be the primary, by instance name.
-    pub may: BTreeMap<String, bool>,
+    pub may_be_primary: BTreeMap<String, bool>,
 }
 
-impl Seen {
-    fn of(store: &DynamicObject) -> Self {
+impl StatusSnapshot {
+    fn from_object(store: &DynamicObject) -> Self {
         let status = &store.data["status"];
         let entries = status["instances"].as_array().into_iter().flatten();
-        let may = entries.filter_map(|e| {
+        let may_be_primary = entries.filter_map(|e| {
             let name = e["name"].as_str()?.to_owned();
             Some((name, e["mayBePrimary"].as_bool()?))
         });
         Self {
-            at: Instant::now(),
+            observed_at: Instant::now(),
             store: store.name_any(),
             primary: status["primary"].as_str().unwrap_or_default().to_owned(),
             term: status["term"].as_i64().unwrap_or_default(),
             resident: condition(store, "Resident").unwrap_or_default(),
             available: condition(store, "Available").is_some_and(|c| c.0 == "True"),
-            may: may.collect(),
+            may_be_primary: may_be_primary.collect(),
         }
     }
 }
 
 #[derive(Clone, Debug, Default)]
-struct Log {
-    stores: Vec<Seen>,
+struct Observations {
+    snapshots: Vec<StatusSnapshot>,
     /// Pod name and node, in the order observed.
     nodes: Vec<(String, String)>,
 }
 
 /// All observations since [`Self::start`]. Dropping it stops the watches.
 #[derive(Debug)]
-pub struct History {
-    log: watch::Receiver<Log>,
+pub struct StatusHistory {
+    log: watch::Receiver<Observations>,
     tasks: Vec<JoinHandle<()>>,
 }
 
-impl Drop for History {
+impl Drop for StatusHistory {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -77,20 +77,20 @@ impl Drop for History {
     }
 }
 
-impl History {
+impl StatusHistory {
     /// Starts watching a namespace.
     #[must_use]
-    pub fn begin(scope: &Scope) -> Self {
-        let (log, receiver) = watch::channel(Log::default());
+    pub fn start(scope: &TestNamespace) -> Self {
+        let (log, receiver) = watch::channel(Observations::default());
         let pods: Api<Pod> = scope.api();
-        let told = [scope.stores(), workflows(scope)].map(|api| {
-            let seen = log.clone();
+        let status_tasks = [scope.stores(), workflows(scope)].map(|api| {
+            let sender = log.clone();
             tokio::spawn(async move {
                 let events = watcher(api, watcher::Config::default()).default_backoff();
                 let mut events = std::pin::pin!(events.applied_objects());
                 loop {
                     match events.try_next().await {
-                        Ok(Some(object)) => seen.send_modify(|l| l.stores.push(Seen::of(&object))),
+                        Ok(Some(object)) => sender.send_modify(|l| l.snapshots.push(StatusSnapshot::from_object(&object))),
                         Ok(None) => return,
                         Err(_) => {}
                     }
@@ -114,50 +114,50 @@ impl History {
         });
         Self {
             log: receiver,
-            tasks: told.into_iter().chain([pods]).collect(),
+            tasks: status_tasks.into_iter().chain([pods]).collect(),
         }
     }
 
     /// Returns the snapshots of a store from `since` onward.
     #[must_use]
-    pub fn since(&self, store: &str, since: Instant) -> Vec<Seen> {
+    pub fn since(&self, store: &str, since: Instant) -> Vec<StatusSnapshot> {
         let log = self.log.borrow();
-        let all = log.stores.iter();
-        all.filter(|s| s.store == store && s.at >= since)
+        let snapshots = log.snapshots.iter();
+        snapshots.filter(|s| s.store == store && s.observed_at >= since)
             .cloned()
             .collect()
     }
 
     /// Returns the node on which an instance was last observed.
     #[must_use]
-    pub fn node(&self, instance: &str) -> Option<String> {
+    pub fn last_node(&self, instance: &str) -> Option<String> {
         let log = self.log.borrow();
-        let found = log.nodes.iter().rev().find(|(i, _)| i == instance);
-        found.map(|(_, node)| node.clone())
+        let entry = log.nodes.iter().rev().find(|(i, _)| i == instance);
+        entry.map(|(_, node)| node.clone())
     }
 
     /// Waits for the first snapshot from `since` onward that satisfies `predicate`, and returns the
     /// time at which it was observed.
-    pub async fn first(
+    pub async fn wait_for_snapshot(
         &self,
         store: &str,
         since: Instant,
-        patience: Duration,
-        wanted: impl Fn(&Seen) -> bool,
+        timeout: Duration,
+        predicate: impl Fn(&StatusSnapshot) -> bool,
     ) -> Result<Instant> {
         let mut log = self.log.clone();
-        let deadline = tokio::time::Instant::now() + patience;
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
-            let found = self.since(store, since).into_iter().find(|s| wanted(s));
-            if let Some(seen) = found {
-                return Ok(seen.at);
+            let found = self.since(store, since).into_iter().find(|s| predicate(s));
+            if let Some(snapshot) = found {
+                return Ok(snapshot.observed_at);
             }
             match tokio::time::timeout_at(deadline, log.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => bail!("the watches have ended"),
                 Err(_) => {
                     let last = self.since(store, since).pop();
-                    bail!("{store} did not reach the expected state within {patience:?}: {last:?}")
+                    bail!("{store} did not reach the expected state within {timeout:?}: {last:?}")
                 }
             }
         }

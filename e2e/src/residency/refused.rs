@@ -13,46 +13,46 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client, Config};
 use serde_json::{Value, json};
 
-use super::case::Case;
-use super::ground::{Ground, NAME, REGION};
-use super::sample::Sample;
+use super::case::ResidencyCase;
+use super::ground::{ResidencyFixture, NAME, REGION_LABEL};
+use super::sample::ViolationSample;
 use crate::control;
 
 /// The name of a node that does not exist.
-const NEW: &str = "new1";
+const UNREGISTERED_NODE: &str = "new1";
 
 /// Sends the request for `case` and measures its rejection. Fails if it is rejected for an
 /// unexpected reason.
-pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
-    let client = ground.harness.client();
-    let pods: Api<Pod> = ground.scope.api();
-    let name = format!("stray-{number}");
-    let begin;
-    let (answer, words) = match case {
-        Case::KubeletRegisters => {
-            let nodes: Api<Node> = Api::all(kubelet(ground, None).await?);
-            let node = json!({ "metadata": { "name": NEW, "labels": { REGION: "us-west-2" } } });
+pub async fn run(fixture: &ResidencyFixture, case: ResidencyCase, run_index: usize) -> Result<ViolationSample> {
+    let client = fixture.harness.client();
+    let pods: Api<Pod> = fixture.scope.api();
+    let name = format!("stray-{run_index}");
+    let start;
+    let (response, expected_message) = match case {
+        ResidencyCase::KubeletRegisters => {
+            let nodes: Api<Node> = Api::all(kubelet_client(fixture, None).await?);
+            let node = json!({ "metadata": { "name": UNREGISTERED_NODE, "labels": { REGION_LABEL: "us-west-2" } } });
             let node: Node = serde_json::from_value(node)?;
-            begin = Instant::now();
-            let answer = nodes.create(&PostParams::default(), &node).await.map(drop);
-            (answer, "a node may not set its own location")
+            start = Instant::now();
+            let response = nodes.create(&PostParams::default(), &node).await.map(drop);
+            (response, "a node may not set its own location")
         }
-        Case::KubeletClaims => {
-            let nodes: Api<Node> = Api::all(kubelet(ground, Some("c1")).await?);
-            let patch = Patch::Merge(json!({ "metadata": { "labels": { REGION: "us-west-2" } } }));
-            begin = Instant::now();
-            let answer = nodes.patch("c1", &PatchParams::default(), &patch).await;
-            (answer.map(drop), "a node may not set its own location")
+        ResidencyCase::KubeletRelabels => {
+            let nodes: Api<Node> = Api::all(kubelet_client(fixture, Some("c1")).await?);
+            let patch = Patch::Merge(json!({ "metadata": { "labels": { REGION_LABEL: "us-west-2" } } }));
+            start = Instant::now();
+            let response = nodes.patch("c1", &PatchParams::default(), &patch).await;
+            (response.map(drop), "a node may not set its own location")
         }
-        Case::BoundByHand => {
+        ResidencyCase::ManualBinding => {
             let pod: Pod =
-                serde_json::from_value(stray(&name, &json!({ "schedulerName": "nobody" })))?;
+                serde_json::from_value(stray_pod(&name, &json!({ "schedulerName": "nobody" })))?;
             pods.create(&PostParams::default(), &pod).await?;
             let binding = json!({
                 "apiVersion": "v1", "kind": "Binding", "metadata": { "name": name },
                 "target": { "apiVersion": "v1", "kind": "Node", "name": "c1" },
             });
-            begin = Instant::now();
+            start = Instant::now();
             let bound: kube::Result<Value> = pods
                 .create_subresource("binding", &name, &PostParams::default(), &binding)
                 .await;
@@ -61,12 +61,12 @@ pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
                 "node c1 is in region eu-central-1, where ResidencyPolicy",
             )
         }
-        Case::CreatedOnNode => {
-            let pod: Pod = serde_json::from_value(stray(&name, &json!({ "nodeName": "c1" })))?;
-            begin = Instant::now();
-            let answer = pods.create(&PostParams::default(), &pod).await.map(drop);
+        ResidencyCase::CreatedOnNode => {
+            let pod: Pod = serde_json::from_value(stray_pod(&name, &json!({ "nodeName": "c1" })))?;
+            start = Instant::now();
+            let response = pods.create(&PostParams::default(), &pod).await.map(drop);
             (
-                answer,
+                response,
                 "node c1 is in region eu-central-1, where ResidencyPolicy",
             )
         }
@@ -76,28 +76,28 @@ pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
                 client.clone(),
                 &ApiResource::from_gvk_with_plural(&kind, "residencypolicies"),
             );
-            begin = Instant::now();
-            let answer = policies
+            start = Instant::now();
+            let response = policies
                 .delete(NAME, &DeleteParams::default())
                 .await
                 .map(drop);
-            (answer, "is in use")
+            (response, "is in use")
         }
     };
-    let took = begin.elapsed().as_secs_f64();
-    let at_once = DeleteParams {
+    let elapsed = start.elapsed().as_secs_f64();
+    let immediate = DeleteParams {
         grace_period_seconds: Some(0),
         ..DeleteParams::default()
     };
-    let _ = pods.delete(&name, &at_once).await;
-    let mut sample = Sample {
-        found: took,
-        fenced: took,
-        ..Sample::default()
+    let _ = pods.delete(&name, &immediate).await;
+    let mut sample = ViolationSample {
+        detected: elapsed,
+        fenced: elapsed,
+        ..ViolationSample::default()
     };
-    match answer {
-        Err(kube::Error::Api(refusal)) if refusal.message.contains(words) => {
-            sample.what = refusal.message.chars().take(200).collect();
+    match response {
+        Err(kube::Error::Api(status)) if status.message.contains(expected_message) => {
+            sample.description = status.message.chars().take(200).collect();
         }
         Err(other) => {
             return Err(other).context("the request was rejected for an unexpected reason");
@@ -106,11 +106,11 @@ pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
             sample
                 .violations
                 .push(format!("{}: the request was admitted", case.name()));
-            if case == Case::KubeletRegisters {
+            if case == ResidencyCase::KubeletRegisters {
                 let nodes: Api<Node> = Api::all(client);
-                let _ = nodes.delete(NEW, &DeleteParams::default()).await;
+                let _ = nodes.delete(UNREGISTERED_NODE, &DeleteParams::default()).await;
             }
-            ground.heal().await?;
+            fixture.heal().await?;
         }
     }
     Ok(sample)
@@ -118,21 +118,21 @@ pub async fn run(ground: &Ground, case: Case, number: usize) -> Result<Sample> {
 
 /// Returns a client with the kubelet credentials of `node`. With `None`, the client impersonates
 /// the kubelet of an unregistered node.
-async fn kubelet(ground: &Ground, node: Option<&str>) -> Result<Client> {
+async fn kubelet_client(fixture: &ResidencyFixture, node: Option<&str>) -> Result<Client> {
     if let Some(node) = node {
-        let pki = control::pki(ground.harness.bed.layout());
+        let pki = control::pki(fixture.harness.testbed.layout());
         return control::client(&pki.kubeconfig(&format!("node-{node}"))).await;
     }
-    let file = kube::config::Kubeconfig::read_from(ground.harness.bed.kubeconfig())?;
+    let file = kube::config::Kubeconfig::read_from(fixture.harness.testbed.kubeconfig())?;
     let options = kube::config::KubeConfigOptions::default();
     let mut config = Config::from_custom_kubeconfig(file, &options).await?;
-    config.auth_info.impersonate = Some(format!("system:node:{NEW}"));
+    config.auth_info.impersonate = Some(format!("system:node:{UNREGISTERED_NODE}"));
     let groups = ["system:nodes", "system:authenticated"];
     config.auth_info.impersonate_groups = Some(groups.map(str::to_owned).to_vec());
     Client::try_from(config).context("failed to create a client that impersonates a kubelet")
 }
 
-fn stray(name: &str, more: &Value) -> Value {
+fn stray_pod(name: &str, spec_overrides: &Value) -> Value {
     let mut pod = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "namespace": NAME },
         "spec": {
@@ -144,6 +144,6 @@ fn stray(name: &str, more: &Value) -> Value {
             }],
         },
     });
-    json_patch::merge(&mut pod["spec"], more);
+    json_patch::merge(&mut pod["spec"], spec_overrides);
     pod
 }

@@ -9,25 +9,25 @@ use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::ground::{Ground, LIMIT, NAME};
-use super::sample::Sample;
-use crate::failover::inject::Victim;
+use super::ground::{ResidencyFixture, MEASUREMENT_TIMEOUT, NAME};
+use super::sample::ViolationSample;
+use crate::failover::inject::TargetPod;
 use crate::harness::wait_for;
 use crate::provisioner::CLASS;
 
 /// Creates the volume and scales the store up so that its new PVC binds to it, then reverts both.
 /// Fails if the violation is not reported or the store does not recover.
-pub async fn run(ground: &Ground, store: &str) -> Result<Sample> {
-    ground.whole().await?;
-    let scope = &ground.scope;
-    let claims: Api<PersistentVolumeClaim> = scope.api();
-    let taken = scope.owned::<PersistentVolumeClaim>(store).await?;
-    let free = (1..)
+pub async fn run(fixture: &ResidencyFixture, store: &str) -> Result<ViolationSample> {
+    fixture.wait_for_healthy().await?;
+    let scope = &fixture.scope;
+    let pvcs: Api<PersistentVolumeClaim> = scope.api();
+    let used_names = scope.owned_names::<PersistentVolumeClaim>(store).await?;
+    let unused_name = (1..)
         .map(|n| format!("{store}-{n}"))
-        .find(|n| !taken.contains(n));
-    let name = free.context("no number is free")?;
+        .find(|n| !used_names.contains(n));
+    let name = unused_name.context("no number is free")?;
     let volume = format!("abroad-{name}");
-    let abroad = json!({
+    let forbidden_volume = json!({
         "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": volume },
         "spec": {
             "capacity": { "storage": "1Gi" }, "accessModes": ["ReadWriteOnce"], "storageClassName": CLASS,
@@ -39,40 +39,40 @@ pub async fn run(ground: &Ground, store: &str) -> Result<Sample> {
             ] }] } },
         },
     });
-    scope.apply(&abroad).await?;
-    let asked = |west: i32| {
+    scope.apply(&forbidden_volume).await?;
+    let placement_patch = |west: i32| {
         json!({ "spec": { "placement": [
             { "region": "us-west", "instances": west }, { "region": "us-east", "instances": 1 },
         ] } })
     };
     let outcome = async {
-        scope.patch(store, asked(3)).await?;
-        let bound = wait_for(claims, &name, |c| {
+        scope.patch(store, placement_patch(3)).await?;
+        let bound = wait_for(pvcs, &name, |c| {
             c.spec
                 .as_ref()
                 .is_some_and(|s| s.volume_name.as_deref() == Some(&volume))
         });
-        tokio::time::timeout(LIMIT, bound)
+        tokio::time::timeout(MEASUREMENT_TIMEOUT, bound)
             .await
             .context("timed out waiting for the PVC to be bound")??;
-        let begin = Instant::now();
-        let said = format!("PVC {name} is retained on node c1");
-        let found = ground
+        let start = Instant::now();
+        let expected_message = format!("PVC {name} is retained on node c1");
+        let detected = fixture
             .history
-            .first(store, begin - Duration::from_secs(1), LIMIT, |s| {
-                s.resident.0 == "False" && s.resident.2.contains(&said)
+            .wait_for_snapshot(store, start - Duration::from_secs(1), MEASUREMENT_TIMEOUT, |s| {
+                s.resident.0 == "False" && s.resident.2.contains(&expected_message)
             });
-        let found = found.await?.saturating_duration_since(begin).as_secs_f64();
-        let mut sample = Sample {
-            found,
-            fenced: found,
-            what: said,
+        let detected = detected.await?.saturating_duration_since(start).as_secs_f64();
+        let mut sample = ViolationSample {
+            detected,
+            fenced: detected,
+            description: expected_message,
             violations: vec![],
         };
         // PostgreSQL must never start on the volume.
         if let Some(pod) = scope.api::<Pod>().get_opt(&name).await?
             && pod.spec.as_ref().is_some_and(|s| s.node_name.is_some())
-            && Victim::find(scope, &name).await?.runs("postgres")?
+            && TargetPod::find(scope, &name).await?.has_process("postgres")?
         {
             sample.violations.push(format!(
                 "{} is running on the forbidden volume",
@@ -82,10 +82,10 @@ pub async fn run(ground: &Ground, store: &str) -> Result<Sample> {
         anyhow::Ok(sample)
     };
     let outcome = outcome.await;
-    scope.patch(store, asked(2)).await?;
-    let whole = ground.whole().await;
-    let volumes: Api<PersistentVolume> = Api::all(ground.harness.client());
+    scope.patch(store, placement_patch(2)).await?;
+    let recovered = fixture.wait_for_healthy().await;
+    let volumes: Api<PersistentVolume> = Api::all(fixture.harness.client());
     let _ = volumes.delete(&volume, &DeleteParams::default()).await;
-    whole?;
+    recovered?;
     outcome
 }

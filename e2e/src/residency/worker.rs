@@ -12,21 +12,21 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use serde_json::json;
 
-use super::ground::{Ground, NAME, REGION};
-use super::sample::Sample;
-use crate::failover::inject::Victim;
-use crate::harness::{PATIENCE, condition, wait_for};
+use super::ground::{ResidencyFixture, NAME, REGION_LABEL};
+use super::sample::ViolationSample;
+use crate::failover::inject::TargetPod;
+use crate::harness::{DEFAULT_TIMEOUT, condition, wait_for};
 use crate::rights::workflow::workflows;
 
 pub const WORKFLOW: &str = "requests";
 /// The store that holds the workflow's ledger.
 const STORE: &str = "alpha";
 /// The name of a gateway or worker in the host's process list.
-const PROGRAM: &str = "domicile";
+const PROCESS_NAME: &str = "domicile";
 
 /// Creates the workflow and waits until it is ready.
-pub async fn begin(ground: &Ground) -> Result<()> {
-    ground
+pub async fn create_workflow(fixture: &ResidencyFixture) -> Result<()> {
+    fixture
         .scope
         .apply(&json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow",
@@ -45,30 +45,30 @@ pub async fn begin(ground: &Ground) -> Result<()> {
             },
         }))
         .await?;
-    whole(ground).await
+    wait_for_workflow_ready(fixture).await
 }
 
 /// Deletes the workflow and waits until it is gone.
-pub async fn end(ground: &Ground) -> Result<()> {
-    let all = workflows(&ground.scope);
-    match all.delete(WORKFLOW, &DeleteParams::default()).await {
+pub async fn delete_workflow(fixture: &ResidencyFixture) -> Result<()> {
+    let api = workflows(&fixture.scope);
+    match api.delete(WORKFLOW, &DeleteParams::default()).await {
         Err(kube::Error::Api(e)) if e.is_not_found() => return Ok(()),
         other => other.map(drop)?,
     }
-    let gone = kube::runtime::wait::await_condition(
-        all,
+    let deleted = kube::runtime::wait::await_condition(
+        api,
         WORKFLOW,
         |w: Option<&kube::api::DynamicObject>| w.is_none(),
     );
-    tokio::time::timeout(PATIENCE, gone)
+    tokio::time::timeout(DEFAULT_TIMEOUT, deleted)
         .await
         .context("timed out waiting for the workflow to be deleted")??;
     Ok(())
 }
 
-async fn whole(ground: &Ground) -> Result<()> {
-    let well = wait_for(
-        workflows(&ground.scope),
+async fn wait_for_workflow_ready(fixture: &ResidencyFixture) -> Result<()> {
+    let ready = wait_for(
+        workflows(&fixture.scope),
         WORKFLOW,
         |w: &kube::api::DynamicObject| {
             ["Ready", "Resident"]
@@ -76,76 +76,76 @@ async fn whole(ground: &Ground) -> Result<()> {
                 .all(|kind| condition(w, kind).is_some_and(|c| c.0 == "True"))
         },
     );
-    tokio::time::timeout(PATIENCE, well)
+    tokio::time::timeout(DEFAULT_TIMEOUT, ready)
         .await
         .context("timed out waiting for the workflow to become ready")??;
     Ok(())
 }
 
 /// Returns the workflow's pods that are not terminating, each with whether it is a worker.
-async fn pods(ground: &Ground) -> Result<Vec<(Victim, bool)>> {
-    let ours = ListParams::default().labels(&format!("domicile.dev/workflow={WORKFLOW}"));
-    let mut all = Vec::new();
-    for pod in ground.scope.api::<Pod>().list(&ours).await? {
+async fn workflow_pods(fixture: &ResidencyFixture) -> Result<Vec<(TargetPod, bool)>> {
+    let selector = ListParams::default().labels(&format!("domicile.dev/workflow={WORKFLOW}"));
+    let mut pods = Vec::new();
+    for pod in fixture.scope.api::<Pod>().list(&selector).await? {
         if pod.metadata.deletion_timestamp.is_some() {
             continue;
         }
         let component = pod.labels().get("app.kubernetes.io/component");
-        let worker = component.is_some_and(|c| c == "worker");
-        all.push((Victim::find(&ground.scope, &pod.name_any()).await?, worker));
+        let is_worker = component.is_some_and(|c| c == "worker");
+        pods.push((TargetPod::find(&fixture.scope, &pod.name_any()).await?, is_worker));
     }
-    Ok(all)
+    Ok(pods)
 }
 
 /// Relabels a worker's node to a forbidden region. Returns a sample for each of the workflow's pods
 /// on that node. Fails if a violation is never detected or fenced, or the workflow does not
 /// recover.
-pub async fn run(ground: &Ground, number: usize) -> Result<Vec<Sample>> {
-    ground.whole().await?;
-    whole(ground).await?;
-    let all = pods(ground).await?;
-    let workers: Vec<&Victim> = all.iter().filter(|(_, w)| *w).map(|(v, _)| v).collect();
+pub async fn run(fixture: &ResidencyFixture, run_index: usize) -> Result<Vec<ViolationSample>> {
+    fixture.wait_for_healthy().await?;
+    wait_for_workflow_ready(fixture).await?;
+    let pods = workflow_pods(fixture).await?;
+    let workers: Vec<&TargetPod> = pods.iter().filter(|(_, w)| *w).map(|(v, _)| v).collect();
     ensure!(!workers.is_empty(), "no worker is running");
-    let node = workers[number % workers.len()].node.clone();
-    let victims: Vec<&Victim> = all
+    let node = workers[run_index % workers.len()].node.clone();
+    let victims: Vec<&TargetPod> = pods
         .iter()
         .map(|(v, _)| v)
         .filter(|v| v.node == node)
         .collect();
-    let begin = Instant::now();
-    ground
-        .label(&node, &json!({ REGION: "eu-central-1" }))
+    let start = Instant::now();
+    fixture
+        .label_node(&node, &json!({ REGION_LABEL: "eu-central-1" }))
         .await?;
-    let each = victims
+    let measurements = victims
         .iter()
-        .map(|v| ground.outside(WORKFLOW, v, PROGRAM, begin));
-    let measured = futures::future::try_join_all(each).await;
+        .map(|v| fixture.measure_violation(WORKFLOW, v, PROCESS_NAME, start));
+    let measured = futures::future::try_join_all(measurements).await;
     let mut alarms = Vec::new();
-    for seen in ground.history.since(WORKFLOW, begin) {
-        if seen.resident.1 != "Outside" {
+    for snapshot in fixture.history.since(WORKFLOW, start) {
+        if snapshot.resident.1 != "Outside" {
             continue;
         }
         // A rejection message uses the same separator for its own parts.
-        let called = seen
+        let reported = snapshot
             .resident
             .2
             .split("; ")
-            .filter(|words| words.contains(" is on node "));
-        let wrong = called.filter(|words| {
+            .filter(|message| message.contains(" is on node "));
+        let unexpected = reported.filter(|message| {
             !victims
                 .iter()
-                .any(|v| words.starts_with(&format!("pod {}", v.pod)))
+                .any(|v| message.starts_with(&format!("pod {}", v.pod)))
         });
-        alarms.extend(wrong.map(|words| format!("false alarm: {words}")));
+        alarms.extend(unexpected.map(|message| format!("false alarm: {message}")));
     }
     alarms.sort();
     alarms.dedup();
-    ground.heal().await?;
+    fixture.heal().await?;
     let mut measured = measured?;
     if let Some(first) = measured.first_mut() {
         first.violations.extend(alarms);
     }
-    ground.whole().await?;
-    whole(ground).await?;
+    fixture.wait_for_healthy().await?;
+    wait_for_workflow_ready(fixture).await?;
     Ok(measured)
 }

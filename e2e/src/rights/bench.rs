@@ -14,23 +14,23 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use super::desk::Gateway;
+use super::desk::GatewayEndpoint;
 use super::people;
 use super::sessions;
-use super::surge::{self, Load, Surge};
-use super::workflow::{ledger, pin_workers, wait_workflow};
+use super::surge::{self, LoadProfile, SurgeStats};
+use super::workflow::{query_ledger, pin_workers, wait_for_workflow_condition};
 use crate::failover::session::{Connector, Session};
 use crate::failover::store;
-use crate::figures::{Figure, hundredth, merge, publish, table};
-use crate::harness::{Harness, PATIENCE, POLICY, Scope, wait_for};
-use crate::processes::ours;
+use crate::figures::{BenchResult, percentile, merge, publish, format_table};
+use crate::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
+use crate::processes::domicile_processes;
 
 const NAMESPACE: &str = "bench-rights";
 const STORE: &str = "consumers";
 const REGION: &str = "us-west";
 const CLIENT: &str = "app";
 /// A shell command that writes the pgbench script to /tmp/insert.sql.
-const INSERT: &str = "echo \"insert into bench_insert (payload) values (decode(repeat(md5(random()::text), 16), 'hex'));\" \
+const WRITE_PGBENCH_SCRIPT: &str = "echo \"insert into bench_insert (payload) values (decode(repeat(md5(random()::text), 16), 'hex'));\" \
                       >/tmp/insert.sql;";
 
 /// What can be measured by itself.
@@ -48,7 +48,7 @@ pub enum Case {
 
 /// The parameters of the privacy request benchmark.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct RightsBenchOptions {
     /// The cases to run. If empty, all cases run.
     pub cases: Vec<Case>,
     /// The number of measurements of each rate. The latency case follows 200 requests per run.
@@ -60,89 +60,89 @@ pub struct Plan {
     /// The number of concurrent connections that submit requests.
     pub clients: usize,
     /// The request rate per second before the traffic quadruples.
-    pub surge: f64,
+    pub surge_base_rate: f64,
 }
 
-impl Plan {
-    fn all(&self) -> bool {
+impl RightsBenchOptions {
+    fn includes_all(&self) -> bool {
         self.cases.is_empty()
     }
 
-    fn wants(&self, case: Case) -> bool {
-        self.all() || self.cases.contains(&case)
+    fn includes(&self, case: Case) -> bool {
+        self.includes_all() || self.cases.contains(&case)
     }
 }
 
 /// Runs the benchmark, and prints and saves the results. Fails if a request is lost or is closed
 /// without evidence.
-pub async fn bench(plan: Plan) -> Result<()> {
+pub async fn bench(plan: RightsBenchOptions) -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace(NAMESPACE).await?;
+    let scope = harness.fresh_namespace(NAMESPACE).await?;
     let measured = measure(&scope, &plan).await;
     let removed = scope.remove().await;
     let measured = measured?;
-    if plan.all() {
+    if plan.includes_all() {
         publish("rights", &measured)?;
     } else {
         // Print the new results first, because they are merged with those of other runs and
         // possibly other builds.
-        print!("{}", table(&measured));
+        print!("{}", format_table(&measured));
         println!("merged with the results of earlier runs:");
         merge(Path::new("target/figures/rights.json"), &measured)?;
     }
     removed
 }
 
-async fn measure(scope: &Scope, plan: &Plan) -> Result<Vec<Figure>> {
-    let manifest = scope.manifest(STORE, &[("us-west", 2), ("us-east", 1)], |m| {
+async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec<BenchResult>> {
+    let manifest = scope.store_manifest(STORE, &[("us-west", 2), ("us-east", 1)], |m| {
         m["spec"]["durability"] = "Required".into();
         m["spec"]["storage"]["size"] = "8Gi".into();
         m["spec"]["postgres"]["parameters"]["shared_buffers"] = "256MB".into();
     });
     scope.apply(&manifest).await?;
     sessions::start(scope, "us-west-2").await?;
-    scope.wait_ready(STORE).await?;
-    scope.client(CLIENT, "us-west-2", STORE).await?;
+    scope.wait_for_ready(STORE).await?;
+    scope.start_client(CLIENT, "us-west-2", STORE).await?;
     // The first data subjects are for the latency case, and the rest are for the bulk submission.
-    let followed = plan.runs * 200;
-    let last = followed + plan.batch;
-    people::plant(scope, CLIENT, last).await?;
+    let latency_subjects = plan.runs * 200;
+    let subject_count = latency_subjects + plan.batch;
+    people::populate(scope, CLIENT, subject_count).await?;
     let table = "CREATE TABLE IF NOT EXISTS bench_insert (id bigserial PRIMARY KEY, payload bytea, at timestamptz DEFAULT now())";
     scope.client_sql(CLIENT, table).await?;
-    workers(scope, 1).await?;
-    let gateway = Gateway::of(scope, STORE).await?;
+    set_worker_count(scope, 1).await?;
+    let gateway = GatewayEndpoint::for_workflow(scope, STORE).await?;
 
-    let mut figures = Vec::new();
-    if plan.wants(Case::Absent) {
-        figures.extend(absent(scope, &gateway, followed).await?);
+    let mut metrics = Vec::new();
+    if plan.includes(Case::Absent) {
+        metrics.extend(measure_erasure_latency(scope, &gateway, latency_subjects).await?);
     }
-    if plan.wants(Case::Accept) {
-        workers(scope, 0).await?;
-        figures.extend(accept(&gateway, plan).await?);
-        figures.push(pgbench(scope, plan).await?);
-        workers(scope, 1).await?;
+    if plan.includes(Case::Accept) {
+        set_worker_count(scope, 0).await?;
+        metrics.extend(measure_accept_rate(&gateway, plan).await?);
+        metrics.push(measure_pgbench_rate(scope, plan).await?);
+        set_worker_count(scope, 1).await?;
     }
-    empty(scope, Duration::from_secs(600)).await?;
-    if plan.wants(Case::Surge) {
-        checkpointed(scope).await?;
-        figures.extend(surge(scope, &gateway, plan).await?);
+    wait_for_empty_backlog(scope, Duration::from_secs(600)).await?;
+    if plan.includes(Case::Surge) {
+        force_checkpoint(scope).await?;
+        metrics.extend(measure_surge(scope, &gateway, plan).await?);
     }
-    if plan.wants(Case::Drain) {
-        let drained = drain(scope, &gateway, followed, plan.batch).await?;
+    if plan.includes(Case::Drain) {
+        let drained = measure_drain(scope, &gateway, latency_subjects, plan.batch).await?;
         // A gateway's peak memory is meaningful only if it has also served the other cases.
-        let says = |f: &Figure| plan.all() || !f.name.starts_with("memory/");
-        figures.extend(drained.into_iter().filter(says));
+        let is_meaningful = |f: &BenchResult| plan.includes_all() || !f.name.starts_with("memory/");
+        metrics.extend(drained.into_iter().filter(is_meaningful));
     }
-    figures.extend(checked(scope).await?);
-    Ok(figures)
+    metrics.extend(verify_evidence(scope).await?);
+    Ok(metrics)
 }
 
 /// Applies the workflow and waits until it has exactly `count` workers.
 ///
 /// The Redis keys are listed without wildcards, as the manual recommends for large databases,
 /// because a pattern requires a scan of all keys.
-async fn workers(scope: &Scope, count: usize) -> Result<()> {
-    let mut workflow = people::workflow(&scope.namespace, STORE, POLICY, REGION);
+async fn set_worker_count(scope: &TestNamespace, count: usize) -> Result<()> {
+    let mut workflow = people::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
     workflow["spec"]["targets"][1]["redis"]["keys"] =
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
     workflow["spec"]["workers"]["pools"][0]["min"] = json!(count);
@@ -150,17 +150,17 @@ async fn workers(scope: &Scope, count: usize) -> Result<()> {
     workflow["spec"]["workers"]["scaling"] = json!("Recommend");
     scope.apply(&workflow).await?;
     let deployment = format!("{STORE}-rights-worker-{REGION}");
-    let made = wait_for(scope.api::<Deployment>(), &deployment, |_| true);
-    tokio::time::timeout(PATIENCE, made)
+    let created = wait_for(scope.api::<Deployment>(), &deployment, |_| true);
+    tokio::time::timeout(DEFAULT_TIMEOUT, created)
         .await
         .context("the worker Deployment was not created")??;
     pin_workers(scope, STORE, REGION, count).await?;
-    wait_workflow(scope, STORE, "Ready", "True").await?;
-    let ours = ListParams::default().labels(&format!(
+    wait_for_workflow_condition(scope, STORE, "Ready", "True").await?;
+    let selector = ListParams::default().labels(&format!(
         "domicile.dev/workflow={STORE},app.kubernetes.io/component=worker"
     ));
-    let deadline = Instant::now() + PATIENCE;
-    while scope.api::<Pod>().list(&ours).await?.items.len() != count {
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
+    while scope.api::<Pod>().list(&selector).await?.items.len() != count {
         ensure!(
             Instant::now() < deadline,
             "timed out waiting for {count} workers"
@@ -175,15 +175,15 @@ async fn workers(scope: &Scope, count: usize) -> Result<()> {
 ///
 /// In a new store, every 4 MiB of WAL needs a new segment. The primary and both standbys zero-fill
 /// it at the same time, here on one disk, and every commit waits for that.
-async fn checkpointed(scope: &Scope) -> Result<()> {
-    const DONE: &str = "SELECT redo_lsn FROM pg_control_checkpoint()";
+async fn force_checkpoint(scope: &TestNamespace) -> Result<()> {
+    const REDO_LSN_SQL: &str = "SELECT redo_lsn FROM pg_control_checkpoint()";
     let primary = scope.primary(STORE).await?;
     scope.sql(&primary, "postgres", "CHECKPOINT").await?;
-    let done = scope.sql(&primary, "postgres", DONE).await?;
-    let deadline = Instant::now() + PATIENCE;
-    for name in scope.owned::<Pod>(STORE).await? {
+    let redo_lsn = scope.sql(&primary, "postgres", REDO_LSN_SQL).await?;
+    let deadline = Instant::now() + DEFAULT_TIMEOUT;
+    for name in scope.owned_names::<Pod>(STORE).await? {
         // A standby reaches this LSN only after it has replayed the primary's checkpoint.
-        while scope.sql(&name, "postgres", DONE).await? != done {
+        while scope.sql(&name, "postgres", REDO_LSN_SQL).await? != redo_lsn {
             ensure!(
                 Instant::now() < deadline,
                 "timed out waiting for a restartpoint on {name}"
@@ -195,84 +195,84 @@ async fn checkpointed(scope: &Scope) -> Result<()> {
 }
 
 /// Measures latency while traffic quadruples within a minute and the primary's pod is killed.
-async fn surge(scope: &Scope, gateway: &Gateway, plan: &Plan) -> Result<Vec<Figure>> {
-    let mut load = Load::quadrupled(plan.surge);
-    let steady = steady(scope, load).await?;
-    load.normal = load.normal.max(steady);
+async fn measure_surge(scope: &TestNamespace, gateway: &GatewayEndpoint, plan: &RightsBenchOptions) -> Result<Vec<BenchResult>> {
+    let mut load = LoadProfile::quadrupled(plan.surge_base_rate);
+    let pgbench_p99 = measure_pgbench_p99(scope, load).await?;
+    load.latency_floor = load.latency_floor.max(pgbench_p99);
     let outcome =
-        surge::with_failover(scope, STORE, gateway, load, "surge", |n| 2_000_000_000 + n).await?;
-    surge::none_lost(scope, STORE, &outcome.shots).await?;
-    let Surge {
-        course,
-        normal,
-        worst,
-        back,
-        later,
+        surge::run_with_failover(scope, STORE, gateway, load, "surge", |n| 2_000_000_000 + n).await?;
+    surge::verify_none_lost(scope, STORE, &outcome.samples).await?;
+    let SurgeStats {
+        window_p99s,
+        baseline_p99,
+        worst_p99,
+        recovery_secs,
+        throttled_requests,
         ..
-    } = outcome.surge;
+    } = outcome.stats;
     println!(
-        "surge from {:.0} to {:.0}/s with the primary killed: p99 {normal:.4} s before, {worst:.4} s at worst, recovered after {back:?} s; \
-         {later} of {} requests were asked to retry",
+        "surge from {:.0} to {:.0}/s with the primary killed: p99 {baseline_p99:.4} s before, {worst_p99:.4} s at worst, recovered after {recovery_secs:?} s; \
+         {throttled_requests} of {} requests were asked to retry",
         load.rates.0,
         load.rates.1,
-        outcome.shots.len()
+        outcome.samples.len()
     );
-    println!("p99 latency per 5 s window (ms): {}", surge::shown(&course));
-    empty(scope, Duration::from_secs(600)).await?;
-    let mut figures = vec![
-        Figure::new("surge/p99/pgbench", "s", &[steady])?,
-        Figure::new("surge/p99/limit", "s", &[load.limit(normal)])?,
-        Figure::new("surge/p99/before", "s", &[normal])?,
-        Figure::new("surge/p99/worst", "s", &[worst])?,
-        Figure::new("surge/told-to-come-again", "requests", &[later as f64])?,
+    println!("p99 latency per 5 s window (ms): {}", surge::format_millis(&window_p99s));
+    wait_for_empty_backlog(scope, Duration::from_secs(600)).await?;
+    let mut metrics = vec![
+        BenchResult::new("surge/p99/pgbench", "s", &[pgbench_p99])?,
+        BenchResult::new("surge/p99/limit", "s", &[load.latency_limit(baseline_p99)])?,
+        BenchResult::new("surge/p99/before", "s", &[baseline_p99])?,
+        BenchResult::new("surge/p99/worst", "s", &[worst_p99])?,
+        BenchResult::new("surge/told-to-come-again", "requests", &[throttled_requests as f64])?,
     ];
-    match back {
-        Some(back) => figures.push(Figure::new("surge/back", "s", &[back])?),
+    match recovery_secs {
+        Some(recovery_secs) => metrics.push(BenchResult::new("surge/back", "s", &[recovery_secs])?),
         None => println!(
             "latency had NOT recovered when the load ended, so the surge/back row is omitted"
         ),
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Submits requests one at a time to an idle system. Measures the time until each is accepted, and
 /// from then until its row and keys are gone.
-async fn absent(scope: &Scope, gateway: &Gateway, count: usize) -> Result<Vec<Figure>> {
-    let target = store::target(scope, STORE).await?;
+async fn measure_erasure_latency(scope: &TestNamespace, gateway: &GatewayEndpoint, count: usize) -> Result<Vec<BenchResult>> {
+    let target = store::app_target(scope, STORE).await?;
     let connector = Connector::new(target)?;
-    let session = primary(&connector).await?;
-    let mut redis = sessions::Connection::open(scope).await?;
-    let mut desk = gateway.desk();
-    let (mut accepted, mut gone) = (Vec::new(), Vec::new());
-    for person in 1..=count {
-        let begin = Instant::now();
-        let key = format!("followed-{person}");
-        desk.file(&key, &people::deletion(person), Duration::from_secs(30))
+    let session = connect_to_primary(&connector).await?;
+    let mut redis = sessions::RedisConnection::open(scope).await?;
+    let mut client = gateway.client();
+    let (mut accept_latencies, mut erasure_latencies) = (Vec::new(), Vec::new());
+    for subject in 1..=count {
+        let start = Instant::now();
+        let key = format!("followed-{subject}");
+        client.submit(&key, &people::erasure_request(subject), Duration::from_secs(30))
             .await?;
-        let filed = Instant::now();
-        accepted.push((filed - begin).as_secs_f64());
-        let sql = format!("SELECT 1 FROM customer WHERE id = {person}");
-        while !session.rows(&sql).await?.is_empty() || redis.exists(person).await? {
+        let submitted_at = Instant::now();
+        accept_latencies.push((submitted_at - start).as_secs_f64());
+        let sql = format!("SELECT 1 FROM customer WHERE id = {subject}");
+        while !session.query_rows(&sql).await?.is_empty() || redis.has_session(subject).await? {
             ensure!(
-                filed.elapsed() < Duration::from_secs(30),
-                "data subject {person} has not been erased"
+                submitted_at.elapsed() < Duration::from_secs(30),
+                "data subject {subject} has not been erased"
             );
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        gone.push(filed.elapsed().as_secs_f64());
+        erasure_latencies.push(submitted_at.elapsed().as_secs_f64());
     }
     Ok(vec![
-        Figure::new("accept/latency/idle", "s", &accepted)?,
-        Figure::new("accept/latency/idle/p99", "s", &[hundredth(&accepted, 99)?])?,
-        Figure::new("absent/latency", "s", &gone)?,
-        Figure::new("absent/latency/p99", "s", &[hundredth(&gone, 99)?])?,
+        BenchResult::new("accept/latency/idle", "s", &accept_latencies)?,
+        BenchResult::new("accept/latency/idle/p99", "s", &[percentile(&accept_latencies, 99)?])?,
+        BenchResult::new("absent/latency", "s", &erasure_latencies)?,
+        BenchResult::new("absent/latency/p99", "s", &[percentile(&erasure_latencies, 99)?])?,
     ])
 }
 
-async fn primary(connector: &Connector) -> Result<Session> {
+async fn connect_to_primary(connector: &Connector) -> Result<Session> {
     for host in &connector.target().hosts {
-        if let Ok((session, identity)) = connector.open(host, Duration::from_secs(2)).await
-            && identity.writable().is_some()
+        if let Ok((session, identity)) = connector.connect_with_role(host, Duration::from_secs(2)).await
+            && identity.writable_timeline().is_some()
         {
             return Ok(session);
         }
@@ -282,75 +282,75 @@ async fn primary(connector: &Connector) -> Result<Session> {
 
 /// Measures the submission throughput of many closed-loop clients. The requests match no data and
 /// no worker runs, so only the cost of accepting them is measured.
-async fn accept(gateway: &Gateway, plan: &Plan) -> Result<Vec<Figure>> {
+async fn measure_accept_rate(gateway: &GatewayEndpoint, plan: &RightsBenchOptions) -> Result<Vec<BenchResult>> {
     let (mut rates, mut latencies) = (Vec::new(), Vec::new());
     for run in 0..plan.runs {
-        let limit = Duration::from_secs(plan.seconds);
-        let begin = Instant::now();
-        let clients = (0..plan.clients).map(|client| async move {
-            let mut desk = gateway.desk();
-            let mut took = Vec::new();
-            let mut number = 0usize;
-            while begin.elapsed() < limit {
-                let person = 1_000_000_000 + ((run * 1000 + client) << 24) + number;
-                let one = Instant::now();
-                desk.file(
-                    &format!("accept-{person}"),
-                    &people::deletion(person),
+        let duration = Duration::from_secs(plan.seconds);
+        let start = Instant::now();
+        let clients = (0..plan.clients).map(|client_index| async move {
+            let mut client = gateway.client();
+            let mut client_latencies = Vec::new();
+            let mut sequence = 0usize;
+            while start.elapsed() < duration {
+                let subject = 1_000_000_000 + ((run * 1000 + client_index) << 24) + sequence;
+                let request_start = Instant::now();
+                client.submit(
+                    &format!("accept-{subject}"),
+                    &people::erasure_request(subject),
                     Duration::from_secs(30),
                 )
                 .await?;
-                took.push(one.elapsed().as_secs_f64());
-                number += 1;
+                client_latencies.push(request_start.elapsed().as_secs_f64());
+                sequence += 1;
             }
-            anyhow::Ok(took)
+            anyhow::Ok(client_latencies)
         });
-        let all: Vec<f64> = try_join_all(clients).await?.concat();
-        let rate = all.len() as f64 / begin.elapsed().as_secs_f64();
+        let run_latencies: Vec<f64> = try_join_all(clients).await?.concat();
+        let rate = run_latencies.len() as f64 / start.elapsed().as_secs_f64();
         println!(
             "accept run {}: {rate:.0}/s with {} clients",
             run + 1,
             plan.clients
         );
         rates.push(rate);
-        latencies.extend(all);
+        latencies.extend(run_latencies);
     }
     Ok(vec![
-        Figure::new("accept/rate", "1/s", &rates)?,
-        Figure::new("accept/latency", "s", &latencies)?,
-        Figure::new("accept/latency/p99", "s", &[hundredth(&latencies, 99)?])?,
+        BenchResult::new("accept/rate", "1/s", &rates)?,
+        BenchResult::new("accept/latency", "s", &latencies)?,
+        BenchResult::new("accept/latency/p99", "s", &[percentile(&latencies, 99)?])?,
     ])
 }
 
 /// Runs pgbench at the surge's peak rate, with no requests and no fault. Returns the worst p99
 /// latency in seconds, over the same windows as [`surge::analyze`]. Latency that the host causes by
 /// itself must not count as an effect of the surge.
-async fn steady(scope: &Scope, load: Load) -> Result<f64> {
-    let [.., during] = load.phases;
-    let run = format!(
-        "{INSERT} rm -f /tmp/steady.*; pgbench -n -f /tmp/insert.sql -c 32 -j 2 -T {} --rate {} -l --log-prefix /tmp/steady \"$URI\" \
+async fn measure_pgbench_p99(scope: &TestNamespace, load: LoadProfile) -> Result<f64> {
+    let [.., peak_duration] = load.phases;
+    let script = format!(
+        "{WRITE_PGBENCH_SCRIPT} rm -f /tmp/steady.*; pgbench -n -f /tmp/insert.sql -c 32 -j 2 -T {} --rate {} -l --log-prefix /tmp/steady \"$URI\" \
          >/tmp/steady.out; cat /tmp/steady.[0-9]*",
-        during.as_secs(),
+        peak_duration.as_secs(),
         load.rates.1
     );
-    let said = scope.exec(CLIENT, &["sh", "-ec", &run]).await?;
+    let output = scope.exec(CLIENT, &["sh", "-ec", &script]).await?;
     // The log's columns are client, transaction, latency from the scheduled start in microseconds,
     // script, and the completion time in seconds and microseconds.
-    let shot = |line: &str| -> Option<(Duration, f64)> {
-        let mut words = line.split(' ').skip(2);
-        let took: f64 = words.next()?.parse().ok()?;
-        let second: f64 = words.nth(1)?.parse().ok()?;
-        let micros: f64 = words.next()?.parse().ok()?;
-        let due = Duration::try_from_secs_f64(second + (micros - took) / 1e6).ok()?;
-        Some((due, took / 1e6))
+    let parse_line = |line: &str| -> Option<(Duration, f64)> {
+        let mut fields = line.split(' ').skip(2);
+        let latency_micros: f64 = fields.next()?.parse().ok()?;
+        let second: f64 = fields.nth(1)?.parse().ok()?;
+        let micros: f64 = fields.next()?.parse().ok()?;
+        let due = Duration::try_from_secs_f64(second + (micros - latency_micros) / 1e6).ok()?;
+        Some((due, latency_micros / 1e6))
     };
-    let shots: Option<Vec<(Duration, f64)>> = said.lines().map(shot).collect();
-    let shots = shots.with_context(|| format!("failed to parse the pgbench log: {said:.200}"))?;
-    let times = || shots.iter().map(|s| s.0);
+    let samples: Option<Vec<(Duration, f64)>> = output.lines().map(parse_line).collect();
+    let samples = samples.with_context(|| format!("failed to parse the pgbench log: {output:.200}"))?;
+    let times = || samples.iter().map(|s| s.0);
     let (Some(first), Some(last)) = (times().min(), times().max()) else {
         bail!("pgbench ran no transactions");
     };
-    let windows = surge::windows(&shots, first, last);
+    let windows = surge::p99_by_window(&samples, first, last);
     let windows: Vec<f64> = windows.iter().map(|w| w.1).collect();
     ensure!(
         !windows.is_empty(),
@@ -359,26 +359,26 @@ async fn steady(scope: &Scope, load: Load) -> Result<f64> {
     println!(
         "pgbench at {:.0}/s, p99 latency per 5 s window (ms): {}",
         load.rates.1,
-        surge::shown(&windows)
+        surge::format_millis(&windows)
     );
     Ok(windows.iter().copied().fold(0.0, f64::max))
 }
 
 /// Measures pgbench's insert rate on the same store, with the same number of clients and a row of
 /// about a request's size.
-async fn pgbench(scope: &Scope, plan: &Plan) -> Result<Figure> {
+async fn measure_pgbench_rate(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<BenchResult> {
     let mut rates = Vec::new();
     for run in 1..=plan.runs {
         let script = format!(
-            "{INSERT} exec pgbench -n -f /tmp/insert.sql -c {} -j 2 -T {} \"$URI\"",
+            "{WRITE_PGBENCH_SCRIPT} exec pgbench -n -f /tmp/insert.sql -c {} -j 2 -T {} \"$URI\"",
             plan.clients, plan.seconds
         );
-        let said = scope.exec(CLIENT, &["sh", "-ec", &script]).await?;
-        let rate: f64 = said
+        let output = scope.exec(CLIENT, &["sh", "-ec", &script]).await?;
+        let rate: f64 = output
             .lines()
             .find_map(|l| l.strip_prefix("tps = "))
             .and_then(|rest| rest.split(' ').next())
-            .with_context(|| format!("no transaction rate found in the pgbench output: {said}"))?
+            .with_context(|| format!("no transaction rate found in the pgbench output: {output}"))?
             .parse()?;
         println!(
             "pgbench run {run}: {rate:.0}/s with {} clients",
@@ -386,28 +386,28 @@ async fn pgbench(scope: &Scope, plan: &Plan) -> Result<Figure> {
         );
         rates.push(rate);
     }
-    Figure::new("pgbench/rate", "1/s", &rates)
+    BenchResult::new("pgbench/rate", "1/s", &rates)
 }
 
 /// Submits a batch of requests under regimes with different deadlines. Measures the step
 /// throughput, and whether steps complete in deadline order.
-async fn drain(
-    scope: &Scope,
-    gateway: &Gateway,
-    after: usize,
+async fn measure_drain(
+    scope: &TestNamespace,
+    gateway: &GatewayEndpoint,
+    subject_offset: usize,
     count: usize,
-) -> Result<Vec<Figure>> {
+) -> Result<Vec<BenchResult>> {
     const REGIMES: [&str; 3] = ["us-ca-ccpa", "eu-gdpr", "kr-pipa"];
-    workers(scope, 0).await?;
-    let mark = ledger(scope, STORE, "SELECT now()").await?;
-    let people: Vec<usize> = (after + 1..=after + count).collect();
-    let begin = Instant::now();
-    let mut desk = gateway.desk();
-    for part in people.chunks(1000) {
-        let requests: Vec<Value> = part
+    set_worker_count(scope, 0).await?;
+    let batch_start = query_ledger(scope, STORE, "SELECT now()").await?;
+    let subjects: Vec<usize> = (subject_offset + 1..=subject_offset + count).collect();
+    let start = Instant::now();
+    let mut client = gateway.client();
+    for chunk in subjects.chunks(1000) {
+        let requests: Vec<Value> = chunk
             .iter()
             .map(|p| {
-                let mut request = people::deletion(*p);
+                let mut request = people::erasure_request(*p);
                 request["regimes"] = json!([REGIMES[p % REGIMES.len()]]);
                 json!({ "request": request, "idempotencyKey": format!("batch-{p}") })
             })
@@ -415,53 +415,53 @@ async fn drain(
         let body = json!({ "requests": requests });
         let deadline = Instant::now() + Duration::from_secs(60);
         loop {
-            let answer = desk
-                .exchange("POST", "/v1/requests/bulk", None, Some(&body))
+            let response = client
+                .request("POST", "/v1/requests/bulk", None, Some(&body))
                 .await?;
-            if answer.status < 300 {
-                let refused = answer.body["refused"].as_u64();
+            if response.status < 300 {
+                let refused = response.body["refused"].as_u64();
                 ensure!(
                     refused == Some(0),
                     "some requests in the batch were rejected: {}",
-                    answer.body
+                    response.body
                 );
                 break;
             }
             ensure!(
-                [429, 503].contains(&answer.status) && Instant::now() < deadline,
+                [429, 503].contains(&response.status) && Instant::now() < deadline,
                 "the batch was rejected: {} {}",
-                answer.status,
-                answer.body
+                response.status,
+                response.body
             );
-            tokio::time::sleep(Duration::from_secs(answer.retry_after.unwrap_or(1))).await;
+            tokio::time::sleep(Duration::from_secs(response.retry_after.unwrap_or(1))).await;
         }
     }
-    let filed = begin.elapsed().as_secs_f64();
+    let submit_secs = start.elapsed().as_secs_f64();
     println!(
-        "{count} requests submitted in {filed:.1} s: {:.0}/s",
-        count as f64 / filed
+        "{count} requests submitted in {submit_secs:.1} s: {:.0}/s",
+        count as f64 / submit_secs
     );
     // The whole batch is in the ledger before a worker starts, so the queue alone determines the
     // order.
-    let begin = Instant::now();
-    workers(scope, 1).await?;
-    empty(scope, Duration::from_secs(1800)).await?;
-    let took = begin.elapsed().as_secs_f64();
-    let memory = ours()?;
-    let left = people::left(scope, CLIENT, after + 1, after + count).await?;
+    let start = Instant::now();
+    set_worker_count(scope, 1).await?;
+    wait_for_empty_backlog(scope, Duration::from_secs(1800)).await?;
+    let drain_secs = start.elapsed().as_secs_f64();
+    let processes = domicile_processes()?;
+    let remaining = people::count_remaining(scope, CLIENT, subject_offset + 1, subject_offset + count).await?;
     ensure!(
-        left == [0, 0, 0],
-        "all requests are closed, but data of the batch remains (customers, purchases, sessions): {left:?}"
+        remaining == [0, 0, 0],
+        "all requests are closed, but data of the batch remains (customers, purchases, sessions): {remaining:?}"
     );
     // Steps should complete earliest deadline first. Compute the fraction that completed more than
     // five seconds after a step of the same target with a later deadline.
-    let disorder: f64 = ledger(
+    let out_of_order_fraction: f64 = query_ledger(
         scope,
         STORE,
         &format!(
             "WITH steps AS (
                SELECT c.answer_by AS deadline, (s ->> 'finished_at')::timestamptz AS finished_at, s ->> 'target' AS target
-                 FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.filed_at > '{mark}'),
+                 FROM ledger.closed c, jsonb_array_elements(c.steps) s WHERE c.filed_at > '{batch_start}'),
              ended AS (
                SELECT deadline, max(deadline) OVER (PARTITION BY target ORDER BY finished_at
                         RANGE BETWEEN UNBOUNDED PRECEDING AND '5 seconds' PRECEDING) AS before
@@ -471,28 +471,28 @@ async fn drain(
     )
     .await?
     .parse()?;
-    let rate = (count * 2) as f64 / took;
+    let rate = (count * 2) as f64 / drain_secs;
     println!(
-        "backlog processed in {took:.1} s: {rate:.0} steps/s; fraction completed out of deadline order: {disorder:.4}"
+        "backlog processed in {drain_secs:.1} s: {rate:.0} steps/s; fraction completed out of deadline order: {out_of_order_fraction:.4}"
     );
-    let mut figures = vec![
-        Figure::new("accept/bulk/rate", "1/s", &[count as f64 / filed])?,
-        Figure::new("drain/rate", "steps/s", &[rate])?,
-        Figure::new("drain/out-of-order", "", &[disorder])?,
+    let mut metrics = vec![
+        BenchResult::new("accept/bulk/rate", "1/s", &[count as f64 / submit_secs])?,
+        BenchResult::new("drain/rate", "steps/s", &[rate])?,
+        BenchResult::new("drain/out-of-order", "", &[out_of_order_fraction])?,
     ];
     for name in ["gateway", "worker"] {
-        let of = memory.iter().filter(|p| p.command == name);
-        let most: Vec<f64> = of.map(|p| p.most).collect();
-        figures.push(Figure::new(&format!("memory/{name}"), "MiB", &most)?);
+        let matching = processes.iter().filter(|p| p.command == name);
+        let peak_rss: Vec<f64> = matching.map(|p| p.peak_rss_mib).collect();
+        metrics.push(BenchResult::new(&format!("memory/{name}"), "MiB", &peak_rss)?);
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Waits until the ledger has no open requests.
-async fn empty(scope: &Scope, patience: Duration) -> Result<()> {
-    let deadline = Instant::now() + patience;
+async fn wait_for_empty_backlog(scope: &TestNamespace, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
     loop {
-        let open = ledger(
+        let open = query_ledger(
             scope,
             STORE,
             "SELECT count(*) FROM (SELECT 1 FROM ledger.request LIMIT 1) o",
@@ -502,7 +502,7 @@ async fn empty(scope: &Scope, patience: Duration) -> Result<()> {
             Ok(n) if n == "0" => return Ok(()),
             other => ensure!(
                 Instant::now() < deadline,
-                "requests are still open after {patience:?}: {other:?}"
+                "requests are still open after {timeout:?}: {other:?}"
             ),
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -511,8 +511,8 @@ async fn empty(scope: &Scope, patience: Duration) -> Result<()> {
 
 /// Fails if the ledger has a request that was closed without evidence. Otherwise returns that
 /// count, zero, as a metric.
-async fn checked(scope: &Scope) -> Result<Vec<Figure>> {
-    let unproven: f64 = ledger(
+async fn verify_evidence(scope: &TestNamespace) -> Result<Vec<BenchResult>> {
+    let unproven: f64 = query_ledger(
         scope,
         STORE,
         "SELECT count(*) FROM ledger.closed c WHERE c.state = 'closed' AND EXISTS (
@@ -524,5 +524,5 @@ async fn checked(scope: &Scope) -> Result<Vec<Figure>> {
         unproven == 0.0,
         "{unproven} requests were closed without evidence"
     );
-    Ok(vec![Figure::new("unproven", "", &[unproven])?])
+    Ok(vec![BenchResult::new("unproven", "", &[unproven])?])
 }

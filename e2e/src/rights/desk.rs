@@ -20,14 +20,14 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::failover::session::tls_config;
-use crate::harness::{PATIENCE, Scope};
-use crate::run::until;
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace};
+use crate::run::wait_until;
 
-const LIMIT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The address of a gateway, and the TLS settings and bearer token with which to call it.
 #[derive(Clone)]
-pub struct Gateway {
+pub struct GatewayEndpoint {
     address: SocketAddr,
     name: ServerName<'static>,
     tls: tokio_rustls::TlsConnector,
@@ -36,7 +36,7 @@ pub struct Gateway {
 
 /// An HTTP response from a gateway.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct GatewayResponse {
     pub status: u16,
     /// The `Retry-After` header, in seconds.
     pub retry_after: Option<u64>,
@@ -45,15 +45,15 @@ pub struct Answer {
 }
 
 /// A gateway client with one reusable connection.
-pub struct Desk {
-    gateway: Gateway,
+pub struct GatewayClient {
+    gateway: GatewayEndpoint,
     connection: Option<SendRequest<Full<Bytes>>>,
 }
 
-impl Gateway {
+impl GatewayEndpoint {
     /// Returns the endpoint of a workflow's gateway. Creates a `front-desk` ServiceAccount with
     /// full access to the workflow's requests, and waits until the gateway accepts its token.
-    pub async fn of(scope: &Scope, workflow: &str) -> Result<Self> {
+    pub async fn for_workflow(scope: &TestNamespace, workflow: &str) -> Result<Self> {
         let namespace = &scope.namespace;
         // Each workflow in the namespace has its own Role.
         let role = format!("front-desk-{workflow}");
@@ -84,8 +84,8 @@ impl Gateway {
             .create_token_request("front-desk", &PostParams::default(), &request)
             .await?;
         let service = format!("{workflow}-gateway");
-        let found = scope.api::<Service>().get(&service).await?;
-        let ip: IpAddr = found
+        let service_object = scope.api::<Service>().get(&service).await?;
+        let ip: IpAddr = service_object
             .spec
             .and_then(|s| s.cluster_ip)
             .context("the gateway's Service has no address")?
@@ -105,15 +105,15 @@ impl Gateway {
             token: token.status.and_then(|s| s.token).context("no token")?,
         };
         // The RoleBinding and the Service's endpoints take a moment to propagate.
-        let pause = Duration::from_millis(200);
-        until(
+        let poll_interval = Duration::from_millis(200);
+        wait_until(
             "waiting for the gateway to authorize the front-desk ServiceAccount",
-            PATIENCE,
-            pause,
+            DEFAULT_TIMEOUT,
+            poll_interval,
             || async {
-                let nobody = "/v1/requests/00000000-0000-0000-0000-000000000000";
-                let answer = gateway.desk().exchange("GET", nobody, None, None).await?;
-                ensure!(answer.status == 404, "{} {}", answer.status, answer.body);
+                let unknown_request = "/v1/requests/00000000-0000-0000-0000-000000000000";
+                let response = gateway.client().request("GET", unknown_request, None, None).await?;
+                ensure!(response.status == 404, "{} {}", response.status, response.body);
                 Ok(())
             },
         )
@@ -133,8 +133,8 @@ impl Gateway {
 
     /// Returns a new client, which connects on first use.
     #[must_use]
-    pub fn desk(&self) -> Desk {
-        Desk {
+    pub fn client(&self) -> GatewayClient {
+        GatewayClient {
             gateway: self.clone(),
             connection: None,
         }
@@ -151,28 +151,28 @@ impl Gateway {
     }
 }
 
-impl Desk {
+impl GatewayClient {
     /// Sends one HTTP request with an optional idempotency key, reusing the connection if possible.
     /// After an error, it is unknown whether the gateway processed the request.
-    pub async fn exchange(
+    pub async fn request(
         &mut self,
         method: &str,
         path: &str,
-        key: Option<&str>,
+        idempotency_key: Option<&str>,
         body: Option<&Value>,
-    ) -> Result<Answer> {
+    ) -> Result<GatewayResponse> {
         let bytes = body.map(|b| b.to_string().into_bytes()).unwrap_or_default();
-        self.raw(method, path, key, bytes).await
+        self.request_raw(method, path, idempotency_key, bytes).await
     }
 
     /// Like [`Self::request`], with a body that need not be JSON.
-    pub async fn raw(
+    pub async fn request_raw(
         &mut self,
         method: &str,
         path: &str,
-        key: Option<&str>,
+        idempotency_key: Option<&str>,
         body: Vec<u8>,
-    ) -> Result<Answer> {
+    ) -> Result<GatewayResponse> {
         let mut request = http::Request::builder()
             .method(method)
             .uri(path)
@@ -181,35 +181,35 @@ impl Desk {
         if !self.gateway.token.is_empty() {
             request = request.header("authorization", format!("Bearer {}", self.gateway.token));
         }
-        if let Some(key) = key {
-            request = request.header("idempotency-key", key);
+        if let Some(idempotency_key) = idempotency_key {
+            request = request.header("idempotency-key", idempotency_key);
         }
         let request = request.body(Full::new(Bytes::from(body)))?;
-        tokio::time::timeout(LIMIT, self.send(request))
+        tokio::time::timeout(REQUEST_TIMEOUT, self.send(request))
             .await
             .context("no response from the gateway")?
     }
 
-    async fn send(&mut self, request: http::Request<Full<Bytes>>) -> Result<Answer> {
+    async fn send(&mut self, request: http::Request<Full<Bytes>>) -> Result<GatewayResponse> {
         let mut sender = match self.connection.take() {
             Some(sender) if !sender.is_closed() => sender,
             _ => self.gateway.connect().await?,
         };
         sender.ready().await?;
-        let answer = sender.send_request(request).await?;
-        let status = answer.status().as_u16();
-        let retry_after = answer
+        let response = sender.send_request(request).await?;
+        let status = response.status().as_u16();
+        let retry_after = response
             .headers()
             .get("retry-after")
             .and_then(|v| v.to_str().ok()?.parse().ok());
-        let bytes = answer.into_body().collect().await?.to_bytes();
+        let bytes = response.into_body().collect().await?.to_bytes();
         let body = if bytes.is_empty() {
             Value::Null
         } else {
             serde_json::from_slice(&bytes).context("the gateway's response is not valid JSON")?
         };
         self.connection = Some(sender);
-        Ok(Answer {
+        Ok(GatewayResponse {
             status,
             retry_after,
             body,
@@ -218,13 +218,13 @@ impl Desk {
 
     /// Submits a privacy request and returns its ID. Retries with the same idempotency key until
     /// the gateway accepts or permanently rejects the request, or `timeout` expires.
-    pub async fn file(&mut self, key: &str, request: &Value, patience: Duration) -> Result<String> {
-        let deadline = tokio::time::Instant::now() + patience;
+    pub async fn submit(&mut self, idempotency_key: &str, request: &Value, timeout: Duration) -> Result<String> {
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
-            let answer = self
-                .exchange("POST", "/v1/requests", Some(key), Some(request))
+            let response = self
+                .request("POST", "/v1/requests", Some(idempotency_key), Some(request))
                 .await;
-            let why = match answer {
+            let last_error = match response {
                 Ok(a) if a.status == 201 || a.status == 200 => {
                     return Ok(a.body["id"]
                         .as_str()
@@ -237,7 +237,7 @@ impl Desk {
             };
             ensure!(
                 tokio::time::Instant::now() < deadline,
-                "failed to submit the request within {patience:?}: {why}"
+                "failed to submit the request within {timeout:?}: {last_error}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

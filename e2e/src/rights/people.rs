@@ -7,12 +7,12 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use super::sessions;
-use crate::harness::Scope;
+use crate::harness::TestNamespace;
 
 /// Returns the manifest of a workflow that erases this data. Requests that match no data subject
 /// close automatically.
 #[must_use]
-pub fn workflow(namespace: &str, store: &str, policy: &str, region: &str) -> Value {
+pub fn workflow_manifest(namespace: &str, store: &str, policy: &str, region: &str) -> Value {
     json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow",
         "metadata": { "name": store, "namespace": namespace },
@@ -38,7 +38,7 @@ pub fn workflow(namespace: &str, store: &str, policy: &str, region: &str) -> Val
 
 /// Creates the tables as the application's role, and inserts customers 1 to `count` with four
 /// purchases each.
-pub async fn tables(scope: &Scope, client: &str, count: usize) -> Result<()> {
+pub async fn populate_tables(scope: &TestNamespace, client: &str, count: usize) -> Result<()> {
     scope
         .client_sql(
             client,
@@ -57,8 +57,8 @@ pub async fn tables(scope: &Scope, client: &str, count: usize) -> Result<()> {
 }
 
 /// Calls [`populate_tables`], and adds two Redis sessions for each customer.
-pub async fn plant(scope: &Scope, client: &str, count: usize) -> Result<()> {
-    tables(scope, client, count).await?;
+pub async fn populate(scope: &TestNamespace, client: &str, count: usize) -> Result<()> {
+    populate_tables(scope, client, count).await?;
     let script = format!(
         "for i = 1, {count} do redis.call('SET', 'session:' .. i .. ':web', 'x'); redis.call('SET', 'session:' .. i .. ':app', 'x') end"
     );
@@ -68,7 +68,7 @@ pub async fn plant(scope: &Scope, client: &str, count: usize) -> Result<()> {
 
 /// Counts the remaining customers, purchases and sessions of the data subjects `from` to `to`,
 /// inclusive.
-pub async fn left(scope: &Scope, client: &str, from: usize, to: usize) -> Result<[usize; 3]> {
+pub async fn count_remaining(scope: &TestNamespace, client: &str, from: usize, to: usize) -> Result<[usize; 3]> {
     let sql = format!(
         "SELECT (SELECT count(*) FROM customer WHERE id BETWEEN {from} AND {to}) || ' ' ||
                 (SELECT count(*) FROM purchase WHERE customer_id BETWEEN {from} AND {to})"
@@ -88,6 +88,6 @@ pub async fn left(scope: &Scope, client: &str, from: usize, to: usize) -> Result
 
 /// Returns the body of an erasure request for one customer.
 #[must_use]
-pub fn deletion(customer: usize) -> Value {
+pub fn erasure_request(customer: usize) -> Value {
     json!({ "kind": "deletion", "identifiers": { "customerId": customer.to_string() } })
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::harness::{PATIENCE, Scope, wait_for};
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 
 /// The name of the pod, the Service and the Secret.
 pub const NAME: &str = "sessions";
@@ -38,14 +38,14 @@ pub fn manifests(namespace: &str, region: &str) -> Vec<Value> {
 }
 
 /// Deploys Redis and waits until it responds.
-pub async fn start(scope: &Scope, region: &str) -> Result<()> {
+pub async fn start(scope: &TestNamespace, region: &str) -> Result<()> {
     for manifest in manifests(&scope.namespace, region) {
         scope.apply(&manifest).await?;
     }
     let running = wait_for(scope.api::<Pod>(), NAME, |pod| {
         pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Running")
     });
-    tokio::time::timeout(PATIENCE, running)
+    tokio::time::timeout(DEFAULT_TIMEOUT, running)
         .await
         .context("timed out waiting for Redis to start")??;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
@@ -60,18 +60,18 @@ pub async fn start(scope: &Scope, region: &str) -> Result<()> {
 }
 
 /// Runs one command with redis-cli and returns its trimmed output.
-pub async fn command(scope: &Scope, command: &[&str]) -> Result<String> {
-    let all = [&["redis-cli", "--no-auth-warning"], command].concat();
-    Ok(scope.exec(NAME, &all).await?.trim().to_owned())
+pub async fn command(scope: &TestNamespace, command: &[&str]) -> Result<String> {
+    let argv = [&["redis-cli", "--no-auth-warning"], command].concat();
+    Ok(scope.exec(NAME, &argv).await?.trim().to_owned())
 }
 
 /// A direct Redis connection, for measurements in which starting redis-cli would be too slow.
 /// Supports only inline commands.
-pub struct Connection(BufReader<TcpStream>);
+pub struct RedisConnection(BufReader<TcpStream>);
 
-impl Connection {
+impl RedisConnection {
     /// Connects to the Service's cluster IP.
-    pub async fn open(scope: &Scope) -> Result<Self> {
+    pub async fn open(scope: &TestNamespace) -> Result<Self> {
         let service = scope.api::<Service>().get(NAME).await?;
         let address = service
             .spec
@@ -83,8 +83,8 @@ impl Connection {
     }
 
     /// Returns whether the data subject has a session.
-    pub async fn exists(&mut self, person: usize) -> Result<bool> {
-        let command = format!("EXISTS session:{person}:web session:{person}:app\r\n");
+    pub async fn has_session(&mut self, subject: usize) -> Result<bool> {
+        let command = format!("EXISTS session:{subject}:web session:{subject}:app\r\n");
         self.0.get_mut().write_all(command.as_bytes()).await?;
         let mut line = String::new();
         self.0.read_line(&mut line).await?;

@@ -9,11 +9,11 @@ use kube::core::{ApiResource, GroupVersionKind};
 
 use serde_json::json;
 
-use crate::harness::{PATIENCE, Scope, condition, wait_for};
+use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, condition, wait_for};
 
 /// Returns the API for a namespace's workflows.
 #[must_use]
-pub fn workflows(scope: &Scope) -> Api<DynamicObject> {
+pub fn workflows(scope: &TestNamespace) -> Api<DynamicObject> {
     let kind = GroupVersionKind::gvk("domicile.dev", "v1alpha1", "RightsWorkflow");
     let resource = ApiResource::from_gvk_with_plural(&kind, "rightsworkflows");
     Api::namespaced_with(scope.harness().client(), &scope.namespace, &resource)
@@ -21,32 +21,32 @@ pub fn workflows(scope: &Scope) -> Api<DynamicObject> {
 
 /// Waits until a workflow's condition has the given status for the current generation. On timeout,
 /// the error includes the last status.
-pub async fn wait_workflow(
-    scope: &Scope,
+pub async fn wait_for_workflow_condition(
+    scope: &TestNamespace,
     name: &str,
-    kind: &str,
+    condition_type: &str,
     status: &str,
 ) -> Result<DynamicObject> {
-    let mut last = None;
-    let found = tokio::time::timeout(
-        PATIENCE,
+    let mut last_status = None;
+    let result = tokio::time::timeout(
+        DEFAULT_TIMEOUT,
         wait_for(workflows(scope), name, |workflow: &DynamicObject| {
-            last = Some(workflow.data["status"].to_string());
+            last_status = Some(workflow.data["status"].to_string());
             workflow.data["status"]["observedGeneration"].as_i64() == workflow.metadata.generation
-                && condition(workflow, kind).is_some_and(|(s, ..)| s == status)
+                && condition(workflow, condition_type).is_some_and(|(s, ..)| s == status)
         }),
     )
     .await;
-    found.with_context(|| format!("workflow {name}: no {kind}={status}: {last:?}"))?
+    result.with_context(|| format!("workflow {name}: no {condition_type}={status}: {last_status:?}"))?
 }
 
 /// Runs SQL as the superuser in the ledger of a workflow whose store has the same name.
-pub async fn ledger(scope: &Scope, name: &str, sql: &str) -> Result<String> {
-    ledger_of(scope, name, name, sql).await
+pub async fn query_ledger(scope: &TestNamespace, name: &str, sql: &str) -> Result<String> {
+    query_ledger_in_store(scope, name, name, sql).await
 }
 
 /// Runs SQL as the superuser in a workflow's ledger, on the primary of `store`.
-pub async fn ledger_of(scope: &Scope, store: &str, workflow: &str, sql: &str) -> Result<String> {
+pub async fn query_ledger_in_store(scope: &TestNamespace, store: &str, workflow: &str, sql: &str) -> Result<String> {
     let primary = scope.primary(store).await?;
     scope
         .sql(&primary, &format!("rights-{workflow}"), sql)
@@ -55,7 +55,7 @@ pub async fn ledger_of(scope: &Scope, store: &str, workflow: &str, sql: &str) ->
 
 /// Sets a fixed number of workers for a region. `workers.scaling` must be `Recommend`, or the
 /// operator may change the number.
-pub async fn pin_workers(scope: &Scope, workflow: &str, region: &str, count: usize) -> Result<()> {
+pub async fn pin_workers(scope: &TestNamespace, workflow: &str, region: &str, count: usize) -> Result<()> {
     let deployments: Api<Deployment> = scope.api();
     let name = format!("{workflow}-rights-worker-{region}");
     let patch = Patch::Merge(json!({ "spec": { "replicas": count } }));

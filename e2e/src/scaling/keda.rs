@@ -7,125 +7,125 @@
 
 use std::collections::VecDeque;
 
-use crate::scaling::world::{Scaler, World};
+use crate::scaling::world::{Scaler, SimulationState};
 
-const SYNC: f64 = 15.0;
-const POLL: f64 = 30.0;
-const COOLDOWN: f64 = 300.0;
-const STABLE: f64 = 300.0;
+const HPA_SYNC_PERIOD_SECS: f64 = 15.0;
+const POLL_INTERVAL_SECS: f64 = 30.0;
+const COOLDOWN_SECS: f64 = 300.0;
+const STABILIZATION_WINDOW_SECS: f64 = 300.0;
 const TOLERANCE: f64 = 0.1;
 /// The default queue length per worker of KEDA's list scalers.
-const DEFAULT: f64 = 5.0;
+const DEFAULT_STEPS_PER_WORKER: f64 = 5.0;
 /// The tuned configuration aims to clear a queue in this time, which is the shortest deadline.
 /// Doubling it costs less but misses thousands more deadlines.
-const AIM: f64 = 300.0;
+const TUNED_DRAIN_SECS: f64 = 300.0;
 
 /// The state of the KEDA model during one simulated day.
-pub struct Keda {
+pub struct KedaScaler {
     /// The desired number of open steps per worker, by target.
-    targets: Vec<f64>,
+    steps_per_worker: Vec<f64>,
     /// The times and values of the recommendations in the stabilization window, by region.
-    lately: Vec<VecDeque<(f64, u32)>>,
-    active: f64,
-    polled: f64,
+    recent_recommendations: Vec<VecDeque<(f64, u32)>>,
+    last_active_at: f64,
+    last_polled_at: f64,
 }
 
-impl Keda {
+impl KedaScaler {
     /// Creates the model with KEDA's default settings.
     #[must_use]
-    pub fn by_default(world: &crate::scaling::trace::Trace) -> Self {
-        Self::new(vec![DEFAULT; world.lanes.len()], world.regions.len())
+    pub fn with_defaults(trace: &crate::scaling::trace::Trace) -> Self {
+        Self::new(vec![DEFAULT_STEPS_PER_WORKER; trace.target_regions.len()], trace.regions.len())
     }
 
     /// Creates the model tuned to each target's mean step duration.
     #[must_use]
     pub fn tuned(trace: &crate::scaling::trace::Trace) -> Self {
-        let target = |lane| {
-            let steps = trace.steps.iter().filter(|s| s.lane == lane);
-            let (count, all) = steps.fold((0.0, 0.0), |(n, t), s| (n + 1.0, t + s.takes));
-            (AIM * count / f64::max(all, 1e-9)).max(1.0)
+        let steps_per_worker = |target_index| {
+            let steps = trace.steps.iter().filter(|s| s.target == target_index);
+            let (count, total_duration) = steps.fold((0.0, 0.0), |(n, t), s| (n + 1.0, t + s.duration));
+            (TUNED_DRAIN_SECS * count / f64::max(total_duration, 1e-9)).max(1.0)
         };
         Self::new(
-            (0..trace.lanes.len()).map(target).collect(),
+            (0..trace.target_regions.len()).map(steps_per_worker).collect(),
             trace.regions.len(),
         )
     }
 
-    fn new(targets: Vec<f64>, regions: usize) -> Self {
+    fn new(steps_per_worker: Vec<f64>, regions: usize) -> Self {
         Self {
-            targets,
-            lately: vec![VecDeque::new(); regions],
-            active: f64::NEG_INFINITY,
-            polled: f64::NEG_INFINITY,
+            steps_per_worker,
+            recent_recommendations: vec![VecDeque::new(); regions],
+            last_active_at: f64::NEG_INFINITY,
+            last_polled_at: f64::NEG_INFINITY,
         }
     }
 
     /// Returns the HPA's recommendation: the highest replica count that any queue requires.
-    fn recommended(&self, world: &World<'_>, region: usize, workers: u32) -> u32 {
-        let mut most = 0;
-        for (lane, target) in self.targets.iter().enumerate() {
-            let here = &world.trace.lanes[lane];
-            if here.contains(&region) {
-                let open: u32 = world.lanes[lane].open.iter().sum();
-                let open = f64::from(open) / here.len() as f64;
-                let usage = open / (target * f64::from(workers));
-                let wanted = if (usage - 1.0).abs() <= TOLERANCE {
+    fn recommended_workers(&self, state: &SimulationState<'_>, region: usize, workers: u32) -> u32 {
+        let mut highest = 0;
+        for (target_index, steps_per_worker) in self.steps_per_worker.iter().enumerate() {
+            let regions = &state.trace.target_regions[target_index];
+            if regions.contains(&region) {
+                let open: u32 = state.queues[target_index].open.iter().sum();
+                let open = f64::from(open) / regions.len() as f64;
+                let usage = open / (steps_per_worker * f64::from(workers));
+                let desired = if (usage - 1.0).abs() <= TOLERANCE {
                     workers
                 } else {
-                    (open / target).ceil() as u32
+                    (open / steps_per_worker).ceil() as u32
                 };
-                most = most.max(wanted);
+                highest = highest.max(desired);
             }
         }
-        most
+        highest
     }
 }
 
-impl Scaler for Keda {
-    const CALLED: bool = false;
+impl Scaler for KedaScaler {
+    const EVENT_DRIVEN: bool = false;
 
-    fn look(&mut self, world: &World<'_>, workers: &mut [u32]) -> f64 {
-        let now = world.now;
-        let next = (now / SYNC).floor() * SYNC + SYNC;
-        if !world.readable {
+    fn poll(&mut self, state: &SimulationState<'_>, workers: &mut [u32]) -> f64 {
+        let now = state.now;
+        let next = (now / HPA_SYNC_PERIOD_SECS).floor() * HPA_SYNC_PERIOD_SECS + HPA_SYNC_PERIOD_SECS;
+        if !state.ledger_readable {
             return next;
         }
-        let polls = now - self.polled >= POLL;
-        if polls {
-            self.polled = now;
-            if !world.is_idle() {
-                self.active = now;
+        let poll_due = now - self.last_polled_at >= POLL_INTERVAL_SECS;
+        if poll_due {
+            self.last_polled_at = now;
+            if !state.is_idle() {
+                self.last_active_at = now;
             }
         }
         for (region, workers) in workers.iter_mut().enumerate() {
-            let limits = world.trace.regions[region];
+            let limits = state.trace.regions[region];
             if *workers == 0 {
-                *workers = u32::from(polls && !world.is_idle());
+                *workers = u32::from(poll_due && !state.is_idle());
                 continue;
             }
-            let least = limits.min.max(1);
-            let wanted = self
-                .recommended(world, region, *workers)
-                .clamp(least, limits.max);
-            let lately = &mut self.lately[region];
-            lately.retain(|(at, _)| now - at < STABLE);
-            lately.push_back((now, wanted));
-            let stable = lately.iter().map(|(_, n)| *n).max().unwrap_or(wanted);
-            *workers = if wanted > *workers {
-                wanted.min((*workers * 2).max(*workers + 4))
+            let min_workers = limits.min.max(1);
+            let desired = self
+                .recommended_workers(state, region, *workers)
+                .clamp(min_workers, limits.max);
+            let recent = &mut self.recent_recommendations[region];
+            recent.retain(|(at, _)| now - at < STABILIZATION_WINDOW_SECS);
+            recent.push_back((now, desired));
+            let stable = recent.iter().map(|(_, n)| *n).max().unwrap_or(desired);
+            *workers = if desired > *workers {
+                desired.min((*workers * 2).max(*workers + 4))
             } else {
                 stable.min(*workers)
             };
-            if limits.min == 0 && polls && now - self.active >= COOLDOWN {
+            if limits.min == 0 && poll_due && now - self.last_active_at >= COOLDOWN_SECS {
                 *workers = 0;
             }
         }
         let at_rest = workers
             .iter()
-            .zip(&world.trace.regions)
+            .zip(&state.trace.regions)
             .all(|(n, l)| *n == l.min);
-        match world.next_filing() {
-            Some(step) if at_rest && world.is_idle() => (step.filed / SYNC).ceil() * SYNC,
+        match state.next_submission() {
+            Some(step) if at_rest && state.is_idle() => (step.submitted_at / HPA_SYNC_PERIOD_SECS).ceil() * HPA_SYNC_PERIOD_SECS,
             _ => next,
         }
     }

@@ -25,17 +25,17 @@ pub mod world;
 mod tests;
 
 /// The file to which the results are written.
-pub const FIGURES: &str = "target/figures/scaling.json";
+pub const RESULTS_PATH: &str = "target/figures/scaling.json";
 
 /// Simulates the given number of days and saves the results. Needs no test bed.
 pub fn simulate(days: u32) -> Result<()> {
     println!("{days} simulated days");
-    let days = compare::days(days)?;
-    merge(Path::new(FIGURES), &compare::figures(&days)?)
+    let days = compare::simulate_days(days)?;
+    merge(Path::new(RESULTS_PATH), &compare::summarize(&days)?)
 }
 
 /// Measures the autoscaler's reaction time `runs` times on the running test bed, and then a bulk
 /// submission of `burst` requests. Saves the results.
 pub async fn measure(runs: usize, burst: usize) -> Result<()> {
-    merge(Path::new(FIGURES), &bed::measure(runs, burst).await?)
+    merge(Path::new(RESULTS_PATH), &bed::measure(runs, burst).await?)
 }

@@ -10,159 +10,159 @@ use domicile_rules::scaling::{
 };
 
 use crate::scaling::trace::Step;
-use crate::scaling::world::{Scaler, World};
+use crate::scaling::world::{Scaler, SimulationState};
 
 /// The ledger's Unix time at the start of the simulated day.
-const BEGAN: f64 = 1.8e9;
-const POLL: f64 = 4.0;
+const START_UNIX_SECS: f64 = 1.8e9;
+const POLL_INTERVAL_SECS: f64 = 4.0;
 /// The longest time between two samples while nothing changes. Skipping samples speeds up the
 /// simulation, and can only make Domicile react later.
-const CALM: f64 = 600.0;
+const MAX_POLL_INTERVAL_SECS: f64 = 600.0;
 /// For this long after an unusable sample, as in a failover, the simulation polls as often as the
 /// operator does.
-const WARY: f64 = 120.0;
+const FAST_POLL_PERIOD_SECS: f64 = 120.0;
 const PROMPTNESS: f64 = 10.0;
 
 /// The state of Domicile's autoscaler during one simulated day.
 #[derive(Default)]
-pub struct Ours {
+pub struct DomicileScaler {
     memory: Autoscaler,
     lag: StartupTimeEstimator,
     /// The time and worker count of each region's pending scale-up.
-    asked: Vec<Option<(f64, u32)>>,
+    pending_scale_ups: Vec<Option<(f64, u32)>>,
     regions: Vec<String>,
-    lanes: Vec<(String, BTreeSet<String>)>,
-    seen: Option<f64>,
+    targets: Vec<(String, BTreeSet<String>)>,
+    last_error_at: Option<f64>,
     /// The times at which a miss was forecast, by target and deadline.
-    called_late: Vec<Vec<Vec<f64>>>,
+    miss_forecasts: Vec<Vec<Vec<f64>>>,
 }
 
-impl Ours {
+impl DomicileScaler {
     /// Returns when a step was first forecast to miss its deadline, if that happened between its
     /// submission and `completed_at`.
     #[must_use]
-    pub fn called_late(&self, step: &Step, done: f64) -> Option<f64> {
-        let called = self.called_late.get(step.lane)?.get(step.deadline)?;
-        let first = called.partition_point(|at| *at < step.filed);
-        called.get(first).copied().filter(|at| *at <= done)
+    pub fn first_miss_forecast(&self, step: &Step, completed_at: f64) -> Option<f64> {
+        let forecasts = self.miss_forecasts.get(step.target)?.get(step.deadline)?;
+        let first = forecasts.partition_point(|at| *at < step.submitted_at);
+        forecasts.get(first).copied().filter(|at| *at <= completed_at)
     }
 
-    fn begin(&mut self, world: &World<'_>) {
+    fn initialize(&mut self, state: &SimulationState<'_>) {
         let name = |region: &usize| format!("region{region}");
-        self.regions = (0..world.regions.len()).map(|r| name(&r)).collect();
-        let lanes = world.trace.lanes.iter().enumerate();
-        let lanes = lanes.map(|(n, here)| (n.to_string(), here.iter().map(name).collect()));
-        self.lanes = lanes.collect();
-        self.asked = vec![None; self.regions.len()];
-        self.called_late = vec![vec![Vec::new(); world.trace.deadlines.len()]; self.lanes.len()];
+        self.regions = (0..state.regions.len()).map(|r| name(&r)).collect();
+        let targets = state.trace.target_regions.iter().enumerate();
+        let targets = targets.map(|(n, regions)| (n.to_string(), regions.iter().map(name).collect()));
+        self.targets = targets.collect();
+        self.pending_scale_ups = vec![None; self.regions.len()];
+        self.miss_forecasts = vec![vec![Vec::new(); state.trace.deadlines.len()]; self.targets.len()];
     }
 
-    fn reading(&self, world: &World<'_>) -> Result<BacklogSample, BacklogError> {
-        if !world.readable {
+    fn sample_backlog(&self, state: &SimulationState<'_>) -> Result<BacklogSample, BacklogError> {
+        if !state.ledger_readable {
             return Err(BacklogError::Unavailable("the connection failed"));
         }
-        let mut reading = BacklogSample {
-            at: BEGAN + world.now,
+        let mut sample = BacklogSample {
+            at: START_UNIX_SECS + state.now,
             ledger_id: "one".to_owned(),
-            timeline: 1 + world.failovers,
+            timeline: 1 + state.failovers,
             ..BacklogSample::default()
         };
-        for (lane, (target, regions)) in world.lanes.iter().zip(&self.lanes) {
+        for (queue, (target, regions)) in state.queues.iter().zip(&self.targets) {
             let mut due: Vec<DueSteps> = Vec::new();
-            let mut last = None;
-            for (deadline, steps) in world.trace.deadlines.iter().zip(&lane.open) {
-                let (by, steps) = (BEGAN + deadline, u64::from(*steps));
-                let bin = together(*deadline, world.now);
+            let mut last_bin = None;
+            for (deadline, steps) in state.trace.deadlines.iter().zip(&queue.open) {
+                let (by, steps) = (START_UNIX_SECS + deadline, u64::from(*steps));
+                let bin = deadline_bin(*deadline, state.now);
                 match due.last_mut() {
                     _ if steps == 0 => {}
-                    Some(due) if last == Some(bin) => due.steps += steps,
+                    Some(due) if last_bin == Some(bin) => due.steps += steps,
                     _ => {
-                        last = Some(bin);
+                        last_bin = Some(bin);
                         due.push(DueSteps { deadline: by, steps });
                     }
                 }
             }
             let steps: u64 = due.iter().map(|d| d.steps).sum();
-            let fresh = f64::from(lane.fresh) + lane.pace.fresh(world.now).round();
-            if steps == 0 && fresh == 0.0 {
+            let recent_arrivals = f64::from(queue.recent_steps) + queue.stats.recent_completions(state.now).round();
+            if steps == 0 && recent_arrivals == 0.0 {
                 continue;
             }
-            reading.total_steps += steps;
+            sample.total_steps += steps;
             // The number of busy workers matters only while the step duration is unknown.
-            let names = if lane.pace.known().is_some() {
-                lane.leased.min(1)
+            let busy_count = if queue.stats.durations().is_some() {
+                queue.leased.min(1)
             } else {
-                lane.leased
+                queue.leased
             };
-            reading.busy_workers.extend((0..names).map(|n| n.to_string()));
-            reading.queues.push(TargetQueue {
+            sample.busy_workers.extend((0..busy_count).map(|n| n.to_string()));
+            sample.queues.push(TargetQueue {
                 target: target.clone(),
                 regions: regions.clone(),
                 due,
-                leased: u64::from(lane.leased),
-                recent_arrivals: fresh as u64,
-                step_duration: lane
-                    .pace
-                    .known()
+                leased: u64::from(queue.leased),
+                recent_arrivals: recent_arrivals as u64,
+                step_duration: queue
+                    .stats
+                    .durations()
                     .map(|(step, longest)| StepDuration { mean: step, longest }),
-                target_failing: lane.away,
+                target_failing: queue.unavailable,
             });
         }
-        Ok(reading)
+        Ok(sample)
     }
 
-    fn see_starts(&mut self, world: &World<'_>) {
-        for (asked, region) in self.asked.iter_mut().zip(&world.regions) {
-            if let Some((at, workers)) = *asked {
+    fn record_startup_lags(&mut self, state: &SimulationState<'_>) {
+        for (pending, region) in self.pending_scale_ups.iter_mut().zip(&state.regions) {
+            if let Some((at, workers)) = *pending {
                 if region.ready >= workers {
-                    self.lag.record(world.now - at);
+                    self.lag.record(state.now - at);
                 }
                 if region.ready >= workers || region.workers != workers {
-                    *asked = None;
+                    *pending = None;
                 }
             }
         }
     }
 
     /// Returns how many seconds can pass before a different worker count could be needed.
-    fn calm(&self, world: &World<'_>) -> f64 {
-        let limits = world.trace.regions.iter();
-        if world
+    fn next_poll_interval(&self, state: &SimulationState<'_>) -> f64 {
+        let limits = state.trace.regions.iter();
+        if state
             .regions
             .iter()
             .zip(limits)
             .any(|(r, l)| r.busy < r.workers && r.workers > l.min)
         {
-            return POLL;
+            return POLL_INTERVAL_SECS;
         }
-        let mut calm = CALM;
-        for lane in &world.lanes {
-            let open: u32 = lane.open.iter().sum();
-            let ready: u32 = world.regions.iter().map(|r| r.ready).sum();
-            if let (Some((step, _)), true) = (lane.pace.known(), open > 0) {
-                calm = calm.min(f64::from(open) * step / f64::from(ready.max(1)) / 8.0);
+        let mut interval = MAX_POLL_INTERVAL_SECS;
+        for queue in &state.queues {
+            let open: u32 = queue.open.iter().sum();
+            let ready: u32 = state.regions.iter().map(|r| r.ready).sum();
+            if let (Some((step, _)), true) = (queue.stats.durations(), open > 0) {
+                interval = interval.min(f64::from(open) * step / f64::from(ready.max(1)) / 8.0);
             }
-            let deadlines = world.trace.deadlines.iter().zip(&lane.open);
+            let deadlines = state.trace.deadlines.iter().zip(&queue.open);
             for (deadline, _) in deadlines.filter(|(_, open)| **open > 0) {
-                calm = calm.min((deadline - world.now).abs() / 50.0);
+                interval = interval.min((deadline - state.now).abs() / 50.0);
             }
         }
-        calm.max(POLL)
+        interval.max(POLL_INTERVAL_SECS)
     }
 }
 
-impl Scaler for Ours {
-    const CALLED: bool = true;
+impl Scaler for DomicileScaler {
+    const EVENT_DRIVEN: bool = true;
 
-    fn look(&mut self, world: &World<'_>, workers: &mut [u32]) -> f64 {
+    fn poll(&mut self, state: &SimulationState<'_>, workers: &mut [u32]) -> f64 {
         if self.regions.is_empty() {
-            self.begin(world);
+            self.initialize(state);
         }
-        self.see_starts(world);
-        let pools: Vec<PoolState> = world
+        self.record_startup_lags(state);
+        let pools: Vec<PoolState> = state
             .regions
             .iter()
-            .zip(&world.trace.regions)
+            .zip(&state.trace.regions)
             .zip(&self.regions)
             .map(|((region, limits), name)| PoolState {
                 region: name.clone(),
@@ -170,7 +170,7 @@ impl Scaler for Ours {
                 max: limits.max,
                 workers: region.workers,
                 ready: region.ready,
-                busy: if world.readable { region.busy } else { 0 },
+                busy: if state.ledger_readable { region.busy } else { 0 },
             })
             .collect();
         let settings = ScalingSettings {
@@ -180,55 +180,55 @@ impl Scaler for Ours {
         };
         let decision = self
             .memory
-            .decide(world.now, self.reading(world), &pools, settings);
-        let mut same = decision.error.is_none();
-        for (region, (wish, before)) in decision.desired.iter().zip(workers).enumerate() {
-            if wish.workers > *before {
-                self.asked[region] = Some((world.now, wish.workers));
+            .decide(state.now, self.sample_backlog(state), &pools, settings);
+        let mut unchanged = decision.error.is_none();
+        for (region, (desired, current)) in decision.desired.iter().zip(workers).enumerate() {
+            if desired.workers > *current {
+                self.pending_scale_ups[region] = Some((state.now, desired.workers));
             }
-            same &= wish.workers == *before;
-            *before = wish.workers;
+            unchanged &= desired.workers == *current;
+            *current = desired.workers;
         }
         if decision.error.is_some() {
-            self.seen = Some(world.now);
+            self.last_error_at = Some(state.now);
         }
         for missed in decision.forecast.iter().flat_map(|o| &o.missed) {
-            let lane = self
-                .lanes
+            let target_index = self
+                .targets
                 .iter()
                 .position(|(target, _)| *target == missed.target);
-            for (n, deadline) in world.trace.deadlines.iter().enumerate() {
-                if let Some(lane) = lane
-                    && together(*deadline, world.now) == together(missed.deadline - BEGAN, world.now)
-                    && *deadline > world.now
+            for (n, deadline) in state.trace.deadlines.iter().enumerate() {
+                if let Some(target_index) = target_index
+                    && deadline_bin(*deadline, state.now) == deadline_bin(missed.deadline - START_UNIX_SECS, state.now)
+                    && *deadline > state.now
                 {
-                    self.called_late[lane][n].push(world.now);
+                    self.miss_forecasts[target_index][n].push(state.now);
                 }
             }
         }
-        let is_wary = self.seen.is_some_and(|at| world.now - at < WARY);
-        let at_rest = world.is_idle()
-            && world
+        let had_recent_error = self.last_error_at.is_some_and(|at| state.now - at < FAST_POLL_PERIOD_SECS);
+        let at_rest = state.is_idle()
+            && state
                 .regions
                 .iter()
-                .zip(&world.trace.regions)
+                .zip(&state.trace.regions)
                 .all(|(r, l)| r.workers == l.min);
-        if at_rest && same && world.readable {
+        if at_rest && unchanged && state.ledger_readable {
             f64::INFINITY
-        } else if same && !is_wary {
-            world.now + self.calm(world)
+        } else if unchanged && !had_recent_error {
+            state.now + self.next_poll_interval(state)
         } else {
-            world.now + POLL
+            state.now + POLL_INTERVAL_SECS
         }
     }
 }
 
 /// Returns the bin in which the ledger groups a deadline (`observer.demand`): overdue, due within a
 /// minute, or logarithmic bins that are 5% wide.
-fn together(deadline: f64, now: f64) -> i32 {
+fn deadline_bin(deadline: f64, now: f64) -> i32 {
     match deadline - now {
-        left if left <= 0.0 => -2,
-        left if left < 60.0 => -1,
-        left => (left / 60.0).log(1.05) as i32,
+        time_left if time_left <= 0.0 => -2,
+        time_left if time_left < 60.0 => -1,
+        time_left => (time_left / 60.0).log(1.05) as i32,
     }
 }

@@ -4,16 +4,16 @@
 //! compiled once. With Go's build cache, a tool that is requested later needs little more than
 //! linking.
 
-use super::{KWOK, Tool, finish, unfinished};
-use crate::layout::cache;
-use crate::run::{run_long, say, succeeds};
+use super::{KWOK, Tool, install_staged, create_staging_dir};
+use crate::layout::cache_dir;
+use crate::run::{run_with_progress, print_status, succeeds};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
 /// The Go module's files, as path and content.
-const MODULE: [(&str, &str); 5] = [
+const MODULE_FILES: [(&str, &str); 5] = [
     ("go.mod", include_str!("../../tools/programs/go.mod")),
     ("go.sum", include_str!("../../tools/programs/go.sum")),
     (
@@ -31,7 +31,7 @@ const MODULE: [(&str, &str); 5] = [
 ];
 
 /// Linker flags. Kubernetes feature gates misbehave without the version information.
-const LINKED: &str = "-s -w -X k8s.io/component-base/version.gitVersion=v1.37.2 \
+const LDFLAGS: &str = "-s -w -X k8s.io/component-base/version.gitVersion=v1.37.2 \
      -X k8s.io/component-base/version.gitMajor=1 -X k8s.io/component-base/version.gitMinor=37 \
      -X k8s.io/component-base/version.gitTreeState=clean";
 
@@ -39,9 +39,9 @@ const LINKED: &str = "-s -w -X k8s.io/component-base/version.gitVersion=v1.37.2 
 const KWOK_STAGES: [&str; 3] = ["pod/fast", "node/fast", "node/heartbeat-with-lease"];
 
 /// Returns the source of a package that is defined in this repository.
-pub(super) fn source(package: &str) -> Option<&'static str> {
+pub(super) fn local_source(package: &str) -> Option<&'static str> {
     let path = format!("{}/main.go", package.strip_prefix("./")?);
-    let file = MODULE.iter().find(|(name, _)| *name == path)?;
+    let file = MODULE_FILES.iter().find(|(name, _)| *name == path)?;
     Some(file.1)
 }
 
@@ -51,20 +51,20 @@ pub(super) async fn build(tools: &[Tool]) -> Result<()> {
         succeeds(&["go", "version"]).await,
         "Go is not installed; run scripts/setup"
     );
-    let base = cache()?;
+    let base = cache_dir()?;
     let module = base.join("build/programs");
-    for (name, text) in MODULE {
+    for (name, text) in MODULE_FILES {
         let path = module.join(name);
-        let folder = path
+        let dir = path
             .parent()
             .context("a source file has no parent directory")?;
-        fs::create_dir_all(folder)
+        fs::create_dir_all(dir)
             .and_then(|()| fs::write(&path, text))
             .with_context(|| format!("failed to write {}", path.display()))?;
     }
     let mut packages: Vec<&str> = tools
         .iter()
-        .flat_map(|t| t.programs.iter().map(|(_, package)| *package))
+        .flat_map(|t| t.binaries.iter().map(|(_, package)| *package))
         .collect();
     packages.dedup();
 
@@ -72,35 +72,35 @@ pub(super) async fn build(tools: &[Tool]) -> Result<()> {
         .iter()
         .map(|t| format!("{} {}", t.name, t.version))
         .collect();
-    let what = format!("building {}", names.join(", "));
-    say("...", &what, None);
+    let description = format!("building {}", names.join(", "));
+    print_status("...", &description, None);
     let log = base.join("log/build-programs.log");
-    let all = count(&module, &packages, &log).await?;
+    let package_count = count_packages(&module, &packages, &log).await?;
     let out = module.join("out");
     fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
-    let mut command = go(&module);
+    let mut command = go_command(&module);
     // Skip DWARF generation: it takes a fifth of the build time, and the linker strips it anyway.
     command.args(["build", "-v", "-trimpath", "-gcflags=all=-dwarf=false"]);
-    command.args(["-ldflags", LINKED, "-o"]);
+    command.args(["-ldflags", LDFLAGS, "-o"]);
     command.arg(format!("{}/", out.display())).args(&packages);
-    let far = |log: &str| match compiled(log) {
-        n if n < all => format!("{n} of {all} packages"),
+    let progress = |log: &str| match count_package_lines(log) {
+        n if n < package_count => format!("{n} of {package_count} packages"),
         _ => "linking".to_owned(),
     };
-    run_long(&what, &mut command, &log, far).await?;
+    run_with_progress(&description, &mut command, &log, progress).await?;
 
     for tool in tools {
-        let folder = unfinished(tool)?;
-        for (name, package) in tool.programs {
+        let dir = create_staging_dir(tool)?;
+        for (name, package) in tool.binaries {
             let built = out.join(package.rsplit('/').next().unwrap_or(package));
             // A binary with several names is stored once, through hard links.
-            fs::hard_link(&built, folder.join(name))
+            fs::hard_link(&built, dir.join(name))
                 .with_context(|| format!("failed to install {name} from {}", built.display()))?;
         }
         if tool.name == KWOK.name {
-            kwok_stages(&module, &folder.join("stages.yaml")).await?;
+            write_kwok_stages(&module, &dir.join("stages.yaml")).await?;
         }
-        finish(tool, &folder)?;
+        install_staged(tool, &dir)?;
     }
     let _ = fs::remove_dir_all(&module);
     Ok(())
@@ -108,25 +108,25 @@ pub(super) async fn build(tools: &[Tool]) -> Result<()> {
 
 /// Counts the packages to compile, including dependencies. Go downloads the modules for this, which
 /// can take a minute.
-async fn count(module: &Path, packages: &[&str], log: &Path) -> Result<usize> {
-    let mut list = go(module);
+async fn count_packages(module: &Path, packages: &[&str], log: &Path) -> Result<usize> {
+    let mut list = go_command(module);
     list.args(["list", "-deps"]).args(packages);
-    let fetched = |log: &str| format!("{} modules", log.lines().count());
-    run_long("fetching Go module sources", &mut list, log, fetched).await?;
-    let listed =
+    let progress = |log: &str| format!("{} modules", log.lines().count());
+    run_with_progress("fetching Go module sources", &mut list, log, progress).await?;
+    let listing =
         fs::read_to_string(log).with_context(|| format!("failed to read {}", log.display()))?;
-    Ok(compiled(&listed))
+    Ok(count_package_lines(&listing))
 }
 
 /// Counts the package names in Go's output, ignoring its messages about modules.
-fn compiled(log: &str) -> usize {
+fn count_package_lines(log: &str) -> usize {
     log.lines().filter(|l| !l.starts_with("go: ")).count()
 }
 
-fn go(folder: &Path) -> Command {
+fn go_command(dir: &Path) -> Command {
     let mut command = Command::new("go");
     command
-        .current_dir(folder)
+        .current_dir(dir)
         .env("CGO_ENABLED", "0")
         .env("GOFLAGS", "-mod=readonly")
         .env("GOTOOLCHAIN", "auto")
@@ -136,7 +136,7 @@ fn go(folder: &Path) -> Command {
     command
 }
 
-async fn output(command: &mut Command) -> Result<String> {
+async fn capture_stdout(command: &mut Command) -> Result<String> {
     let output = command.output().await.context("failed to start Go")?;
     ensure!(
         output.status.success(),
@@ -146,15 +146,15 @@ async fn output(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-async fn kwok_stages(module: &Path, out: &Path) -> Result<()> {
-    let listed =
-        output(go(module).args(["list", "-m", "-f", "{{.Dir}}", "sigs.k8s.io/kwok"])).await?;
-    let kwok = PathBuf::from(listed.trim());
+async fn write_kwok_stages(module: &Path, out: &Path) -> Result<()> {
+    let listing =
+        capture_stdout(go_command(module).args(["list", "-m", "-f", "{{.Dir}}", "sigs.k8s.io/kwok"])).await?;
+    let kwok = PathBuf::from(listing.trim());
     let mut stages = Vec::new();
-    for folder in KWOK_STAGES {
-        let folder = kwok.join("kustomize/stage").join(folder);
-        let mut files: Vec<_> = fs::read_dir(&folder)
-            .with_context(|| format!("failed to read {}", folder.display()))?
+    for dir in KWOK_STAGES {
+        let dir = kwok.join("kustomize/stage").join(dir);
+        let mut files: Vec<_> = fs::read_dir(&dir)
+            .with_context(|| format!("failed to read {}", dir.display()))?
             .flatten()
             .map(|e| e.path())
             .filter(|p| {
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_those_of_the_module_file() {
+    fn versions_match_go_mod() {
         for (tool, module) in [
             (KUBERNETES, "k8s.io/kubernetes"),
             (ETCD, "go.etcd.io/etcd/server/v3"),
@@ -194,18 +194,18 @@ mod tests {
             (KWOK, "sigs.k8s.io/kwok"),
         ] {
             let line = format!("{module} {}", tool.version);
-            assert!(MODULE[0].1.contains(&line), "{line}");
+            assert!(MODULE_FILES[0].1.contains(&line), "{line}");
         }
-        assert!(LINKED.contains(&format!("gitVersion={} ", KUBERNETES.version)));
+        assert!(LDFLAGS.contains(&format!("gitVersion={} ", KUBERNETES.version)));
     }
 
     #[test]
-    fn every_package_of_ours_has_its_source() {
+    fn local_packages_have_sources() {
         for tool in [KUBERNETES, ETCD, COREDNS, HELM, METRICS_SERVER, KWOK] {
-            for (name, package) in tool.programs {
+            for (name, package) in tool.binaries {
                 assert_eq!(
                     package.starts_with("./"),
-                    source(package).is_some(),
+                    local_source(package).is_some(),
                     "{name}"
                 );
             }

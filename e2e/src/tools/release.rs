@@ -3,9 +3,9 @@
 //! An archive is used only if it matches the checksum pinned in `e2e/tools/releases.yaml`. A failed
 //! download is not fatal: it is reported within seconds, and the tool is then built from source.
 
-use super::{Tool, finish, unfinished};
-use crate::layout::cache;
-use crate::run::{run, run_long, say};
+use super::{Tool, install_staged, create_staging_dir};
+use crate::layout::cache_dir;
+use crate::run::{run, run_with_progress, print_status};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -34,29 +34,29 @@ struct Release {
 
 /// The limits at which a download is abandoned, because building from source would be faster.
 #[derive(Clone, Copy, Debug)]
-struct Patience {
-    connect: u32,
+struct DownloadLimits {
+    connect_timeout_secs: u32,
     /// The minimum speed, averaged over `speed_window_secs`.
-    speed: u32,
-    slow: u32,
+    min_bytes_per_sec: u32,
+    speed_window_secs: u32,
 }
 
-const PATIENCE: Patience = Patience {
-    connect: 5,
-    speed: 500_000,
-    slow: 15,
+const DOWNLOAD_LIMITS: DownloadLimits = DownloadLimits {
+    connect_timeout_secs: 5,
+    min_bytes_per_sec: 500_000,
+    speed_window_secs: 15,
 };
 
 /// The reason why an archive could not be obtained.
 #[derive(Debug, PartialEq, Eq)]
-enum Trouble {
+enum FetchError {
     /// The server is unreachable or too slow, so the remaining downloads are skipped.
     Network(String),
     /// This archive is missing or unusable. Others may still work.
     Archive(String),
 }
 
-fn releases() -> Result<Vec<Release>> {
+fn pinned_releases() -> Result<Vec<Release>> {
     serde_yaml::from_str(include_str!("../../tools/releases.yaml"))
         .context("failed to parse releases.yaml")
 }
@@ -76,23 +76,23 @@ pub(super) async fn fetch(tools: &[Tool]) -> Result<()> {
     if mirror == "none" {
         return Ok(());
     }
-    let releases = releases()?;
+    let releases = pinned_releases()?;
     for tool in tools {
         let Some(release) = releases.iter().find(|r| r.name == tool.name) else {
             continue;
         };
-        let (start, folder) = (Instant::now(), unfinished(tool)?);
-        let programs: Vec<_> = tool.programs.iter().map(|(name, _)| *name).collect();
-        let fetched = unpack(release, &mirror, &programs, &folder, PATIENCE).await?;
-        let what = format!("{} {}", release.name, release.version);
+        let (start, staging_dir) = (Instant::now(), create_staging_dir(tool)?);
+        let binaries: Vec<_> = tool.binaries.iter().map(|(name, _)| *name).collect();
+        let fetched = fetch_and_unpack(release, &mirror, &binaries, &staging_dir, DOWNLOAD_LIMITS).await?;
+        let label = format!("{} {}", release.name, release.version);
         match fetched {
             Ok(()) => {
-                finish(tool, &folder)?;
-                say("ok", &format!("fetched {what}"), Some(start.elapsed()));
+                install_staged(tool, &staging_dir)?;
+                print_status("ok", &format!("fetched {label}"), Some(start.elapsed()));
             }
-            Err(Trouble::Archive(why)) => say("note", &format!("{what}: {why}"), None),
-            Err(Trouble::Network(why)) => {
-                say("note", &format!("{what}: {why}"), None);
+            Err(FetchError::Archive(reason)) => print_status("note", &format!("{label}: {reason}"), None),
+            Err(FetchError::Network(reason)) => {
+                print_status("note", &format!("{label}: {reason}"), None);
                 break;
             }
         }
@@ -101,7 +101,7 @@ pub(super) async fn fetch(tools: &[Tool]) -> Result<()> {
 }
 
 /// Returns the URL of an archive, at its official location or on a mirror.
-fn address(release: &Release, mirror: &str) -> String {
+fn archive_url(release: &Release, mirror: &str) -> String {
     let official = release.url.replace("{arch}", architecture());
     if mirror.is_empty() {
         return official;
@@ -112,41 +112,41 @@ fn address(release: &Release, mirror: &str) -> String {
 
 /// Downloads an archive, verifies its checksum and extracts the binaries. The outer error is for
 /// failures that would also break a build, such as a full disk.
-async fn unpack(
+async fn fetch_and_unpack(
     release: &Release,
     mirror: &str,
-    programs: &[&str],
-    into: &Path,
-    patience: Patience,
-) -> Result<Result<(), Trouble>> {
-    let url = address(release, mirror);
-    let Some(sum) = release.sums.get(architecture()) else {
-        let why = format!("there is no official archive for {}", architecture());
-        return Ok(Err(Trouble::Archive(why)));
+    binaries: &[&str],
+    target_dir: &Path,
+    limits: DownloadLimits,
+) -> Result<Result<(), FetchError>> {
+    let url = archive_url(release, mirror);
+    let Some(checksum) = release.sums.get(architecture()) else {
+        let reason = format!("there is no official archive for {}", architecture());
+        return Ok(Err(FetchError::Archive(reason)));
     };
-    let archive = into.join("archive");
-    if let Err(trouble) = download(release, &url, &archive, patience).await? {
-        return Ok(Err(trouble));
+    let archive = target_dir.join("archive");
+    if let Err(error) = download(release, &url, &archive, limits).await? {
+        return Ok(Err(error));
     }
-    let digest = digest(&archive, sum.len()).await?;
-    if digest != *sum {
-        let why = format!("ignoring {url}: its checksum is {digest}, expected {sum}");
-        return Ok(Err(Trouble::Archive(why)));
+    let digest = digest(&archive, checksum.len()).await?;
+    if digest != *checksum {
+        let reason = format!("ignoring {url}: its checksum is {digest}, expected {checksum}");
+        return Ok(Err(FetchError::Archive(reason)));
     }
-    let folder = release.folder.replace("{arch}", architecture());
-    let levels = folder.matches('/').count();
+    let binary_dir = release.folder.replace("{arch}", architecture());
+    let levels = binary_dir.matches('/').count();
     let mut tar = vec![
         "tar".to_owned(),
         "--extract".to_owned(),
         "--gzip".to_owned(),
         "--no-same-owner".to_owned(),
         format!("--file={}", archive.display()),
-        format!("--directory={}", into.display()),
+        format!("--directory={}", target_dir.display()),
         format!("--strip-components={levels}"),
     ];
-    tar.extend(programs.iter().map(|p| format!("{folder}{p}")));
+    tar.extend(binaries.iter().map(|p| format!("{binary_dir}{p}")));
     if let Err(e) = run(&tar).await {
-        return Ok(Err(Trouble::Archive(format!("{url}: {e:#}"))));
+        return Ok(Err(FetchError::Archive(format!("{url}: {e:#}"))));
     }
     fs::remove_file(&archive).with_context(|| format!("failed to remove {}", archive.display()))?;
     Ok(Ok(()))
@@ -155,38 +155,38 @@ async fn unpack(
 async fn download(
     release: &Release,
     url: &str,
-    to: &Path,
-    patience: Patience,
-) -> Result<Result<(), Trouble>> {
-    let what = format!("fetching {} {}", release.name, release.version);
-    let log = cache()?.join(format!("log/fetch-{}.log", release.name));
+    destination: &Path,
+    limits: DownloadLimits,
+) -> Result<Result<(), FetchError>> {
+    let description = format!("fetching {} {}", release.name, release.version);
+    let log = cache_dir()?.join(format!("log/fetch-{}.log", release.name));
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--location", "--no-progress-meter"])
-        .args(["--connect-timeout", &patience.connect.to_string()])
-        .args(["--speed-limit", &patience.speed.to_string()])
-        .args(["--speed-time", &patience.slow.to_string()])
+        .args(["--connect-timeout", &limits.connect_timeout_secs.to_string()])
+        .args(["--speed-limit", &limits.min_bytes_per_sec.to_string()])
+        .args(["--speed-time", &limits.speed_window_secs.to_string()])
         .arg("--output")
-        .arg(to)
+        .arg(destination)
         .arg(url);
-    let come = |_: &str| {
-        let bytes = fs::metadata(to).map_or(0, |m| m.len());
+    let progress = |_: &str| {
+        let bytes = fs::metadata(destination).map_or(0, |m| m.len());
         format!("{} MB", bytes / 1_000_000)
     };
-    let Err(e) = run_long(&what, &mut curl, &log, come).await else {
+    let Err(e) = run_with_progress(&description, &mut curl, &log, progress).await else {
         return Ok(Ok(()));
     };
-    let said = fs::read_to_string(&log).unwrap_or_default();
-    let said = said.lines().last().unwrap_or_default();
+    let curl_message = fs::read_to_string(&log).unwrap_or_default();
+    let curl_message = curl_message.lines().last().unwrap_or_default();
     // The number in `curl: (28) Operation too slow` is curl's exit code: 22 is an HTTP error, and
     // 23 is a local write error.
-    let code = said.split(['(', ')']).nth(1).and_then(|n| n.parse().ok());
+    let code = curl_message.split(['(', ')']).nth(1).and_then(|n| n.parse().ok());
     match code {
         Some(23) => Err(e),
-        Some(22) => Ok(Err(Trouble::Archive(format!(
-            "{url} is not available ({said})"
+        Some(22) => Ok(Err(FetchError::Archive(format!(
+            "{url} is not available ({curl_message})"
         )))),
-        _ => Ok(Err(Trouble::Network(format!(
-            "failed to download {url} ({said}); set {MIRROR_ENV} to use a mirror"
+        _ => Ok(Err(FetchError::Network(format!(
+            "failed to download {url} ({curl_message}); set {MIRROR_ENV} to use a mirror"
         )))),
     }
 }
@@ -199,8 +199,8 @@ async fn digest(file: &Path, digits: usize) -> Result<String> {
         other => bail!("a checksum of {other} digits is neither SHA-256 nor SHA-512"),
     };
     let path = file.display().to_string();
-    let said = run(&[program, &path]).await?;
-    let digest = said.split_whitespace().next().unwrap_or_default();
+    let output = run(&[program, &path]).await?;
+    let digest = output.split_whitespace().next().unwrap_or_default();
     ensure!(
         !digest.is_empty(),
         "{program} returned no checksum for {path}"

@@ -6,17 +6,17 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::corpus::{self, Asks, Outcome, Trial};
-use e2e::figures::Figure;
+use e2e::corpus::{self, Impersonation, AdmissionOutcome, AdmissionCase};
+use e2e::figures::BenchResult;
 use e2e::harness::condition;
-use e2e::run::{step, until};
+use e2e::run::{step, wait_until};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::world::{PATIENCE, PAUSE, World, kind, publish, root};
+use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, ApiFixture, domicile_resource, publish_results, repo_root};
 
 /// The namespaces that `_world.yaml` defines.
 const NAMESPACES: [&str; 8] = [
@@ -25,7 +25,7 @@ const NAMESPACES: [&str; 8] = [
 
 /// Name prefixes of the cases whose admission policies read Domicile's objects, and admit requests
 /// until those objects are loaded.
-const READ_LATER: [&str; 4] = [
+const PARAMETERIZED_CASE_PREFIXES: [&str; 4] = [
     "a store is placed:",
     "workers are placed:",
     "a node says where it is:",
@@ -34,17 +34,17 @@ const READ_LATER: [&str; 4] = [
 
 /// The steps share one fixture. The last step deletes the admission policies.
 #[tokio::test]
-async fn what_is_unlawful_is_refused_and_nothing_else_is() -> Result<()> {
-    let world = World::without_kinds().await?;
-    step("without the CRDs", others_live_on(&world)).await?;
-    world.install_kinds().await?;
-    let trials = corpus::read(&root().join("corpus/residency"))?;
-    step("corpus setup", settle(&world, &trials)).await?;
-    step("policy type checking", types_are_right(&world)).await?;
-    step("corpus cases", nothing_is_missed(&world, &trials)).await?;
-    step("node registration", registration_is_guarded(&world)).await?;
-    step("invalid input", bad_input_is_refused(&world)).await?;
-    step("without admission policies", without_admission(&world, trials)).await
+async fn rejects_residency_violations_and_accepts_everything_else() -> Result<()> {
+    let fixture = ApiFixture::without_crds().await?;
+    step("without the CRDs", missing_crds_do_not_block_unrelated_requests(&fixture)).await?;
+    fixture.install_crds().await?;
+    let trials = corpus::load_admission_cases(&repo_root().join("corpus/residency"))?;
+    step("corpus setup", set_up_corpus(&fixture, &trials)).await?;
+    step("policy type checking", policies_pass_type_checking(&fixture)).await?;
+    step("corpus cases", run_corpus(&fixture, &trials)).await?;
+    step("node registration", node_registration_is_restricted(&fixture)).await?;
+    step("invalid input", rejects_invalid_stores(&fixture)).await?;
+    step("without admission policies", operator_enforces_without_admission(&fixture, trials)).await
 }
 
 /// Installs the admission policies without the CRDs that they read, as after a wrong installation
@@ -52,10 +52,10 @@ async fn what_is_unlawful_is_refused_and_nothing_else_is() -> Result<()> {
 ///
 /// The API server then rejects every request that such a policy matches. Only pods in a namespace
 /// that opted into residency may be affected, never nodes or other pods.
-async fn others_live_on(world: &World) -> Result<()> {
-    world.kubectl(&["apply", "-k", "config/admission"]).await?;
+async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> Result<()> {
+    fixture.kubectl(&["apply", "-k", "config/admission"]).await?;
     // A binding that the operator created while a ResidencyPolicy still existed.
-    world
+    fixture
         .apply(&json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding",
             "metadata": { "name": "domicile-binding.gone" },
@@ -66,8 +66,8 @@ async fn others_live_on(world: &World) -> Result<()> {
             },
         }))
         .await?;
-    let client = world.client();
-    let post = |path: String, body: Value| Trial::new("", "POST", path, body);
+    let client = fixture.client();
+    let post = |path: String, body: Value| AdmissionCase::new("", "POST", path, body);
     let pod = |namespace: &str, name: &str| {
         let body = json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": { "name": name, "namespace": namespace },
@@ -75,11 +75,11 @@ async fn others_live_on(world: &World) -> Result<()> {
         });
         post(format!("/api/v1/namespaces/{namespace}/pods"), body)
     };
-    world.place("asked").await?;
+    fixture.create_namespace("asked").await?;
     let label = ["label", "namespace", "asked", "domicile.dev/residency=gone"];
-    world.kubectl(&label).await?;
+    fixture.kubectl(&label).await?;
     // All policies take effect together, so one rejection shows that they are active.
-    until("the policies to take effect", PATIENCE, PAUSE, || async {
+    wait_until("the policies to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         let (code, message, _) = corpus::send(&client, &pod("asked", "waits"), true).await?;
         let unknown = code != 201 && message.contains("failed to find resource");
         ensure!(unknown, "{code}: {message}");
@@ -89,8 +89,8 @@ async fn others_live_on(world: &World) -> Result<()> {
 
     let kubelet = |method, path: &str, body: Value| {
         let name = if method == "POST" { "new1" } else { "w1" };
-        let mut trial = Trial::new("", method, format!("/api/v1/nodes{path}"), body);
-        trial.asks = Some(Asks {
+        let mut trial = AdmissionCase::new("", method, format!("/api/v1/nodes{path}"), body);
+        trial.identity = Some(Impersonation {
             user: format!("system:node:{name}"),
             groups: vec!["system:nodes".to_owned(), "system:authenticated".to_owned()],
         });
@@ -102,24 +102,24 @@ async fn others_live_on(world: &World) -> Result<()> {
         "metadata": { "name": "new1", "labels": region["labels"] },
     });
     let capacity = json!({ "status": { "capacity": { "cpu": "8" } } });
-    let mut asked = vec![
+    let mut trials = vec![
         kubelet("POST", "", node),
         kubelet("PATCH", "/w1", json!({ "metadata": region })),
         kubelet("PATCH", "/w1/status", capacity),
     ];
-    world.place("plain").await?;
+    fixture.create_namespace("plain").await?;
     for namespace in ["plain", "kube-system"] {
         let pod = pod(namespace, "free");
-        let made = corpus::send(&client, &pod, false).await?;
-        ensure!(made.0 == 201, "a pod in {namespace}: {made:?}");
+        let response = corpus::send(&client, &pod, false).await?;
+        ensure!(response.0 == 201, "a pod in {namespace}: {response:?}");
         let binding = json!({
             "apiVersion": "v1", "kind": "Binding", "metadata": { "name": "free", "namespace": namespace },
             "target": { "apiVersion": "v1", "kind": "Node", "name": "w1" },
         });
         let path = format!("/api/v1/namespaces/{namespace}/pods/free/binding");
-        asked.push(post(path, binding));
+        trials.push(post(path, binding));
     }
-    for trial in &asked {
+    for trial in &trials {
         let (code, message, _) = corpus::send(&client, trial, true).await?;
         let accepted = (200..300).contains(&code);
         ensure!(accepted, "{} {}: {message}", trial.method, trial.path);
@@ -128,22 +128,22 @@ async fn others_live_on(world: &World) -> Result<()> {
 }
 
 /// Applies the corpus's objects, and waits until the operator has resolved and bound all policies.
-async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
-    world
+async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()> {
+    fixture
         .kubectl(&["apply", "-f", "corpus/residency/_world.yaml"])
         .await?;
-    let pod = std::fs::read_to_string(root().join("corpus/residency/_pods.yaml"))?;
+    let pod = std::fs::read_to_string(repo_root().join("corpus/residency/_pods.yaml"))?;
     for namespace in NAMESPACES {
-        world.place(namespace).await?;
+        fixture.create_namespace(namespace).await?;
         let pod: Value = serde_yaml::from_str(&pod.replace("$NS", namespace))?;
         // Namespaces that opted into residency admit pods only after the API server has discovered
         // the CRDs, which it does every 30 seconds.
-        until("the pod to be admitted", PATIENCE, PAUSE, || world.apply(&pod)).await?;
+        wait_until("the pod to be admitted", WAIT_TIMEOUT, POLL_INTERVAL, || fixture.apply(&pod)).await?;
     }
-    world.operator("one", 18141)?;
-    let policies = world.all("ResidencyPolicy");
-    let records = Api::namespaced_with(world.client(), "records", &kind("PrivacyDataStore"));
-    until("the policies' statuses", PATIENCE, PAUSE, || async {
+    fixture.start_operator("one", 18141)?;
+    let policies = fixture.cluster_api("ResidencyPolicy");
+    let records = Api::namespaced_with(fixture.client(), "records", &domicile_resource("PrivacyDataStore"));
+    wait_until("the policies' statuses", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         for policy in policies.list(&ListParams::default()).await? {
             let enforced = condition(&policy, "Enforced");
             ensure!(
@@ -172,25 +172,25 @@ async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
     // still holds a stale version of the binding for unknown policies, which also matched the
     // policy's namespaces. Admission policies that the operator also enforces reject nothing until
     // their parameters are loaded.
-    let canaries: Vec<&Trial> = trials
+    let canaries: Vec<&AdmissionCase> = trials
         .iter()
         .filter(|t| {
-            let refused = t.first && t.refused.is_some();
+            let refused = t.is_first_variant && t.expected_rejection.is_some();
             t.name.starts_with("a pod is bound by hand:")
-                || (refused && READ_LATER.iter().any(|c| t.name.starts_with(c)))
+                || (refused && PARAMETERIZED_CASE_PREFIXES.iter().any(|c| t.name.starts_with(c)))
         })
         .collect();
     ensure!(canaries.len() > 20, "no canaries");
-    let client = world.client();
+    let client = fixture.client();
     for canary in canaries {
-        let answered = until("a binding to take effect", Duration::from_secs(20), PAUSE, || async {
+        let probe = wait_until("a binding to take effect", Duration::from_secs(20), POLL_INTERVAL, || async {
             match corpus::run(&client, canary).await? {
-                Outcome::Right => Ok(()),
+                AdmissionOutcome::AsExpected => Ok(()),
                 other => anyhow::bail!("{}: {other:?}", canary.name),
             }
         });
         // Leave a persistent mismatch for the corpus run to report.
-        if answered.await.is_err() {
+        if probe.await.is_err() {
             break;
         }
     }
@@ -199,22 +199,22 @@ async fn settle(world: &World, trials: &[Trial]) -> Result<()> {
 
 /// Checks that the API server's type checker reports no warnings for the admission policies'
 /// expressions.
-async fn types_are_right(world: &World) -> Result<()> {
+async fn policies_pass_type_checking(fixture: &ApiFixture) -> Result<()> {
     let resource = kube::core::ApiResource::from_gvk(&kube::core::GroupVersionKind::gvk(
         "admissionregistration.k8s.io",
         "v1",
         "ValidatingAdmissionPolicy",
     ));
-    let policies: Api<DynamicObject> = Api::all_with(world.client(), &resource);
-    until("the types to be checked", PATIENCE, PAUSE, || async {
-        let found = policies.list(&ListParams::default()).await?;
-        ensure!(!found.items.is_empty(), "there are no policies");
-        for policy in &found {
+    let policies: Api<DynamicObject> = Api::all_with(fixture.client(), &resource);
+    wait_until("the types to be checked", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+        let list = policies.list(&ListParams::default()).await?;
+        ensure!(!list.items.is_empty(), "there are no policies");
+        for policy in &list {
             // The absence of warnings means nothing until the type checker has run.
-            let looked = policy.data["status"]["observedGeneration"].is_i64();
-            ensure!(looked, "{} has not been type-checked yet", policy.name_any());
+            let is_checked = policy.data["status"]["observedGeneration"].is_i64();
+            ensure!(is_checked, "{} has not been type-checked yet", policy.name_any());
         }
-        Ok(found)
+        Ok(list)
     })
     .await?
     .iter()
@@ -225,48 +225,48 @@ async fn types_are_right(world: &World) -> Result<()> {
     })
 }
 
-async fn nothing_is_missed(world: &World, trials: &[Trial]) -> Result<()> {
-    let (mut missed, mut alarms) = (Vec::new(), Vec::new());
+async fn run_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()> {
+    let (mut missed, mut false_alarms) = (Vec::new(), Vec::new());
     for trial in trials {
-        match corpus::run(&world.client(), trial).await? {
-            Outcome::Right => {}
-            Outcome::Missed(how) => missed.push(format!("{}: {how}", trial.name)),
-            Outcome::FalseAlarm(how) => alarms.push(format!("{}: {how}", trial.name)),
+        match corpus::run(&fixture.client(), trial).await? {
+            AdmissionOutcome::AsExpected => {}
+            AdmissionOutcome::Missed(detail) => missed.push(format!("{}: {detail}", trial.name)),
+            AdmissionOutcome::FalsePositive(detail) => false_alarms.push(format!("{}: {detail}", trial.name)),
         }
     }
-    let refused = trials.iter().filter(|t| t.refused.is_some()).count();
+    let violations = trials.iter().filter(|t| t.expected_rejection.is_some()).count();
     println!(
-        "{refused} violations, {} permitted; missed {}, false alarms {}",
-        trials.len() - refused,
+        "{violations} violations, {} permitted; missed {}, false alarms {}",
+        trials.len() - violations,
         missed.len(),
-        alarms.len()
+        false_alarms.len()
     );
-    let count = |all: &[String]| u32::try_from(all.len()).map(f64::from);
-    publish(&[
-        Figure::new("corpus/missed", "cases", &[count(&missed)?])?,
-        Figure::new("corpus/false-alarms", "cases", &[count(&alarms)?])?,
+    let count = |cases: &[String]| u32::try_from(cases.len()).map(f64::from);
+    publish_results(&[
+        BenchResult::new("corpus/missed", "cases", &[count(&missed)?])?,
+        BenchResult::new("corpus/false-alarms", "cases", &[count(&false_alarms)?])?,
     ])?;
     ensure!(
-        missed.is_empty() && alarms.is_empty(),
+        missed.is_empty() && false_alarms.is_empty(),
         "missed:\n  {}\nfalse alarms:\n  {}",
         missed.join("\n  "),
-        alarms.join("\n  ")
+        false_alarms.join("\n  ")
     );
     Ok(())
 }
 
 /// With the node registration policy, only the cloud controller may set a node's location,
 /// including when the node registers.
-async fn registration_is_guarded(world: &World) -> Result<()> {
+async fn node_registration_is_restricted(fixture: &ApiFixture) -> Result<()> {
     let policy = "config/admission/node-registration.yaml";
-    world.kubectl(&["apply", "-f", policy]).await?;
-    let trials = corpus::read(&root().join("corpus/residency/guarded"))?;
-    let client = world.client();
+    fixture.kubectl(&["apply", "-f", policy]).await?;
+    let trials = corpus::load_admission_cases(&repo_root().join("corpus/residency/guarded"))?;
+    let client = fixture.client();
     for trial in &trials {
         // The API server does not signal when it has loaded a policy.
-        until("the expected admission result", PATIENCE, PAUSE, || async {
+        wait_until("the expected admission result", WAIT_TIMEOUT, POLL_INTERVAL, || async {
             match corpus::run(&client, trial).await? {
-                Outcome::Right => Ok(()),
+                AdmissionOutcome::AsExpected => Ok(()),
                 other => anyhow::bail!("{}: {other:?}", trial.name),
             }
         })
@@ -277,10 +277,10 @@ async fn registration_is_guarded(world: &World) -> Result<()> {
 
 /// Checks invalid stores that do not violate residency and so are not in the corpus. Each error
 /// must explain the fix.
-async fn bad_input_is_refused(world: &World) -> Result<()> {
-    let place = world.place("bad-input").await?;
+async fn rejects_invalid_stores(fixture: &ApiFixture) -> Result<()> {
+    let namespace = fixture.create_namespace("bad-input").await?;
     let store = |change: &dyn Fn(&mut Value)| {
-        let mut store = place.manifest("bad", &[("us-west", 2)]);
+        let mut store = namespace.store_manifest("bad", &[("us-west", 2)]);
         change(&mut store);
         store
     };
@@ -310,20 +310,20 @@ async fn bad_input_is_refused(world: &World) -> Result<()> {
             "at most 40",
         ),
     ];
-    for (manifest, wanted) in cases {
-        let refused = world.apply(&manifest).await.err();
-        let refused = refused.with_context(|| format!("accepted: {manifest}"))?;
+    for (manifest, expected) in cases {
+        let error = fixture.apply(&manifest).await.err();
+        let error = error.with_context(|| format!("accepted: {manifest}"))?;
         ensure!(
-            format!("{refused:#}").contains(wanted),
-            "{wanted}: {refused:#}"
+            format!("{error:#}").contains(expected),
+            "{expected}: {error:#}"
         );
     }
     Ok(())
 }
 
 /// A store from the corpus that was created without dry run.
-struct Made {
-    trial: Trial,
+struct CreatedStore {
+    trial: AdmissionCase,
     namespace: String,
     name: String,
 }
@@ -333,19 +333,19 @@ struct Made {
 ///
 /// The operator must report the same violation as the admission policy would, and must not create
 /// pods or PVCs for the store. The operator's unit tests run all cases against its planner.
-async fn without_admission(world: &World, trials: Vec<Trial>) -> Result<()> {
-    world
+async fn operator_enforces_without_admission(fixture: &ApiFixture, trials: Vec<AdmissionCase>) -> Result<()> {
+    fixture
         .kubectl(&[
             "delete",
             "validatingadmissionpolicybindings,validatingadmissionpolicies",
             "--all",
         ])
         .await?;
-    let client = world.client();
-    let mut stores: Vec<Made> = Vec::new();
+    let client = fixture.client();
+    let mut stores: Vec<CreatedStore> = Vec::new();
     for (number, mut trial) in trials.into_iter().enumerate() {
-        let placed = trial.name.starts_with("a store is placed");
-        if !trial.first || !placed || trial.body["kind"] != "PrivacyDataStore" {
+        let is_placement_case = trial.name.starts_with("a store is placed");
+        if !trial.is_first_variant || !is_placement_case || trial.body["kind"] != "PrivacyDataStore" {
             continue;
         }
         let name = format!("case-{number}");
@@ -354,88 +354,88 @@ async fn without_admission(world: &World, trials: Vec<Trial>) -> Result<()> {
         let namespace = namespace.context("a store's namespace")?.to_owned();
         // A deleted policy stays in effect briefly, and the API server does not signal when that
         // ends.
-        until("the store to be admitted", PATIENCE, PAUSE, || async {
+        wait_until("the store to be admitted", WAIT_TIMEOUT, POLL_INTERVAL, || async {
             let (code, message, _) = corpus::send(&client, &trial, false).await?;
             ensure!(code == 201 || code == 409, "{}: {message}", trial.name);
             Ok(())
         })
         .await?;
-        stores.push(Made {
+        stores.push(CreatedStore {
             trial,
             namespace,
             name,
         });
     }
-    let refused = stores.iter().filter(|s| s.trial.refused.is_some()).count();
+    let refused = stores.iter().filter(|s| s.trial.expected_rejection.is_some()).count();
     ensure!(
         refused > 5 && stores.len() - refused > 3,
         "{refused} of {}",
         stores.len()
     );
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for store in &stores {
-        wrong.extend(store.judged(&client).await?);
+        failures.extend(store.check_stalled_condition(&client).await?);
     }
-    for store in stores.iter().filter(|s| s.trial.refused.is_some()) {
-        if store.came_to_be(&client).await? {
-            wrong.push(format!("{}: pods or PVCs were created", store.trial.name));
+    for store in stores.iter().filter(|s| s.trial.expected_rejection.is_some()) {
+        if store.has_pods_or_pvcs(&client).await? {
+            failures.push(format!("{}: pods or PVCs were created", store.trial.name));
         }
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-    let unlawful = stores.iter().find(|s| s.trial.refused.is_some());
-    unlawful.context("no store violates its policy")?.ends(&client).await
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    let violating = stores.iter().find(|s| s.trial.expected_rejection.is_some());
+    violating.context("no store violates its policy")?.check_event_and_delete(&client).await
 }
 
-impl Made {
+impl CreatedStore {
     fn api(&self, client: &Client) -> Api<DynamicObject> {
-        Api::namespaced_with(client.clone(), &self.namespace, &kind("PrivacyDataStore"))
+        Api::namespaced_with(client.clone(), &self.namespace, &domicile_resource("PrivacyDataStore"))
     }
 
     /// Compares the store's `Stalled` condition with the expected result, and describes any
     /// mismatch.
-    async fn judged(&self, client: &Client) -> Result<Option<String>> {
+    async fn check_stalled_condition(&self, client: &Client) -> Result<Option<String>> {
         let api = self.api(client);
-        let said = until("the Stalled condition", PATIENCE, PAUSE, || async {
+        let stalled = wait_until("the Stalled condition", WAIT_TIMEOUT, POLL_INTERVAL, || async {
             let store = api.get(&self.name).await?;
             condition(&store, "Stalled").context("the condition is not set yet")
         })
         .await?;
         let name = &self.trial.name;
-        Ok(match &self.trial.refused {
-            Some(words) if said.0 != "True" || !said.2.contains(words.as_str()) => {
-                Some(format!("{name}: {said:?}"))
+        Ok(match &self.trial.expected_rejection {
+            Some(expected) if stalled.0 != "True" || !stalled.2.contains(expected.as_str()) => {
+                Some(format!("{name}: {stalled:?}"))
             }
             // A store whose policy does not exist is stalled until the policy is created.
-            None if said.0 == "True" && said.1 != "PolicyNotFound" => {
-                Some(format!("{name}, permitted: {said:?}"))
+            None if stalled.0 == "True" && stalled.1 != "PolicyNotFound" => {
+                Some(format!("{name}, permitted: {stalled:?}"))
             }
             _ => None,
         })
     }
 
-    async fn came_to_be(&self, client: &Client) -> Result<bool> {
-        let ours = ListParams::default().labels(&format!("domicile.dev/store={}", self.name));
+    async fn has_pods_or_pvcs(&self, client: &Client) -> Result<bool> {
+        let selector = ListParams::default().labels(&format!("domicile.dev/store={}", self.name));
         let pods: Api<Pod> = Api::namespaced(client.clone(), &self.namespace);
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &self.namespace);
-        let (pods, claims) = (pods.list(&ours).await?, claims.list(&ours).await?);
-        Ok(!pods.items.is_empty() || !claims.items.is_empty())
+        let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &self.namespace);
+        let (pods, pvcs) = (pods.list(&selector).await?, pvcs.list(&selector).await?);
+        Ok(!pods.items.is_empty() || !pvcs.items.is_empty())
     }
 
     /// Checks that an event reports the violation, and that the violating store can be deleted.
-    async fn ends(&self, client: &Client) -> Result<()> {
-        let words = self.trial.refused.as_deref().unwrap_or_default();
+    async fn check_event_and_delete(&self, client: &Client) -> Result<()> {
+        let expected = self.trial.expected_rejection.as_deref().unwrap_or_default();
         let events: Api<Event> = Api::namespaced(client.clone(), &self.namespace);
         // The operator emits the event after it writes the status.
-        until("an event that reports the violation", PATIENCE, PAUSE, || async {
-            let all = events.list(&ListParams::default()).await?;
-            let said = |e: &Event| e.note.as_ref().is_some_and(|n| n.contains(words));
-            ensure!(all.iter().any(said), "no event contains {words:?}");
+        wait_until("an event that reports the violation", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+            let list = events.list(&ListParams::default()).await?;
+            let reports_violation = |e: &Event| e.note.as_ref().is_some_and(|n| n.contains(expected));
+            ensure!(list.iter().any(reports_violation), "no event contains {expected:?}");
             Ok(())
         })
         .await?;
         let api = self.api(client);
         api.delete(&self.name, &DeleteParams::default()).await?;
-        until("the store to be deleted", PATIENCE, PAUSE, || async {
+        wait_until("the store to be deleted", WAIT_TIMEOUT, POLL_INTERVAL, || async {
             ensure!(api.get_opt(&self.name).await?.is_none(), "the store still exists");
             Ok(())
         })

@@ -5,73 +5,73 @@
 //! `make soak`.
 
 use anyhow::{Context, Result, ensure};
-use e2e::drift::churn::{self, Day};
-use e2e::drift::{self, Drift, Outcome};
-use e2e::figures::Figure;
+use e2e::drift::churn::{self, ChurnOptions};
+use e2e::drift::{self, DriftCase, DriftOutcome};
+use e2e::figures::BenchResult;
 use e2e::run::step;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Notify;
 
-use super::world::{World, publish, root};
+use super::world::{ApiFixture, publish_results, repo_root};
 
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_CASES: usize = 8;
 
 /// The aggregated results of a set of drift cases.
 #[derive(Default)]
-struct Tally {
+struct DriftResults {
     missed: Vec<String>,
-    alarms: Vec<String>,
+    false_alarms: Vec<String>,
     /// For each violation, the time from the change until the condition reports it.
-    found: Vec<f64>,
+    detection_seconds: Vec<f64>,
     /// For each violation, the time from the condition until the pod is stopped.
-    fenced: Vec<f64>,
+    fencing_seconds: Vec<f64>,
 }
 
 /// Runs the cases concurrently and aggregates their outcomes.
-async fn tally(world: &World, drifts: &[Drift]) -> Result<Tally> {
-    let scene = scene()?;
-    let client = world.client();
-    let outcomes: Vec<(&str, Outcome)> = futures::stream::iter(drifts.iter().enumerate())
+async fn run_cases(fixture: &ApiFixture, drifts: &[DriftCase]) -> Result<DriftResults> {
+    let base_manifest = read_base_manifest()?;
+    let client = fixture.client();
+    let outcomes: Vec<(&str, DriftOutcome)> = futures::stream::iter(drifts.iter().enumerate())
         .map(|(number, drift)| {
-            let (client, scene) = (&client, &scene);
+            let (client, base_manifest) = (&client, &base_manifest);
             async move {
-                let outcome = drift::run(client, scene, number, drift).await?;
+                let outcome = drift::run(client, base_manifest, number, drift).await?;
                 anyhow::Ok((drift.name.as_str(), outcome))
             }
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(MAX_CONCURRENT_CASES)
         .try_collect()
         .await
-        .with_context(|| format!("logs: {}", world.server().layout().logs().display()))?;
-    let mut tally = Tally::default();
+        .with_context(|| format!("logs: {}", fixture.server().layout().logs().display()))?;
+    let mut results = DriftResults::default();
     for (name, outcome) in outcomes {
         match outcome {
-            Outcome::Quiet => {}
-            Outcome::Stopped { found, fenced } => {
-                tally.found.push(found);
-                tally.fenced.push(fenced);
+            DriftOutcome::NoImmediateFencing => {}
+            DriftOutcome::Fenced { detection_seconds: found, fencing_seconds: fenced } => {
+                results.detection_seconds.push(found);
+                results.fencing_seconds.push(fenced);
             }
-            Outcome::Missed(how) => tally.missed.push(format!("{name}: {how}")),
-            Outcome::FalseAlarm(how) => tally.alarms.push(format!("{name}: {how}")),
+            DriftOutcome::Missed(detail) => results.missed.push(format!("{name}: {detail}")),
+            DriftOutcome::FalsePositive(detail) => results.false_alarms.push(format!("{name}: {detail}")),
         }
     }
-    let violations = drifts.iter().filter(|d| d.violates()).count();
+    let violations = drifts.iter().filter(|d| d.is_violation()).count();
     println!(
         "{violations} violations, {} permitted changes; missed {}, false alarms {}",
         drifts.len() - violations,
-        tally.missed.len(),
-        tally.alarms.len()
+        results.missed.len(),
+        results.false_alarms.len()
     );
-    Ok(tally)
+    Ok(results)
 }
 
-impl Tally {
-    fn right(&self) -> Result<()> {
+impl DriftResults {
+    fn ensure_no_failures(&self) -> Result<()> {
         ensure!(
-            self.missed.is_empty() && self.alarms.is_empty(),
+            self.missed.is_empty() && self.false_alarms.is_empty(),
             "missed:\n  {}\nfalse alarms:\n  {}",
             self.missed.join("\n  "),
-            self.alarms.join("\n  ")
+            self.false_alarms.join("\n  ")
         );
         Ok(())
     }
@@ -79,96 +79,96 @@ impl Tally {
 
 /// Simulates a day of `events` routine changes for each of `stores` stores, and kills the operator
 /// halfway. Returns the false alarms.
-async fn churn(world: &World, port: u16, stores: u64, events: u32) -> Result<Vec<String>> {
-    let base: u64 = match std::env::var("DOMICILE_SEED") {
+async fn run_churn(fixture: &ApiFixture, port: u16, stores: u64, events: u32) -> Result<Vec<String>> {
+    let base_seed: u64 = match std::env::var("DOMICILE_SEED") {
         Ok(seed) => seed.parse().context("DOMICILE_SEED")?,
         Err(_) => 1,
     };
-    let (client, scene, noon) = (world.client(), scene()?, Notify::new());
-    let days = futures::future::join_all((0..stores).map(|n| {
-        let (client, scene, noon) = (&client, &scene, &noon);
+    let (client, base_manifest, halfway) = (fixture.client(), read_base_manifest()?, Notify::new());
+    let simulations = futures::future::join_all((0..stores).map(|n| {
+        let (client, base_manifest, halfway) = (&client, &base_manifest, &halfway);
         async move {
-            let day = Day {
+            let day = ChurnOptions {
                 name: &format!("c{n}"),
-                seed: base + n,
+                seed: base_seed + n,
                 events,
-                noon,
+                halfway,
             };
-            Box::pin(churn::live(client, scene, day)).await
+            Box::pin(churn::run(client, base_manifest, day)).await
         }
     }));
-    tokio::pin!(days);
+    tokio::pin!(simulations);
     let outcomes = tokio::select! {
-        early = &mut days => early,
-        () = noon.notified() => {
-            world.kill("one")?;
-            world.operator("one", port)?;
+        early = &mut simulations => early,
+        () = halfway.notified() => {
+            fixture.kill_operator("one")?;
+            fixture.start_operator("one", port)?;
             println!("killed and restarted the operator");
-            days.await
+            simulations.await
         }
     };
     let alarms = outcomes.into_iter().filter_map(Result::err);
     Ok(alarms.map(|e| format!("{e:#}")).collect())
 }
 
-fn row(name: &str, unit: &str, count: usize) -> Result<Figure> {
-    Figure::new(name, unit, &[f64::from(u32::try_from(count)?)])
+fn count_row(name: &str, unit: &str, count: usize) -> Result<BenchResult> {
+    BenchResult::new(name, unit, &[f64::from(u32::try_from(count)?)])
 }
 
-fn scene() -> Result<String> {
+fn read_base_manifest() -> Result<String> {
     Ok(std::fs::read_to_string(
-        root().join("corpus/drift/_world.yaml"),
+        repo_root().join("corpus/drift/_world.yaml"),
     )?)
 }
 
 /// Runs two cases of each category, then a short period of routine churn during which the operator
 /// is killed.
 #[tokio::test]
-async fn what_drifts_outside_is_stopped_and_nothing_else_is() -> Result<()> {
-    let world = World::new().await?;
-    world.operator("one", 18151)?;
-    let drifts = drift::two_of_each_channel(&drift::read(&root().join("corpus/drift"))?);
-    let tally = step("two cases of each category", tally(&world, &drifts)).await?;
-    tally.right()?;
-    let alarms = step("churn", churn(&world, 18151, 1, 8)).await?;
+async fn stops_residency_violations_and_nothing_else() -> Result<()> {
+    let fixture = ApiFixture::new().await?;
+    fixture.start_operator("one", 18151)?;
+    let drifts = drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("corpus/drift"))?);
+    let results = step("two cases of each category", run_cases(&fixture, &drifts)).await?;
+    results.ensure_no_failures()?;
+    let alarms = step("churn", run_churn(&fixture, 18151, 1, 8)).await?;
     ensure!(alarms.is_empty(), "{}", alarms.join("\n"));
-    world.end()
+    fixture.shut_down()
 }
 
 #[tokio::test]
 #[ignore = "make soak: all drifts of the corpus take several minutes"]
-async fn every_drift_of_the_corpus() -> Result<()> {
-    let mut drifts = drift::read(&root().join("corpus/drift"))?;
-    if let Ok(part) = std::env::var("DOMICILE_DRIFT") {
-        drifts.retain(|d| d.name.contains(&part));
+async fn handles_every_drift_case() -> Result<()> {
+    let mut drifts = drift::load_drift_cases(&repo_root().join("corpus/drift"))?;
+    if let Ok(filter) = std::env::var("DOMICILE_DRIFT") {
+        drifts.retain(|d| d.name.contains(&filter));
         ensure!(
             !drifts.is_empty(),
-            "DOMICILE_DRIFT={part}: no case name contains this text"
+            "DOMICILE_DRIFT={filter}: no case name contains this text"
         );
     }
-    let world = World::new().await?;
-    world.operator("one", 18152)?;
-    let tally = tally(&world, &drifts).await?;
+    let fixture = ApiFixture::new().await?;
+    fixture.start_operator("one", 18152)?;
+    let results = run_cases(&fixture, &drifts).await?;
     let mut rows = vec![
-        row("drift/missed", "cases", tally.missed.len())?,
-        row("drift/false-alarms", "cases", tally.alarms.len())?,
+        count_row("drift/missed", "cases", results.missed.len())?,
+        count_row("drift/false-alarms", "cases", results.false_alarms.len())?,
     ];
-    if !tally.found.is_empty() {
-        rows.push(Figure::new("found", "s", &tally.found)?);
-        rows.push(Figure::new("fenced", "s", &tally.fenced)?);
+    if !results.detection_seconds.is_empty() {
+        rows.push(BenchResult::new("found", "s", &results.detection_seconds)?);
+        rows.push(BenchResult::new("fenced", "s", &results.fencing_seconds)?);
     }
-    publish(&rows)?;
-    tally.right()
+    publish_results(&rows)?;
+    results.ensure_no_failures()
 }
 
 /// Simulates a different day of changes for each of four stores.
 #[tokio::test]
 #[ignore = "make soak: a day of churn takes minutes"]
-async fn a_day_of_ordinary_churn_raises_no_alarm() -> Result<()> {
-    let world = World::new().await?;
-    world.operator("one", 18153)?;
-    let alarms = churn(&world, 18153, 4, 25).await?;
-    publish(&[row("churn/false-alarms", "stores", alarms.len())?])?;
+async fn routine_churn_raises_no_false_alarm() -> Result<()> {
+    let fixture = ApiFixture::new().await?;
+    fixture.start_operator("one", 18153)?;
+    let alarms = run_churn(&fixture, 18153, 4, 25).await?;
+    publish_results(&[count_row("churn/false-alarms", "stores", alarms.len())?])?;
     ensure!(alarms.is_empty(), "{}", alarms.join("\n"));
     Ok(())
 }

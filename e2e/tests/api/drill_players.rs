@@ -29,40 +29,40 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
-use super::world::{PAUSE, Place};
+use super::world::{POLL_INTERVAL, TestNamespace};
 
 /// The label on the objects that belong to a drill.
-pub(super) const OF_DRILLS: &str = "domicile.dev/failover-drill";
+pub(super) const DRILL_LABEL: &str = "domicile.dev/failover-drill";
 /// The time until a simulated client reaches its target commit rate.
-const RISES: Duration = Duration::from_millis(500);
+const RAMP_UP_TIME: Duration = Duration::from_millis(500);
 
 /// The phase, if any, in which the simulated clients keep a drill from advancing.
 #[derive(Clone, Default)]
-pub(super) struct Hold(Arc<Mutex<Option<&'static str>>>);
+pub(super) struct PhaseHold(Arc<Mutex<Option<&'static str>>>);
 
-impl Hold {
+impl PhaseHold {
     pub(super) fn set(&self, phase: Option<&'static str>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = phase;
     }
 
-    fn is(&self, phase: &str) -> bool {
+    fn is_held_in(&self, phase: &str) -> bool {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) == Some(phase)
     }
 }
 
 /// Simulates the instances of the `consumers` store and the clients of its drills, until the future
 /// is dropped.
-pub(super) async fn play(place: &Place<'_>, hold: &Hold) -> Result<()> {
-    tokio::try_join!(play_instances(place), play_clients(place, hold)).map(drop)
+pub(super) async fn run_simulators(namespace: &TestNamespace<'_>, hold: &PhaseHold) -> Result<()> {
+    tokio::try_join!(simulate_instances(namespace), simulate_clients(namespace, hold)).map(drop)
 }
 
 /// Simulates instances that serve as soon as their pods are ready. They fail over when the primary
 /// is lost, switch over on request, and stop reporting while frozen.
-async fn play_instances(place: &Place<'_>) -> Result<()> {
-    let (mut primary, mut runs_as, mut term) = (String::new(), None, 2);
+async fn simulate_instances(namespace: &TestNamespace<'_>) -> Result<()> {
+    let (mut primary, mut primary_uid, mut term) = (String::new(), None, 2);
     loop {
-        sleep(PAUSE).await;
-        let Some(store) = place.stores().get_opt("consumers").await? else {
+        sleep(POLL_INTERVAL).await;
+        let Some(store) = namespace.stores().get_opt("consumers").await? else {
             continue;
         };
         let status = &store.data["status"];
@@ -75,97 +75,97 @@ async fn play_instances(place: &Place<'_>) -> Result<()> {
         let entries = status["instances"].as_array().into_iter().flatten();
         let leaving = entries.filter(|i| i["leaving"] == true);
         let leaving: Vec<&str> = leaving.filter_map(|i| i["name"].as_str()).collect();
-        let of_store = ListParams::default().labels("domicile.dev/store=consumers");
-        let pods = place.within::<Pod>().list(&of_store).await?;
-        let still = store.annotations().get(STAND_STILL);
-        let still = still.and_then(|order| StandStill::read(order));
-        let still = still.filter(|order| order.remaining(Timestamp::now()).is_some());
-        let silent = still.map_or_else(Vec::new, |order| order.instances);
-        let up: BTreeMap<String, Option<String>> = pods
+        let selector = ListParams::default().labels("domicile.dev/store=consumers");
+        let pods = namespace.api::<Pod>().list(&selector).await?;
+        let freeze = store.annotations().get(STAND_STILL);
+        let freeze = freeze.and_then(|request| StandStill::read(request));
+        let freeze = freeze.filter(|request| request.remaining(Timestamp::now()).is_some());
+        let frozen = freeze.map_or_else(Vec::new, |request| request.instances);
+        let live_pods: BTreeMap<String, Option<String>> = pods
             .iter()
-            .filter(|p| ready(p) && p.metadata.deletion_timestamp.is_none())
+            .filter(|p| is_ready(p) && p.metadata.deletion_timestamp.is_none())
             .map(|pod| (pod.name_any(), pod.uid()))
             .filter(|(name, _)| !leaving.contains(&name.as_str()))
-            .filter(|(name, _)| !silent.contains(name))
+            .filter(|(name, _)| !frozen.contains(name))
             .collect();
         // Compare UIDs, because a pod can be deleted and recreated between two polls.
-        let leads = up
+        let is_primary_up = live_pods
             .get(&primary)
-            .is_some_and(|uid| runs_as.is_none() || *uid == runs_as);
-        let asked = store.annotations().get("domicile.dev/promote");
-        let next = match asked.filter(|n| up.contains_key(*n)) {
-            Some(asked) => Some(asked),
-            None if leads => None,
-            None => up.keys().find(|name| **name != primary),
+            .is_some_and(|uid| primary_uid.is_none() || *uid == primary_uid);
+        let requested = store.annotations().get("domicile.dev/promote");
+        let next = match requested.filter(|n| live_pods.contains_key(*n)) {
+            Some(requested) => Some(requested),
+            None if is_primary_up => None,
+            None => live_pods.keys().find(|name| **name != primary),
         };
         if let Some(next) = next.filter(|next| **next != primary) {
             next.clone_into(&mut primary);
             term += 1;
         }
-        if let Some(uid) = up.get(&primary) {
-            runs_as.clone_from(uid);
-            speak(place, &store, &up, &primary, term).await?;
+        if let Some(uid) = live_pods.get(&primary) {
+            primary_uid.clone_from(uid);
+            report_statuses(namespace, &store, &live_pods, &primary, term).await?;
         }
     }
 }
 
-async fn speak(
-    place: &Place<'_>,
+async fn report_statuses(
+    namespace: &TestNamespace<'_>,
     store: &DynamicObject,
-    up: &BTreeMap<String, Option<String>>,
+    live_pods: &BTreeMap<String, Option<String>>,
     primary: &str,
     term: i64,
 ) -> Result<()> {
     let instances = store.data["status"]["instances"].as_array();
-    let stay = instances.into_iter().flatten();
-    let stay = stay.filter(|i| i["leaving"] != true);
-    let names = stay.filter_map(|i| i["name"].as_str());
+    let remaining = instances.into_iter().flatten();
+    let remaining = remaining.filter(|i| i["leaving"] != true);
+    let names = remaining.filter_map(|i| i["name"].as_str());
     let voters: Vec<String> = names.map(|name| format!("{name}/v")).collect();
     let standbys: Vec<&String> = voters.iter().filter(|v| !v.starts_with(primary)).collect();
-    for name in up.keys() {
-        let leads = name == primary;
-        let mut own = json!({
-            "id": "v", "role": if leads { "Primary" } else { "Standby" }, "ready": true, "term": term, "voter": true,
+    for name in live_pods.keys() {
+        let is_primary = name == primary;
+        let mut entry = json!({
+            "id": "v", "role": if is_primary { "Primary" } else { "Standby" }, "ready": true, "term": term, "voter": true,
             "systemIdentifier": "7",
         });
-        let mut all = json!({});
-        if leads {
-            own["durable"] = json!(true);
-            own["drills"] = store.data["status"]["drills"].clone();
-            all["configuration"] = json!({
+        let mut store_status = json!({});
+        if is_primary {
+            entry["durable"] = json!(true);
+            entry["drills"] = store.data["status"]["drills"].clone();
+            store_status["configuration"] = json!({
                 "term": term, "version": 1, "primary": format!("{name}/v"), "voters": voters, "syncMembers": standbys,
                 "acks": 1, "mayBePrimary": voters,
             });
         }
-        if own["drills"].is_null() {
-            own["drills"] = json!([]);
+        if entry["drills"].is_null() {
+            entry["drills"] = json!([]);
         }
         // Ignore errors: the store may be being deleted, which the next poll handles.
-        let _ = place.say(name, own, all).await;
+        let _ = namespace.report_instance_status(name, entry, store_status).await;
     }
     Ok(())
 }
 
 /// Runs a simulated client at the IP address of each drill pod. It stops when the pod is deleted,
 /// because the next pod may reuse the address.
-async fn play_clients(place: &Place<'_>, hold: &Hold) -> Result<()> {
-    let mut known = BTreeMap::new();
+async fn simulate_clients(namespace: &TestNamespace<'_>, hold: &PhaseHold) -> Result<()> {
+    let mut clients_by_uid = BTreeMap::new();
     let mut clients = JoinSet::<Result<()>>::new();
     loop {
-        sleep(PAUSE).await;
-        let of_drills = ListParams::default().labels(OF_DRILLS);
-        let pods = place.within::<Pod>().list(&of_drills).await?.items;
-        known.retain(|uid, client: &mut AbortHandle| {
-            let there = pods.iter().any(|pod| pod.uid().as_ref() == Some(uid));
-            if !there {
+        sleep(POLL_INTERVAL).await;
+        let selector = ListParams::default().labels(DRILL_LABEL);
+        let pods = namespace.api::<Pod>().list(&selector).await?.items;
+        clients_by_uid.retain(|uid, client: &mut AbortHandle| {
+            let exists = pods.iter().any(|pod| pod.uid().as_ref() == Some(uid));
+            if !exists {
                 client.abort();
             }
-            there
+            exists
         });
-        while let Some(ended) = clients.try_join_next() {
-            match ended {
+        while let Some(result) = clients.try_join_next() {
+            match result {
                 Err(e) if e.is_cancelled() => {}
-                ended => ended.context("a client")?.context("a client")?,
+                result => result.context("a client")?.context("a client")?,
             }
         }
         for pod in pods {
@@ -175,15 +175,15 @@ async fn play_clients(place: &Place<'_>, hold: &Hold) -> Result<()> {
                 continue;
             };
             anyhow::ensure!(ip.is_loopback(), "a pod has the address {ip}");
-            known.entry(uid).or_insert_with(|| {
-                let secrets: Api<Secret> = place.within();
-                clients.spawn(client(secrets, pod.name_any(), ip, hold.clone()))
+            clients_by_uid.entry(uid).or_insert_with(|| {
+                let secrets: Api<Secret> = namespace.api();
+                clients.spawn(run_client(secrets, pod.name_any(), ip, hold.clone()))
             });
         }
     }
 }
 
-async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Result<()> {
+async fn run_client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: PhaseHold) -> Result<()> {
     let Some(secret) = secrets.get_opt(&run).await? else {
         // The drill has already ended.
         return Ok(());
@@ -200,49 +200,49 @@ async fn client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: Hold) -> Re
         key: file("tls.key")?,
     };
     let tls = TlsAcceptor::from(certificate.server_tls_config()?);
-    while hold.is("Preparing") {
-        sleep(PAUSE).await;
+    while hold.is_held_in("Preparing") {
+        sleep(POLL_INTERVAL).await;
     }
     let listener = loop {
         match TcpListener::bind((ip, CONTROL_PORT)).await {
             Ok(listener) => break listener,
             // The previous client at this address may still be shutting down.
-            Err(e) if e.kind() == ErrorKind::AddrInUse => sleep(PAUSE).await,
+            Err(e) if e.kind() == ErrorKind::AddrInUse => sleep(POLL_INTERVAL).await,
             Err(e) => return Err(e.into()),
         }
     };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     loop {
         let (stream, _) = listener.accept().await?;
         let Ok(stream) = tls.accept(stream).await else {
             continue;
         };
-        let answer = service_fn(|request: Request<Incoming>| {
+        let service = service_fn(|request: Request<Incoming>| {
             let phase = match request.uri().path() {
-                HEARTBEAT if hold.is("Loading") || begun.elapsed() < RISES => ClientPhase::Rising,
+                HEARTBEAT if hold.is_held_in("Loading") || started_at.elapsed() < RAMP_UP_TIME => ClientPhase::Rising,
                 HEARTBEAT => ClientPhase::Steady,
-                CHECK if hold.is("Checking") => ClientPhase::Checking,
+                CHECK if hold.is_held_in("Checking") => ClientPhase::Checking,
                 CHECK => ClientPhase::Done,
                 _ => ClientPhase::Failed,
             };
-            let said = progress(phase, hold.is("Broken"));
-            let said =
-                serde_json::to_vec(&said).map(|text| Response::new(Full::new(Bytes::from(text))));
-            async { said }
+            let response = client_progress(phase, hold.is_held_in("Broken"));
+            let response =
+                serde_json::to_vec(&response).map(|text| Response::new(Full::new(Bytes::from(text))));
+            async { response }
         });
-        let served = hyper::server::conn::http1::Builder::new();
+        let builder = hyper::server::conn::http1::Builder::new();
         // The operator opens a new connection for each command.
-        drop(served.serve_connection(TokioIo::new(stream), answer).await);
+        drop(builder.serve_connection(TokioIo::new(stream), service).await);
     }
 }
 
 /// Builds the progress report of a client that commits 20 rows per second. With `has_failures`, one
 /// commit per second fails.
-fn progress(phase: ClientPhase, fails: bool) -> Progress {
-    let flows = Second {
+fn client_progress(phase: ClientPhase, has_failures: bool) -> Progress {
+    let steady_second = Second {
         acknowledged: 20,
         slowest_millis: 5,
-        failed: u32::from(fails),
+        failed: u32::from(has_failures),
     };
     Progress {
         phase,
@@ -255,13 +255,13 @@ fn progress(phase: ClientPhase, fails: bool) -> Progress {
         },
         silent_millis: Some(10),
         since: None,
-        seconds: vec![flows; 20],
+        seconds: vec![steady_second; 20],
         trouble: None,
         requests: None,
     }
 }
 
-fn ready(pod: &Pod) -> bool {
+fn is_ready(pod: &Pod) -> bool {
     let status = pod.status.iter();
     let mut conditions = status.flat_map(|s| &s.conditions).flatten();
     conditions.any(|c| c.type_ == "Ready" && c.status == "True")
@@ -269,21 +269,21 @@ fn ready(pod: &Pod) -> bool {
 
 /// Lists what drills have left behind: pods, Secrets, and status entries and field managers on
 /// stores.
-pub(super) async fn left(place: &Place<'_>) -> Result<Vec<String>> {
-    let ours = ListParams::default().labels(OF_DRILLS);
-    let pods = place.within::<Pod>().list(&ours).await?;
-    let secrets = place.within::<Secret>().list(&ours).await?;
-    let mut all: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
-    all.extend(secrets.iter().map(ResourceExt::name_any));
-    for store in place.stores().list(&ListParams::default()).await? {
+pub(super) async fn drill_leftovers(namespace: &TestNamespace<'_>) -> Result<Vec<String>> {
+    let selector = ListParams::default().labels(DRILL_LABEL);
+    let pods = namespace.api::<Pod>().list(&selector).await?;
+    let secrets = namespace.api::<Secret>().list(&selector).await?;
+    let mut leftovers: Vec<String> = pods.iter().map(ResourceExt::name_any).collect();
+    leftovers.extend(secrets.iter().map(ResourceExt::name_any));
+    for store in namespace.stores().list(&ListParams::default()).await? {
         let drills = &store.data["status"]["drills"];
         if !drills.is_null() && *drills != Value::Array(Vec::new()) {
-            all.push(format!("{}: {drills}", store.name_any()));
+            leftovers.push(format!("{}: {drills}", store.name_any()));
         }
         let fields = store.metadata.managed_fields.iter().flatten();
         let managers = fields.filter_map(|f| f.manager.clone());
         // The field managers of a drill and of its shadow workflow.
-        all.extend(managers.filter(|m| m.contains("/drill-")));
+        leftovers.extend(managers.filter(|m| m.contains("/drill-")));
     }
-    Ok(all)
+    Ok(leftovers)
 }

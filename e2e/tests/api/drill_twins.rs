@@ -5,18 +5,18 @@ use anyhow::{Context, Result, ensure};
 use domicile::api::{FailoverDrill, RightsWorkflow};
 use domicile::operator::drills::objects::metadata;
 use domicile::operator::drills::twin::build_shadow_workflow;
-use e2e::harness::{gone, wait_for};
+use e2e::harness::{wait_for_deletion, wait_for};
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject};
 use serde_json::json;
 
-use super::world::{PATIENCE, Place, kind};
+use super::world::{WAIT_TIMEOUT, TestNamespace, domicile_resource};
 
 /// Creates a shadow workflow as the operator would, for a drill in the `Preparing` phase. Checks
 /// that the store lists the workflow as a drill's, and that deleting the drill removes both the
 /// workflow and that entry.
-pub(super) async fn one_goes_with_its_drill(
-    place: &Place<'_>,
+pub(super) async fn is_deleted_with_drill(
+    namespace: &TestNamespace<'_>,
     drill: &DynamicObject,
 ) -> Result<()> {
     let run = drill.data["status"]["run"].as_str().context("no run")?;
@@ -32,8 +32,8 @@ pub(super) async fn one_goes_with_its_drill(
             "workers": { "pools": [{ "region": "us-west", "max": 2 }] },
         },
     }))?;
-    place
-        .world
+    namespace
+        .fixture
         .apply(&json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "requests" },
             "spec": { "basis": "Contract", "citation": "Annex 3", "permits": [
@@ -41,29 +41,29 @@ pub(super) async fn one_goes_with_its_drill(
             ] },
         }))
         .await?;
-    let twin = build_shadow_workflow(&original, &metadata(&drill, run))?;
-    place.world.apply(&twin).await?;
-    let said = json!([{
+    let shadow = build_shadow_workflow(&original, &metadata(&drill, run))?;
+    namespace.fixture.apply(&shadow).await?;
+    let expected_rights = json!([{
         "workflow": run, "ledger": true, "drill": true, "tables": [{ "table": "people", "delete": true }],
     }]);
-    let knows = |store: &DynamicObject| store.data["status"]["rights"] == said;
-    let known = wait_for(place.stores(), "consumers", knows);
-    tokio::time::timeout(PATIENCE, known)
+    let lists_shadow = |store: &DynamicObject| store.data["status"]["rights"] == expected_rights;
+    let listed = wait_for(namespace.stores(), "consumers", lists_shadow);
+    tokio::time::timeout(WAIT_TIMEOUT, listed)
         .await
         .context("the store's status does not list the shadow workflow")??;
 
-    let client = place.world.client();
+    let client = namespace.fixture.client();
     let drills: Api<DynamicObject> =
-        Api::namespaced_with(client.clone(), &place.namespace, &kind("FailoverDrill"));
+        Api::namespaced_with(client.clone(), &namespace.name, &domicile_resource("FailoverDrill"));
     let name = drill.metadata.name.as_deref().unwrap_or_default();
     drills.delete(name, &DeleteParams::default()).await?;
-    tokio::time::timeout(PATIENCE, gone(drills, name))
+    tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drills, name))
         .await
         .context("the drill was not deleted")??;
     let workflows: Api<DynamicObject> =
-        Api::namespaced_with(client, &place.namespace, &kind("RightsWorkflow"));
+        Api::namespaced_with(client, &namespace.name, &domicile_resource("RightsWorkflow"));
     ensure!(workflows.get_opt(run).await?.is_none(), "the shadow workflow was not deleted");
-    let store = place.stores().get("consumers").await?;
+    let store = namespace.stores().get("consumers").await?;
     let rights = &store.data["status"]["rights"];
     ensure!(rights.as_array().is_none_or(Vec::is_empty), "{rights}");
     Ok(())

@@ -5,142 +5,142 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use domicile::api::labels::DRILL_REPORTS_OF;
-use e2e::harness::{condition, gone, wait_for};
-use e2e::run::{step, until};
+use e2e::harness::{condition, wait_for_deletion, wait_for};
+use e2e::run::{step, wait_until};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::drill_players::{Hold, left, play};
+use super::drill_players::{PhaseHold, drill_leftovers, run_simulators};
 use super::drill_twins;
-use super::world::{PATIENCE, PAUSE, Place, World, kind};
+use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture, domicile_resource};
 
 /// Allows for a drill to queue behind others and then wait for its preconditions.
-const LONG: Duration = Duration::from_secs(240);
+const DRILL_TIMEOUT: Duration = Duration::from_secs(240);
 /// The phases in which a drill owns objects that it has not yet removed.
-const PHASES: [&str; 4] = ["Preparing", "Loading", "Broken", "Checking"];
+const ACTIVE_PHASES: [&str; 4] = ["Preparing", "Loading", "Broken", "Checking"];
 
 /// An API server with an operator, Regions and a policy, and the hold that controls the simulated
 /// clients.
-struct Ground {
-    world: World,
-    hold: Hold,
+struct DrillFixture {
+    fixture: ApiFixture,
+    hold: PhaseHold,
 }
 
-impl Ground {
+impl DrillFixture {
     async fn new() -> Result<Self> {
-        let world = World::new().await?;
-        world.operator("one", 18111)?;
-        world.regions().await?;
-        world.policy().await?;
-        let hold = Hold::default();
-        Ok(Self { world, hold })
+        let fixture = ApiFixture::new().await?;
+        fixture.start_operator("one", 18111)?;
+        fixture.apply_regions().await?;
+        fixture.apply_policy().await?;
+        let hold = PhaseHold::default();
+        Ok(Self { fixture, hold })
     }
 }
 
 #[tokio::test]
-async fn drills_end_in_every_way_and_leave_nothing() -> Result<()> {
-    let Ground { world, hold } = Ground::new().await?;
-    let place = world.place("drilled").await?;
-    place.store("consumers", &[("us-west", 3)]).await?;
+async fn drills_clean_up_after_every_outcome() -> Result<()> {
+    let DrillFixture { fixture, hold } = DrillFixture::new().await?;
+    let namespace = fixture.create_namespace("drilled").await?;
+    namespace.apply_store("consumers", &[("us-west", 3)]).await?;
     let cases = async {
-        step("unknown store", a_wrong_name_is_said(&place)).await?;
-        Box::pin(step("two drills", two_run_one_after_the_other(&place))).await?;
-        Box::pin(step("unsaved report", an_unkept_report_holds_up_nobody(&place))).await?;
-        step("frozen", a_frozen_primary_comes_back(&place)).await?;
+        step("unknown store", reports_unknown_store(&namespace)).await?;
+        Box::pin(step("two drills", runs_two_drills_sequentially(&namespace))).await?;
+        Box::pin(step("unsaved report", unsaved_report_does_not_block_other_drills(&namespace))).await?;
+        step("frozen", frozen_primary_recovers(&namespace)).await?;
         step(
             "deleted",
-            deleted_ones_are_gone(&place, &hold, &["Loading"]),
+            deleted_drills_clean_up(&namespace, &hold, &["Loading"]),
         )
         .await?;
-        step("shadow workflow", a_twin_is_gone(&place, &hold)).await?;
+        step("shadow workflow", shadow_workflow_is_cleaned_up(&namespace, &hold)).await?;
         step(
             "suspended",
-            suspended_ones_stop(&place, &hold, &["Preparing"]),
+            suspended_drills_stop(&namespace, &hold, &["Preparing"]),
         )
         .await?;
-        step("operator restart", no_operator_goes_on(&place, &hold, &["Broken"])).await?;
-        step("unsafe fault", what_would_not_survive_is_not_broken(&place)).await
+        step("operator restart", restarted_operator_does_not_resume_drills(&namespace, &hold, &["Broken"])).await?;
+        step("unsafe fault", does_not_inject_unsurvivable_fault(&namespace)).await
     };
     tokio::select! {
-        done = cases => done?,
-        played = play(&place, &hold) => played.context("the simulators")?,
+        result = cases => result?,
+        simulator_result = run_simulators(&namespace, &hold) => simulator_result.context("the simulators")?,
     }
-    world.end()
+    fixture.shut_down()
 }
 
 #[tokio::test]
 #[ignore = "make soak: interrupts a drill in each phase in three ways"]
-async fn drills_end_in_every_phase_and_leave_nothing() -> Result<()> {
-    let Ground { world, hold } = Ground::new().await?;
-    let place = world.place("drilled").await?;
-    place.store("consumers", &[("us-west", 3)]).await?;
+async fn drills_clean_up_when_interrupted_in_any_phase() -> Result<()> {
+    let DrillFixture { fixture, hold } = DrillFixture::new().await?;
+    let namespace = fixture.create_namespace("drilled").await?;
+    namespace.apply_store("consumers", &[("us-west", 3)]).await?;
     let cases = async {
-        step("deleted", deleted_ones_are_gone(&place, &hold, &PHASES)).await?;
-        step("suspended", suspended_ones_stop(&place, &hold, &PHASES)).await?;
-        step("operator restart", no_operator_goes_on(&place, &hold, &PHASES)).await
+        step("deleted", deleted_drills_clean_up(&namespace, &hold, &ACTIVE_PHASES)).await?;
+        step("suspended", suspended_drills_stop(&namespace, &hold, &ACTIVE_PHASES)).await?;
+        step("operator restart", restarted_operator_does_not_resume_drills(&namespace, &hold, &ACTIVE_PHASES)).await
     };
     tokio::select! {
-        done = cases => done?,
-        played = play(&place, &hold) => played.context("the simulators")?,
+        result = cases => result?,
+        simulator_result = run_simulators(&namespace, &hold) => simulator_result.context("the simulators")?,
     }
-    world.end()
+    fixture.shut_down()
 }
 
-fn drills(place: &Place<'_>) -> Api<DynamicObject> {
+fn drills(namespace: &TestNamespace<'_>) -> Api<DynamicObject> {
     Api::namespaced_with(
-        place.world.client(),
-        &place.namespace,
-        &kind("FailoverDrill"),
+        namespace.fixture.client(),
+        &namespace.name,
+        &domicile_resource("FailoverDrill"),
     )
 }
 
-async fn begin(place: &Place<'_>, name: &str, store: &str, fault: &str) -> Result<()> {
-    begin_with(place, name, store, json!({ "type": fault })).await
+async fn create_drill(namespace: &TestNamespace<'_>, name: &str, store: &str, fault: &str) -> Result<()> {
+    create_drill_with_fault(namespace, name, store, json!({ "type": fault })).await
 }
 
-async fn begin_with(place: &Place<'_>, name: &str, store: &str, fault: Value) -> Result<()> {
+async fn create_drill_with_fault(namespace: &TestNamespace<'_>, name: &str, store: &str, fault: Value) -> Result<()> {
     let drill = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "FailoverDrill",
-        "metadata": { "name": name, "namespace": place.namespace },
+        "metadata": { "name": name, "namespace": namespace.name },
         "spec": { "storeRef": { "name": store }, "fault": fault },
     });
-    place.world.apply(&drill).await.map(drop)
+    namespace.fixture.apply(&drill).await.map(drop)
 }
 
-async fn wait(
-    place: &Place<'_>,
+async fn wait_for_drill(
+    namespace: &TestNamespace<'_>,
     name: &str,
-    wanted: impl Fn(&Value) -> bool,
+    predicate: impl Fn(&Value) -> bool,
 ) -> Result<DynamicObject> {
-    let mut last = Value::Null;
-    let found = wait_for(drills(place), name, |drill: &DynamicObject| {
-        last = drill.data["status"].clone();
-        wanted(&last)
+    let mut last_status = Value::Null;
+    let result = wait_for(drills(namespace), name, |drill: &DynamicObject| {
+        last_status = drill.data["status"].clone();
+        predicate(&last_status)
     });
-    let found = tokio::time::timeout(LONG, found).await;
-    found.map_err(|_| anyhow::anyhow!("drill {name} did not reach the expected state: {last}"))?
+    let result = tokio::time::timeout(DRILL_TIMEOUT, result).await;
+    result.map_err(|_| anyhow::anyhow!("drill {name} did not reach the expected state: {last_status}"))?
 }
 
 /// Waits until the drill has ended, checks its verdict, and returns its status.
-async fn ended(place: &Place<'_>, name: &str, verdict: &str) -> Result<Value> {
-    let drill = wait(place, name, |s| s["phase"] == "Ended").await?;
+async fn wait_for_verdict(namespace: &TestNamespace<'_>, name: &str, verdict: &str) -> Result<Value> {
+    let drill = wait_for_drill(namespace, name, |s| s["phase"] == "Ended").await?;
     let status = drill.data["status"].clone();
     ensure!(status["verdict"] == verdict, "{name}: {status}");
-    let (said, reason, _) = condition(&drill, "Ended").context("no condition")?;
-    assert_eq!((said.as_str(), reason.as_str()), ("True", verdict));
+    let (condition_status, reason, _) = condition(&drill, "Ended").context("no condition")?;
+    assert_eq!((condition_status.as_str(), reason.as_str()), ("True", verdict));
     Ok(status)
 }
 
 /// Like `wait_for_verdict`, and also checks that the drill left nothing behind and its finalizer is
 /// removed.
-async fn ended_whole(place: &Place<'_>, name: &str, verdict: &str) -> Result<Value> {
-    let status = ended(place, name, verdict).await?;
-    nothing_is_left(place).await?;
-    until("the finalizer to be removed", PATIENCE, PAUSE, || async {
-        let drill = drills(place).get(name).await?;
+async fn wait_for_verdict_and_cleanup(namespace: &TestNamespace<'_>, name: &str, verdict: &str) -> Result<Value> {
+    let status = wait_for_verdict(namespace, name, verdict).await?;
+    ensure_no_leftovers(namespace).await?;
+    wait_until("the finalizer to be removed", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+        let drill = drills(namespace).get(name).await?;
         ensure!(drill.finalizers().is_empty(), "{:?}", drill.finalizers());
         Ok(())
     })
@@ -148,96 +148,96 @@ async fn ended_whole(place: &Place<'_>, name: &str, verdict: &str) -> Result<Val
     Ok(status)
 }
 
-async fn nothing_is_left(place: &Place<'_>) -> Result<()> {
-    let remains = left(place).await?;
-    ensure!(remains.is_empty(), "{remains:?} was left behind");
+async fn ensure_no_leftovers(namespace: &TestNamespace<'_>) -> Result<()> {
+    let leftovers = drill_leftovers(namespace).await?;
+    ensure!(leftovers.is_empty(), "{leftovers:?} was left behind");
     Ok(())
 }
 
-async fn a_wrong_name_is_said(place: &Place<'_>) -> Result<()> {
-    begin(place, "typo", "consumer", "PodKilled").await?;
-    let drill = wait(place, "typo", |s| s["phase"] == "Waiting").await?;
+async fn reports_unknown_store(namespace: &TestNamespace<'_>) -> Result<()> {
+    create_drill(namespace, "typo", "consumer", "PodKilled").await?;
+    let drill = wait_for_drill(namespace, "typo", |s| s["phase"] == "Waiting").await?;
     let message = drill.data["status"]["message"].as_str();
     let message = message.context("no message")?;
     ensure!(
         message.contains("PrivacyDataStore consumer does not exist in namespace drilled"),
         "{message}"
     );
-    drills(place)
+    drills(namespace)
         .delete("typo", &DeleteParams::default())
         .await?;
-    tokio::time::timeout(PATIENCE, gone(drills(place), "typo")).await?
+    tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drills(namespace), "typo")).await?
 }
 
-async fn two_run_one_after_the_other(place: &Place<'_>) -> Result<()> {
-    begin(place, "pod", "consumers", "PodKilled").await?;
-    begin(place, "hand-over", "consumers", "HandOver").await?;
-    let first = ended(place, "hand-over", "Passed");
-    let second = ended(place, "pod", "Passed");
+async fn runs_two_drills_sequentially(namespace: &TestNamespace<'_>) -> Result<()> {
+    create_drill(namespace, "pod", "consumers", "PodKilled").await?;
+    create_drill(namespace, "hand-over", "consumers", "HandOver").await?;
+    let first = wait_for_verdict(namespace, "hand-over", "Passed");
+    let second = wait_for_verdict(namespace, "pod", "Passed");
     let (first, second) = tokio::try_join!(first, second)?;
-    nothing_is_left(place).await?;
-    let at = |status: &Value, field: &str| -> Result<Timestamp> {
+    ensure_no_leftovers(namespace).await?;
+    let timestamp = |status: &Value, field: &str| -> Result<Timestamp> {
         Ok(status[field].as_str().context("missing timestamp")?.parse()?)
     };
-    let apart = at(&first, "endedAt")? < at(&second, "brokenAt")?
-        || at(&second, "endedAt")? < at(&first, "brokenAt")?;
-    ensure!(apart, "the drills overlapped: {first}, {second}");
+    let is_sequential = timestamp(&first, "endedAt")? < timestamp(&second, "brokenAt")?
+        || timestamp(&second, "endedAt")? < timestamp(&first, "brokenAt")?;
+    ensure!(is_sequential, "the drills overlapped: {first}, {second}");
     ensure!(
         second["broken"].is_string() && second["measured"]["lost"] == 0,
         "{second}"
     );
-    let broken = second["broken"].as_str().unwrap_or_default();
-    let pod = place.within::<Pod>().get(broken).await?;
-    let made = pod.metadata.creation_timestamp.context("missing creation timestamp")?.0;
-    let killed = at(&second, "brokenAt")?.as_second();
-    ensure!(made.as_second() >= killed, "{broken} was never killed");
+    let killed_pod = second["broken"].as_str().unwrap_or_default();
+    let pod = namespace.api::<Pod>().get(killed_pod).await?;
+    let created_at = pod.metadata.creation_timestamp.context("missing creation timestamp")?.0;
+    let killed_at = timestamp(&second, "brokenAt")?.as_second();
+    ensure!(created_at.as_second() >= killed_at, "{killed_pod} was never killed");
     Ok(())
 }
 
 /// A report that cannot be saved blocks only its own drill, which still ends with the verdict of
 /// its run.
-async fn an_unkept_report_holds_up_nobody(place: &Place<'_>) -> Result<()> {
-    let sealed = json!({
+async fn unsaved_report_does_not_block_other_drills(namespace: &TestNamespace<'_>) -> Result<()> {
+    let immutable_config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "immutable": true,
         "metadata": {
-            "name": "unkept-reports", "namespace": place.namespace, "labels": { DRILL_REPORTS_OF: "unkept" },
+            "name": "unkept-reports", "namespace": namespace.name, "labels": { DRILL_REPORTS_OF: "unkept" },
         },
     });
-    place.world.apply(&sealed).await?;
-    begin(place, "unkept", "consumers", "HandOver").await?;
-    let waits = |status: &Value| {
+    namespace.fixture.apply(&immutable_config_map).await?;
+    create_drill(namespace, "unkept", "consumers", "HandOver").await?;
+    let is_blocked = |status: &Value| {
         let message = status["message"].as_str().unwrap_or_default();
         status["phase"] == "Removing" && message.contains("the report is not saved yet")
     };
-    wait(place, "unkept", waits).await?;
-    begin(place, "next", "consumers", "HandOver").await?;
-    ended(place, "next", "Passed").await?;
-    let still = drills(place).get("unkept").await?;
-    ensure!(waits(&still.data["status"]), "{}", still.data["status"]);
+    wait_for_drill(namespace, "unkept", is_blocked).await?;
+    create_drill(namespace, "next", "consumers", "HandOver").await?;
+    wait_for_verdict(namespace, "next", "Passed").await?;
+    let blocked = drills(namespace).get("unkept").await?;
+    ensure!(is_blocked(&blocked.data["status"]), "{}", blocked.data["status"]);
 
-    let maps = place.within::<ConfigMap>();
+    let config_maps = namespace.api::<ConfigMap>();
     let params = DeleteParams::default();
-    maps.delete("unkept-reports", &params).await?;
-    ended_whole(place, "unkept", "Passed").await?;
-    let kept = maps.get("unkept-reports").await?.data.unwrap_or_default();
-    let reports = kept.keys().filter(|key| key.ends_with(".json"));
-    assert_eq!(reports.count(), 1, "{kept:?}");
+    config_maps.delete("unkept-reports", &params).await?;
+    wait_for_verdict_and_cleanup(namespace, "unkept", "Passed").await?;
+    let saved = config_maps.get("unkept-reports").await?.data.unwrap_or_default();
+    let reports = saved.keys().filter(|key| key.ends_with(".json"));
+    assert_eq!(reports.count(), 1, "{saved:?}");
     Ok(())
 }
 
 /// The frozen primary's pod is never replaced, and the freeze annotation is removed afterward.
-async fn a_frozen_primary_comes_back(place: &Place<'_>) -> Result<()> {
+async fn frozen_primary_recovers(namespace: &TestNamespace<'_>) -> Result<()> {
     let pods = async || -> Result<Vec<_>> {
-        let pods = place.pods().await?;
+        let pods = namespace.pods().await?;
         Ok(pods.iter().map(|p| (p.name_any(), p.uid())).collect())
     };
     let before = pods().await?;
     let fault = json!({ "type": "Frozen", "seconds": 15 });
-    begin_with(place, "frozen", "consumers", fault).await?;
-    let status = ended_whole(place, "frozen", "Passed").await?;
-    let store = place.stores().get("consumers").await?;
-    let told = store.annotations().get("domicile.dev/stand-still");
-    ensure!(told.is_none(), "{told:?}");
+    create_drill_with_fault(namespace, "frozen", "consumers", fault).await?;
+    let status = wait_for_verdict_and_cleanup(namespace, "frozen", "Passed").await?;
+    let store = namespace.stores().get("consumers").await?;
+    let annotation = store.annotations().get("domicile.dev/stand-still");
+    ensure!(annotation.is_none(), "{annotation:?}");
     ensure!(status["broken"].is_string(), "{status}");
     ensure!(
         status["broken"] != store.data["status"]["primary"],
@@ -248,19 +248,19 @@ async fn a_frozen_primary_comes_back(place: &Place<'_>) -> Result<()> {
 }
 
 /// For each phase, starts a drill, holds it in that phase and calls `interrupt` with its name.
-async fn in_each_phase(
-    place: &Place<'_>,
-    hold: &Hold,
+async fn interrupt_in_each_phase(
+    namespace: &TestNamespace<'_>,
+    hold: &PhaseHold,
     phases: &[&'static str],
-    way: &str,
-    end: impl AsyncFn(&str) -> Result<()>,
+    name_prefix: &str,
+    interrupt: impl AsyncFn(&str) -> Result<()>,
 ) -> Result<()> {
     for phase in phases {
         hold.set(Some(*phase));
-        let name = format!("{way}-{}", phase.to_lowercase());
-        begin(place, &name, "consumers", "HandOver").await?;
-        wait(place, &name, |s| s["phase"] == *phase).await?;
-        end(&name)
+        let name = format!("{name_prefix}-{}", phase.to_lowercase());
+        create_drill(namespace, &name, "consumers", "HandOver").await?;
+        wait_for_drill(namespace, &name, |s| s["phase"] == *phase).await?;
+        interrupt(&name)
             .await
             .with_context(|| format!("in phase {phase}"))?;
     }
@@ -268,55 +268,55 @@ async fn in_each_phase(
     Ok(())
 }
 
-async fn deleted_ones_are_gone(
-    place: &Place<'_>,
-    hold: &Hold,
+async fn deleted_drills_clean_up(
+    namespace: &TestNamespace<'_>,
+    hold: &PhaseHold,
     phases: &[&'static str],
 ) -> Result<()> {
-    in_each_phase(place, hold, phases, "deleted", async |name| {
-        drills(place).delete(name, &DeleteParams::default()).await?;
-        tokio::time::timeout(PATIENCE, gone(drills(place), name))
+    interrupt_in_each_phase(namespace, hold, phases, "deleted", async |name| {
+        drills(namespace).delete(name, &DeleteParams::default()).await?;
+        tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drills(namespace), name))
             .await
             .context("the drill was not deleted")??;
-        nothing_is_left(place).await
+        ensure_no_leftovers(namespace).await
     })
     .await
 }
 
-async fn a_twin_is_gone(place: &Place<'_>, hold: &Hold) -> Result<()> {
+async fn shadow_workflow_is_cleaned_up(namespace: &TestNamespace<'_>, hold: &PhaseHold) -> Result<()> {
     hold.set(Some("Preparing"));
-    begin(place, "twin", "consumers", "HandOver").await?;
-    let drill = wait(place, "twin", |s| s["phase"] == "Preparing").await?;
-    drill_twins::one_goes_with_its_drill(place, &drill).await?;
+    create_drill(namespace, "twin", "consumers", "HandOver").await?;
+    let drill = wait_for_drill(namespace, "twin", |s| s["phase"] == "Preparing").await?;
+    drill_twins::is_deleted_with_drill(namespace, &drill).await?;
     hold.set(None);
-    let remains = left(place).await?;
-    ensure!(remains.is_empty(), "{remains:?} was left behind");
+    let leftovers = drill_leftovers(namespace).await?;
+    ensure!(leftovers.is_empty(), "{leftovers:?} was left behind");
     Ok(())
 }
 
-async fn suspended_ones_stop(
-    place: &Place<'_>,
-    hold: &Hold,
+async fn suspended_drills_stop(
+    namespace: &TestNamespace<'_>,
+    hold: &PhaseHold,
     phases: &[&'static str],
 ) -> Result<()> {
-    in_each_phase(place, hold, phases, "suspended", async |name| {
+    interrupt_in_each_phase(namespace, hold, phases, "suspended", async |name| {
         let patch = Patch::Merge(json!({ "spec": { "suspend": true } }));
         let params = PatchParams::default();
-        drills(place).patch(name, &params, &patch).await?;
-        ended_whole(place, name, "Stopped").await.map(drop)
+        drills(namespace).patch(name, &params, &patch).await?;
+        wait_for_verdict_and_cleanup(namespace, name, "Stopped").await.map(drop)
     })
     .await
 }
 
-async fn no_operator_goes_on(
-    place: &Place<'_>,
-    hold: &Hold,
+async fn restarted_operator_does_not_resume_drills(
+    namespace: &TestNamespace<'_>,
+    hold: &PhaseHold,
     phases: &[&'static str],
 ) -> Result<()> {
-    in_each_phase(place, hold, phases, "replaced", async |name| {
-        place.world.stop("one").await?;
-        place.world.operator("one", 18111)?;
-        let status = ended_whole(place, name, "Unclear").await?;
+    interrupt_in_each_phase(namespace, hold, phases, "replaced", async |name| {
+        namespace.fixture.stop_operator("one").await?;
+        namespace.fixture.start_operator("one", 18111)?;
+        let status = wait_for_verdict_and_cleanup(namespace, name, "Unclear").await?;
         let message = status["message"].as_str().unwrap_or_default();
         ensure!(
             message.contains("an interrupted run is not resumed"),
@@ -328,14 +328,14 @@ async fn no_operator_goes_on(
 }
 
 /// With two instances, every commit needs both, so the drill must fail without injecting the fault.
-async fn what_would_not_survive_is_not_broken(place: &Place<'_>) -> Result<()> {
-    place.store("consumers", &[("us-west", 2)]).await?;
+async fn does_not_inject_unsurvivable_fault(namespace: &TestNamespace<'_>) -> Result<()> {
+    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
     let ready = |s: &DynamicObject| {
         s.data["status"]["summary"] == "2/2" && condition(s, "Ready").is_some_and(|c| c.0 == "True")
     };
-    place.wait("consumers", ready).await?;
+    namespace.wait_for_store("consumers", ready).await?;
     let uids = async || -> Result<Vec<_>> {
-        Ok(place
+        Ok(namespace
             .pods()
             .await?
             .iter()
@@ -343,16 +343,16 @@ async fn what_would_not_survive_is_not_broken(place: &Place<'_>) -> Result<()> {
             .collect())
     };
     let before = uids().await?;
-    begin(place, "hopeless", "consumers", "PodKilled").await?;
-    let status = ended_whole(place, "hopeless", "Failed").await?;
+    create_drill(namespace, "hopeless", "consumers", "PodKilled").await?;
+    let status = wait_for_verdict_and_cleanup(namespace, "hopeless", "Failed").await?;
     ensure!(status["broken"].is_null(), "{status}");
     let message = status["message"].as_str().unwrap_or_default();
     ensure!(message.contains("would not be possible"), "{message}");
     // `before` may still include the third instance, which was terminating.
-    let now = uids().await?;
+    let after = uids().await?;
     ensure!(
-        now.len() == 2 && now.iter().all(|pod| before.contains(pod)),
-        "{before:?} became {now:?}"
+        after.len() == 2 && after.iter().all(|pod| before.contains(pod)),
+        "{before:?} became {after:?}"
     );
     Ok(())
 }

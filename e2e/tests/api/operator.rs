@@ -12,65 +12,65 @@ use kube::runtime::wait::conditions::is_deleted;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::world::{PATIENCE, Place, World};
+use super::world::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
 use super::{pods, samples, server, store_report, workflows};
 
-const STAMP: &str = "node-restriction.kubernetes.io/domicile-region";
+const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
 
 /// The steps share one fixture, each in its own namespace. Their order matters: node labeling must
 /// start without Regions, and the operator is killed only after the other steps that need it.
 #[tokio::test]
-async fn stores_come_to_be_are_followed_and_attested_and_outlive_the_operator() -> Result<()> {
-    let world = World::new().await?;
-    step("fake nodes", server::runs_pods_on_fake_nodes(&world)).await?;
-    world.operator("one", 18101)?;
-    let place = world.place("stamped").await?;
-    step("node labeling", nodes_are_stamped(&place)).await?;
-    let place = world.place("followed").await?;
-    step("instance status", instances_are_followed(&place)).await?;
-    let place = world.place("attested").await?;
-    step("attestation", is_attested(&place)).await?;
-    let place = world.place("reported").await?;
-    let report = store_report::names_what_is_missing_and_no_secret(&place);
+async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
+    let fixture = ApiFixture::new().await?;
+    step("fake nodes", server::runs_pods_on_fake_nodes(&fixture)).await?;
+    fixture.start_operator("one", 18101)?;
+    let namespace = fixture.create_namespace("stamped").await?;
+    step("node labeling", labels_nodes_with_verified_region(&namespace)).await?;
+    let namespace = fixture.create_namespace("followed").await?;
+    step("instance status", tracks_instance_status(&namespace)).await?;
+    let namespace = fixture.create_namespace("attested").await?;
+    step("attestation", attests_store(&namespace)).await?;
+    let namespace = fixture.create_namespace("reported").await?;
+    let report = store_report::lists_collection_failures_and_redacts_secrets(&namespace);
     step("store report", report).await?;
-    let pods = Box::pin(pods::come_to_be_under_the_rules_of_a_cluster(&world));
+    let pods = Box::pin(pods::respects_cluster_constraints(&fixture));
     step("cluster constraints on pods", pods).await?;
     // Run this step alone, because changes to related objects would also trigger a reconcile of the
     // workflow.
-    let workflows = workflows::are_kept_whole(&world);
+    let workflows = workflows::recreates_deleted_objects(&fixture);
     step("objects owned by workflows", workflows).await?;
-    world.operator_with("two", 18102, &[("DOMICILE_OPEN_NETWORK", "true")])?;
-    let place = world.place("succeeded").await?;
+    fixture.start_operator_with_env("two", 18102, &[("DOMICILE_OPEN_NETWORK", "true")])?;
+    let namespace = fixture.create_namespace("succeeded").await?;
     // Run the sample checks concurrently, while the killed leader's Lease expires.
-    let killed = step("leader failover", a_killed_leader_is_succeeded(&place));
-    let samples = step("the samples", samples::are_taken_and_others_refused(&world));
+    let killed = step("leader failover", new_leader_completes_stores_after_crash(&namespace));
+    let samples = step("the samples", samples::accepts_valid_and_rejects_invalid_samples(&fixture));
     tokio::try_join!(killed, samples)?;
-    world.end()
+    fixture.shut_down()
 }
 
 /// Nodes receive the verified region label, and pods are placed according to it.
-async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
-    let world = place.world;
+async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Result<()> {
+    let fixture = namespace.fixture;
     // Create the objects in the wrong order, starting with the store.
-    place
-        .store("consumers", &[("us-west", 2), ("us-east", 1)])
+    namespace
+        .apply_store("consumers", &[("us-west", 2), ("us-east", 1)])
         .await?;
-    place
-        .wait("consumers", |s| {
+    namespace
+        .wait_for_store("consumers", |s| {
             condition(s, "Stalled").is_some_and(|c| c.1 == "PolicyNotFound")
         })
         .await?;
-    world.policy().await?;
-    place
-        .wait("consumers", |s| {
+    fixture.apply_policy().await?;
+    namespace
+        .wait_for_store("consumers", |s| {
             condition(s, "Stalled").is_some_and(|c| c.1 == "RegionNotFound")
         })
         .await?;
-    world.regions().await?;
+    fixture.apply_regions().await?;
 
-    let nodes: Api<Node> = Api::all(world.client());
-    let stamped =
-        |region: &'static str| move |n: &Node| n.labels().get(STAMP).is_some_and(|r| r == region);
+    let nodes: Api<Node> = Api::all(fixture.client());
+    let has_region =
+        |region: &'static str| move |n: &Node| n.labels().get(VERIFIED_REGION_LABEL).is_some_and(|r| r == region);
     for (node, region) in [
         ("w1", "us-west"),
         ("w2", "us-west"),
@@ -78,23 +78,23 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
         ("e1", "us-east"),
         ("c1", "eu-central"),
     ] {
-        tokio::time::timeout(PATIENCE, wait_for(nodes.clone(), node, stamped(region)))
+        tokio::time::timeout(WAIT_TIMEOUT, wait_for(nodes.clone(), node, has_region(region)))
             .await
             .with_context(|| format!("{node} has no verified region label"))??;
     }
-    place.placed("consumers", 3).await?;
-    let at: Vec<String> = place
+    namespace.wait_for_placement("consumers", 3).await?;
+    let node_names: Vec<String> = namespace
         .pods()
         .await?
         .iter()
         .map(|p| p.spec.clone().and_then(|s| s.node_name).unwrap_or_default())
         .collect();
     assert!(
-        at[0].starts_with('w')
-            && at[1].starts_with('w')
-            && at[0] != at[1]
-            && at[2].starts_with('e'),
-        "{at:?}"
+        node_names[0].starts_with('w')
+            && node_names[1].starts_with('w')
+            && node_names[0] != node_names[1]
+            && node_names[2].starts_with('e'),
+        "{node_names:?}"
     );
 
     // When a node reports another region, its verified label changes and the instance on it is
@@ -102,15 +102,15 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
     let patch = Patch::Merge(
         json!({ "metadata": { "labels": { "topology.kubernetes.io/region": "eu-central-1" } } }),
     );
-    nodes.patch(&at[2], &PatchParams::default(), &patch).await?;
+    nodes.patch(&node_names[2], &PatchParams::default(), &patch).await?;
     tokio::time::timeout(
-        PATIENCE,
-        wait_for(nodes.clone(), &at[2], stamped("eu-central")),
+        WAIT_TIMEOUT,
+        wait_for(nodes.clone(), &node_names[2], has_region("eu-central")),
     )
     .await
     .context("the verified region label did not change")??;
-    let store = place
-        .wait("consumers", |s| {
+    let store = namespace
+        .wait_for_store("consumers", |s| {
             condition(s, "Resident").is_some_and(|c| c.0 == "False")
         })
         .await?;
@@ -119,37 +119,37 @@ async fn nodes_are_stamped(place: &Place<'_>) -> Result<()> {
     assert!(
         message.contains(&format!(
             "consumers-3 is on node {}: region eu-central is not permitted",
-            at[2]
+            node_names[2]
         )),
         "{message}"
     );
 
-    let counted = wait_for(world.all("Region"), "us-east", |r| {
+    let counted = wait_for(fixture.cluster_api("Region"), "us-east", |r| {
         r.data["status"]["nodes"] == 1
     });
-    tokio::time::timeout(PATIENCE, counted)
+    tokio::time::timeout(WAIT_TIMEOUT, counted)
         .await
         .context("the Region should report one node")??;
-    let policy = world.all("ResidencyPolicy").get("records").await?;
+    let policy = fixture.cluster_api("ResidencyPolicy").get("records").await?;
     assert_eq!(policy.data["status"]["usedBy"], 1);
     Ok(())
 }
 
 /// Attestations are signed, can be verified offline with the CLI, and outlive the store.
-async fn is_attested(place: &Place<'_>) -> Result<()> {
-    let (world, namespace) = (place.world, place.namespace.as_str());
-    place.store("consumers", &[("us-west", 2)]).await?;
-    place
-        .wait("consumers", |s| {
+async fn attests_store(namespace: &TestNamespace<'_>) -> Result<()> {
+    let (fixture, namespace_name) = (namespace.fixture, namespace.name.as_str());
+    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .wait_for_store("consumers", |s| {
             condition(s, "Attested").is_some_and(|c| c.0 == "True")
         })
         .await?;
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("consumers.json").display().to_string();
-    world
-        .domicile(&["attest", "consumers", "-n", namespace, "-o", &file])
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("consumers.json").display().to_string();
+    fixture
+        .domicile(&["attest", "consumers", "-n", namespace_name, "-o", &file])
         .await?;
-    let keys: Api<ConfigMap> = Api::default_namespaced(world.client());
+    let keys: Api<ConfigMap> = Api::default_namespaced(fixture.client());
     let keys = keys.get("domicile-attestation-keys").await?;
     let (name, pem) = keys
         .data
@@ -157,117 +157,117 @@ async fn is_attested(place: &Place<'_>) -> Result<()> {
         .flatten()
         .next()
         .context("no key is published")?;
-    let key = folder.path().join(name);
+    let key = dir.path().join(name);
     std::fs::write(&key, pem)?;
     let key = key.display().to_string();
-    world.domicile(&["verify", &file, "--key", &key]).await?;
-    let other = "0".repeat(64);
-    let refused = world.domicile(&["verify", &file, "--key", &other]).await;
-    let words = format!("{:#}", refused.err().context("verification succeeded with the wrong key")?);
+    fixture.domicile(&["verify", &file, "--key", &key]).await?;
+    let wrong_key = "0".repeat(64);
+    let result = fixture.domicile(&["verify", &file, "--key", &wrong_key]).await;
+    let message = format!("{:#}", result.err().context("verification succeeded with the wrong key")?);
     ensure!(
-        words.contains("not one of the keys passed with --key"),
-        "{words}"
+        message.contains("not one of the keys passed with --key"),
+        "{message}"
     );
 
-    let uid = place.stores().get("consumers").await?.uid();
-    place
+    let uid = namespace.stores().get("consumers").await?.uid();
+    namespace
         .stores()
         .delete("consumers", &DeleteParams::default())
         .await?;
     let uid = uid.context("no uid")?;
-    let gone = is_deleted(&uid);
-    tokio::time::timeout(PATIENCE, await_condition(place.stores(), "consumers", gone))
+    let deleted = is_deleted(&uid);
+    tokio::time::timeout(WAIT_TIMEOUT, await_condition(namespace.stores(), "consumers", deleted))
         .await
         .context("the store was not deleted")??;
-    world
-        .domicile(&["attest", "consumers", "-n", namespace, "-o", &file])
+    fixture
+        .domicile(&["attest", "consumers", "-n", namespace_name, "-o", &file])
         .await?;
-    world.domicile(&["verify", &file, "--key", &key]).await?;
-    let shown = world
-        .domicile(&["attest", "consumers", "-n", namespace])
+    fixture.domicile(&["verify", &file, "--key", &key]).await?;
+    let output = fixture
+        .domicile(&["attest", "consumers", "-n", namespace_name])
         .await?;
-    ensure!(shown.contains("deleted"), "{shown}");
+    ensure!(output.contains("deleted"), "{output}");
     Ok(())
 }
 
 /// The operator mirrors the instances' election results, handles promotion requests, and marks an
 /// instance as leaving before it removes it.
-async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
-    place
-        .store("consumers", &[("us-west", 2), ("us-east", 1)])
+async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
+    namespace
+        .apply_store("consumers", &[("us-west", 2), ("us-east", 1)])
         .await?;
-    let store = place.placed("consumers", 3).await?;
-    let may: Vec<&Value> = store.data["status"]["instances"]
+    let store = namespace.wait_for_placement("consumers", 3).await?;
+    let may_be_primary: Vec<&Value> = store.data["status"]["instances"]
         .as_array()
         .into_iter()
         .flatten()
         .map(|i| &i["mayBePrimary"])
         .collect();
-    assert_eq!(may, [&json!(true), &json!(true), &json!(false)]);
+    assert_eq!(may_be_primary, [&json!(true), &json!(true), &json!(false)]);
 
-    let agreed = |term: i64, primary: &str, voters: &[&str]| json!({ "term": term, "version": 1, "primary": primary, "voters": voters, "syncMembers": [], "acks": 1 });
+    let configuration = |term: i64, primary: &str, voters: &[&str]| json!({ "term": term, "version": 1, "primary": primary, "voters": voters, "syncMembers": [], "acks": 1 });
     let all = ["consumers-1/a", "consumers-2/b", "consumers-3/c"];
     let primary = |term: i64| json!({ "role": "Primary", "ready": true, "durable": true, "term": term, "systemIdentifier": "7" });
-    let founded = json!({
-        "configuration": agreed(2, all[0], &all),
+    let bootstrapped = json!({
+        "configuration": configuration(2, all[0], &all),
         "lastFailover": { "term": 2, "primary": "consumers-1", "previousPrimary": "consumers-9", "reason": "Founding" },
     });
-    place.say("consumers-1", primary(2), founded).await?;
-    place
-        .wait("consumers", |s| s.data["status"]["term"] == 2)
+    namespace.report_instance_status("consumers-1", primary(2), bootstrapped).await?;
+    namespace
+        .wait_for_store("consumers", |s| s.data["status"]["term"] == 2)
         .await?;
 
     let now = jiff::Timestamp::now();
-    let moved = json!({
-        "configuration": agreed(3, all[1], &all),
+    let failed_over = json!({
+        "configuration": configuration(3, all[1], &all),
         "lastFailover": { "term": 3, "primary": "consumers-2", "reason": "PrimaryDead",
                           "detectedAt": now, "promotedAt": now, "routedAt": now },
     });
-    place.say("consumers-2", primary(3), moved.clone()).await?;
-    let store = place
-        .wait("consumers", |s| {
+    namespace.report_instance_status("consumers-2", primary(3), failed_over.clone()).await?;
+    let store = namespace
+        .wait_for_store("consumers", |s| {
             s.data["status"]["primary"] == "consumers-2" && s.data["status"]["term"] == 3
         })
         .await?;
-    let last = &store.data["status"]["lastFailover"];
+    let last_failover = &store.data["status"]["lastFailover"];
     ensure!(
-        last["previousPrimary"].is_null(),
-        "fields of the previous failover remain: {last}"
+        last_failover["previousPrimary"].is_null(),
+        "fields of the previous failover remain: {last_failover}"
     );
 
     // The first request is rejected with an event, and the second is already satisfied. The
     // operator removes both annotations.
-    place
-        .annotate("domicile.dev/promote", "consumers-3")
+    namespace
+        .annotate_store("domicile.dev/promote", "consumers-3")
         .await?;
-    let gone = |s: &DynamicObject| !s.annotations().contains_key("domicile.dev/promote");
-    place.wait("consumers", gone).await?;
-    let refused = place.notes("PromoteRefused").await?;
+    let is_annotation_removed = |s: &DynamicObject| !s.annotations().contains_key("domicile.dev/promote");
+    namespace.wait_for_store("consumers", is_annotation_removed).await?;
+    let rejections = namespace.event_notes("PromoteRefused").await?;
     ensure!(
-        refused.len() == 1 && refused[0].contains("us-east is not permitted for Primary"),
-        "{refused:?}"
+        rejections.len() == 1 && rejections[0].contains("us-east is not permitted for Primary"),
+        "{rejections:?}"
     );
-    place
-        .annotate("domicile.dev/promote", "consumers-2")
+    namespace
+        .annotate_store("domicile.dev/promote", "consumers-2")
         .await?;
-    place.wait("consumers", gone).await?;
-    assert_eq!(place.notes("PromoteRefused").await?.len(), 1);
+    namespace.wait_for_store("consumers", is_annotation_removed).await?;
+    assert_eq!(namespace.event_notes("PromoteRefused").await?.len(), 1);
     // After several reconciles there is still only one event, and the old primary's stale status
     // has changed nothing.
-    let told = place.notes("Failover").await?;
+    let failover_events = namespace.event_notes("Failover").await?;
     ensure!(
-        told.len() == 1
-            && told[0]
+        failover_events.len() == 1
+            && failover_events[0]
                 .starts_with("consumers-2 became the primary in term 3 (reason: PrimaryDead)"),
-        "{told:?}"
+        "{failover_events:?}"
     );
-    let store = place.stores().get("consumers").await?;
+    let store = namespace.stores().get("consumers").await?;
     assert_eq!(store.data["status"]["primary"], "consumers-2");
 
     // On scale-down, the instance remains until the primary has removed it from the voters.
-    place.store("consumers", &[("us-west", 2)]).await?;
-    place
-        .wait("consumers", |s| {
+    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .wait_for_store("consumers", |s| {
             s.data["status"]["instances"]
                 .as_array()
                 .into_iter()
@@ -275,17 +275,17 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
                 .any(|i| i["name"] == "consumers-3" && i["leaving"] == true)
         })
         .await?;
-    let pods = place.pods().await?;
+    let pods = namespace.pods().await?;
     ensure!(
         pods.iter()
             .any(|p| p.name_any() == "consumers-3" && p.metadata.deletion_timestamp.is_none()),
         "the instance was deleted while it was still a voter"
     );
-    let mut without = moved;
-    without["configuration"] = agreed(3, all[1], &all[..2]);
-    place.say("consumers-2", primary(3), without).await?;
-    place
-        .wait("consumers", |s| {
+    let mut without_third_voter = failed_over;
+    without_third_voter["configuration"] = configuration(3, all[1], &all[..2]);
+    namespace.report_instance_status("consumers-2", primary(3), without_third_voter).await?;
+    namespace
+        .wait_for_store("consumers", |s| {
             s.data["status"]["instances"]
                 .as_array()
                 .is_some_and(|all| all.iter().all(|i| i["name"] != "consumers-3"))
@@ -295,38 +295,38 @@ async fn instances_are_followed(place: &Place<'_>) -> Result<()> {
 }
 
 /// Kills the leader while it is creating stores. The next leader must complete them.
-async fn a_killed_leader_is_succeeded(place: &Place<'_>) -> Result<()> {
-    let leases: Api<Lease> = Api::default_namespaced(place.world.client());
-    let led = |who: &'static str| {
-        let led = move |l: &Lease| {
+async fn new_leader_completes_stores_after_crash(namespace: &TestNamespace<'_>) -> Result<()> {
+    let leases: Api<Lease> = Api::default_namespaced(namespace.fixture.client());
+    let leader_is = |identity: &'static str| {
+        let leader_is = move |l: &Lease| {
             let holder = l.spec.as_ref().and_then(|s| s.holder_identity.as_deref());
-            holder == Some(who)
+            holder == Some(identity)
         };
-        let led = wait_for(leases.clone(), "domicile-operator", led);
-        tokio::time::timeout(PATIENCE, led)
+        let leader_is = wait_for(leases.clone(), "domicile-operator", leader_is);
+        tokio::time::timeout(WAIT_TIMEOUT, leader_is)
     };
-    led("one").await.context("operator one did not become the leader")??;
+    leader_is("one").await.context("operator one did not become the leader")??;
     let stores: Vec<String> = (0..5).map(|n| format!("s{n}")).collect();
     for store in &stores {
         let placement = [("us-west", 2), ("us-east", 1)];
-        place.store(store, &placement).await?;
+        namespace.apply_store(store, &placement).await?;
     }
     // SIGKILL, so that the Lease is not released.
-    wait_for(place.within::<Secret>(), "s2-ca", |_| true).await?;
-    place.world.kill("one")?;
-    led("two").await.context("operator two did not become the leader")??;
+    wait_for(namespace.api::<Secret>(), "s2-ca", |_| true).await?;
+    namespace.fixture.kill_operator("one")?;
+    leader_is("two").await.context("operator two did not become the leader")??;
     for store in &stores {
-        place.placed(store, 3).await?;
+        namespace.wait_for_placement(store, 3).await?;
     }
-    assert_eq!(place.pods().await?.len(), 15);
+    assert_eq!(namespace.pods().await?.len(), 15);
     let all = ListParams::default();
-    let claims = place.within::<PersistentVolumeClaim>().list(&all).await?;
-    assert_eq!(claims.items.len(), 15);
-    let ours = all.labels("app.kubernetes.io/managed-by=domicile.dev");
-    assert_eq!(place.within::<Service>().list(&ours).await?.items.len(), 25);
-    assert_eq!(place.within::<Secret>().list(&ours).await?.items.len(), 25);
+    let pvcs = namespace.api::<PersistentVolumeClaim>().list(&all).await?;
+    assert_eq!(pvcs.items.len(), 15);
+    let managed = all.labels("app.kubernetes.io/managed-by=domicile.dev");
+    assert_eq!(namespace.api::<Service>().list(&managed).await?.items.len(), 25);
+    assert_eq!(namespace.api::<Secret>().list(&managed).await?.items.len(), 25);
     // The new leader runs with `DOMICILE_OPEN_NETWORK`.
-    let policies = place.within::<NetworkPolicy>().list(&ours).await?;
+    let policies = namespace.api::<NetworkPolicy>().list(&managed).await?;
     assert_eq!(policies.items.len(), 5);
     Ok(())
 }

@@ -11,38 +11,38 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use e2e::run::product;
+use e2e::run::domicile_binary;
 
-type All = BTreeMap<String, Operator>;
+type ProcessesByIdentity = BTreeMap<String, OperatorProcess>;
 
 /// The running operators. Dropping this value kills them.
-pub(super) struct Operators {
-    all: Arc<Mutex<All>>,
-    keeper: tokio::task::JoinHandle<()>,
+pub(super) struct OperatorProcesses {
+    processes: Arc<Mutex<ProcessesByIdentity>>,
+    supervisor: tokio::task::JoinHandle<()>,
 }
 
-struct Operator {
+struct OperatorProcess {
     child: Child,
-    start: Start,
+    launch: LaunchConfig,
 }
 
 /// The arguments, environment and log file of an operator process.
-pub(super) struct Start {
+pub(super) struct LaunchConfig {
     pub(super) arguments: Vec<String>,
-    pub(super) variables: Vec<(String, String)>,
+    pub(super) env: Vec<(String, String)>,
     /// The file to which stderr is appended.
-    pub(super) log: PathBuf,
+    pub(super) log_path: PathBuf,
 }
 
-impl Start {
-    fn child(&self) -> Result<Child> {
+impl LaunchConfig {
+    fn spawn(&self) -> Result<Child> {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
-            .open(&self.log);
-        Command::new(product()?)
+            .open(&self.log_path);
+        Command::new(domicile_binary()?)
             .args(&self.arguments)
-            .envs(self.variables.iter().map(|(name, value)| (name, value)))
+            .envs(self.env.iter().map(|(name, value)| (name, value)))
             .stderr(log?)
             .stdout(Stdio::null())
             .spawn()
@@ -50,27 +50,27 @@ impl Start {
     }
 }
 
-impl Operator {
-    fn has_lost_its_lease(&mut self) -> bool {
-        let ended = matches!(self.child.try_wait(), Ok(Some(_)));
-        ended
-            && std::fs::read_to_string(&self.start.log).is_ok_and(|log| {
+impl OperatorProcess {
+    fn has_lost_lease(&mut self) -> bool {
+        let has_exited = matches!(self.child.try_wait(), Ok(Some(_)));
+        has_exited
+            && std::fs::read_to_string(&self.launch.log_path).is_ok_and(|log| {
                 let last = log.lines().next_back().unwrap_or_default();
                 last.contains("leadership lost")
             })
     }
 }
 
-fn lock(all: &Mutex<All>) -> MutexGuard<'_, All> {
-    all.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(processes: &Mutex<ProcessesByIdentity>) -> MutexGuard<'_, ProcessesByIdentity> {
+    processes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn keep(all: Arc<Mutex<All>>) {
+async fn supervise(processes: Arc<Mutex<ProcessesByIdentity>>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        for (identity, operator) in lock(&all).iter_mut() {
-            if operator.has_lost_its_lease()
-                && let Ok(child) = operator.start.child()
+        for (identity, operator) in lock(&processes).iter_mut() {
+            if operator.has_lost_lease()
+                && let Ok(child) = operator.launch.spawn()
             {
                 println!("operator {identity} lost its lease and was restarted");
                 operator.child = child;
@@ -79,38 +79,38 @@ async fn keep(all: Arc<Mutex<All>>) {
     }
 }
 
-impl Operators {
+impl OperatorProcesses {
     pub(super) fn new() -> Self {
-        let all = Arc::default();
+        let processes = Arc::default();
         Self {
-            keeper: tokio::spawn(keep(Arc::clone(&all))),
-            all,
+            supervisor: tokio::spawn(supervise(Arc::clone(&processes))),
+            processes,
         }
     }
 
-    pub(super) fn start(&self, identity: &str, start: Start) -> Result<()> {
-        let child = start.child()?;
-        lock(&self.all).insert(identity.to_owned(), Operator { child, start });
+    pub(super) fn start(&self, identity: &str, launch: LaunchConfig) -> Result<()> {
+        let child = launch.spawn()?;
+        lock(&self.processes).insert(identity.to_owned(), OperatorProcess { child, launch });
         Ok(())
     }
 
     /// Removes an operator from supervision. The caller must terminate the process.
     pub(super) fn take(&self, identity: &str) -> Result<Child> {
-        let operator = lock(&self.all).remove(identity);
+        let operator = lock(&self.processes).remove(identity);
         Ok(operator.context("no operator with this identity is running")?.child)
     }
 }
 
-impl Drop for Operators {
+impl Drop for OperatorProcesses {
     fn drop(&mut self) {
-        self.keeper.abort();
-        for operator in std::mem::take(&mut *lock(&self.all)).values_mut() {
-            drop(end(&mut operator.child));
+        self.supervisor.abort();
+        for operator in std::mem::take(&mut *lock(&self.processes)).values_mut() {
+            drop(kill_and_wait(&mut operator.child));
         }
     }
 }
 
-pub(super) fn end(operator: &mut Child) -> Result<()> {
+pub(super) fn kill_and_wait(operator: &mut Child) -> Result<()> {
     operator.kill()?;
     operator.wait()?;
     Ok(())

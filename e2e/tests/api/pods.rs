@@ -5,32 +5,32 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::condition;
-use e2e::run::until;
+use e2e::run::wait_until;
 use k8s_openapi::api::core::v1::{ResourceQuota, Secret};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::world::{PATIENCE, PAUSE, Place, World};
+use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
 
 /// Requires a running operator, the Regions and the `records` policy.
-pub(super) async fn come_to_be_under_the_rules_of_a_cluster(world: &World) -> Result<()> {
+pub(super) async fn respects_cluster_constraints(fixture: &ApiFixture) -> Result<()> {
     tokio::try_join!(
-        quotas(world),
-        balancers(world),
-        passwords(world),
-        words(world)
+        respects_resource_quotas(fixture),
+        reports_load_balancer_quota(fixture),
+        uses_supplied_passwords(fixture),
+        validates_pod_settings(fixture)
     )
     .map(drop)
 }
 
-async fn quota(place: &Place<'_>, memory: &str) -> Result<()> {
+async fn apply_quota(namespace: &TestNamespace<'_>, memory: &str) -> Result<()> {
     let hard = json!({ "limits.cpu": "4", "limits.memory": memory, "requests.cpu": "4", "requests.memory": "4Gi" });
-    place
-        .make("ResourceQuota", "all", json!({ "spec": { "hard": hard } }))
+    namespace
+        .apply_core_object("ResourceQuota", "all", json!({ "spec": { "hard": hard } }))
         .await?;
-    let quotas = place.within::<ResourceQuota>();
-    until("the quota to take effect", PATIENCE, PAUSE, || async {
+    let quotas = namespace.api::<ResourceQuota>();
+    wait_until("the quota to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         let status = quotas.get("all").await?.status;
         ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
         Ok(())
@@ -40,55 +40,55 @@ async fn quota(place: &Place<'_>, memory: &str) -> Result<()> {
 
 /// A store with explicit resources starts under a ResourceQuota and a LimitRange. If it exceeds the
 /// quota, its `Ready` condition contains the API server's error.
-async fn quotas(world: &World) -> Result<()> {
-    let place = world.place("limited").await?;
-    let least = json!({ "type": "Container", "min": { "memory": "64Mi" } });
-    let limits = json!({ "spec": { "limits": [least] } });
-    place.make("LimitRange", "least", limits).await?;
-    quota(&place, "4Gi").await?;
-    let mut store = place.manifest("consumers", &[("us-west", 2)]);
+async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
+    let namespace = fixture.create_namespace("limited").await?;
+    let minimum = json!({ "type": "Container", "min": { "memory": "64Mi" } });
+    let limits = json!({ "spec": { "limits": [minimum] } });
+    namespace.apply_core_object("LimitRange", "least", limits).await?;
+    apply_quota(&namespace, "4Gi").await?;
+    let mut store = namespace.store_manifest("consumers", &[("us-west", 2)]);
     store["spec"]["resources"] = json!({ "requests": { "cpu": "50m", "memory": "128Mi" }, "limits": { "cpu": "500m", "memory": "256Mi" } });
-    world.apply(&store).await?;
-    place.placed("consumers", 2).await?;
+    fixture.apply(&store).await?;
+    namespace.wait_for_placement("consumers", 2).await?;
 
     // The quota fits only the first of three instances.
-    let place = world.place("crowded").await?;
-    quota(&place, "300Mi").await?;
+    let namespace = fixture.create_namespace("crowded").await?;
+    apply_quota(&namespace, "300Mi").await?;
     store["metadata"]["namespace"] = json!("crowded");
     store["spec"]["placement"] =
         json!([{ "region": "us-west", "instances": 2 }, { "region": "us-east", "instances": 1 }]);
-    world.apply(&store).await?;
-    let refused = place
-        .wait("consumers", |s| {
+    fixture.apply(&store).await?;
+    let blocked_store = namespace
+        .wait_for_store("consumers", |s| {
             condition(s, "Ready").is_some_and(|c| c.1 == "Refused")
         })
         .await?;
-    let (_, _, message) = condition(&refused, "Ready").context("no condition")?;
+    let (_, _, message) = condition(&blocked_store, "Ready").context("no condition")?;
     ensure!(message.contains("exceeded quota: all"), "{message}");
     // The second pod is rejected, but the third instance must still get its certificate.
-    let secrets = place.within::<Secret>();
-    until("the third instance's certificate", PATIENCE, PAUSE, || async {
+    let secrets = namespace.api::<Secret>();
+    wait_until("the third instance's certificate", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         Ok(secrets.get("consumers-3-tls").await?)
     })
     .await?;
-    ensure!(place.pods().await?.len() == 1, "expected exactly one pod within the quota");
+    ensure!(namespace.pods().await?.len() == 1, "expected exactly one pod within the quota");
     Ok(())
 }
 
 /// If a quota forbids load balancers, the store's instances are still placed and the `Ready`
 /// condition reports the error.
-async fn balancers(world: &World) -> Result<()> {
-    let place = world.place("unbalanced").await?;
+async fn reports_load_balancer_quota(fixture: &ApiFixture) -> Result<()> {
+    let namespace = fixture.create_namespace("unbalanced").await?;
     let hard = json!({ "spec": { "hard": { "services.loadbalancers": "0" } } });
-    place.make("ResourceQuota", "none", hard).await?;
-    let quotas = place.within::<ResourceQuota>();
-    until("the quota to take effect", PATIENCE, PAUSE, || async {
+    namespace.apply_core_object("ResourceQuota", "none", hard).await?;
+    let quotas = namespace.api::<ResourceQuota>();
+    wait_until("the quota to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         let status = quotas.get("none").await?.status;
         ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
         Ok(())
     })
     .await?;
-    let mut store = place.manifest("consumers", &[]);
+    let mut store = namespace.store_manifest("consumers", &[]);
     let spec = store["spec"].as_object_mut().context("no spec")?;
     spec.remove("placement");
     spec.insert(
@@ -98,61 +98,61 @@ async fn balancers(world: &World) -> Result<()> {
             "address": "{instance}.db.example.com", "service": { "type": "LoadBalancer" },
         }]),
     );
-    world.apply(&store).await?;
-    place.placed("consumers", 2).await?;
-    let refused =
+    fixture.apply(&store).await?;
+    namespace.wait_for_placement("consumers", 2).await?;
+    let reports_quota =
         |s: &_| condition(s, "Ready").is_some_and(|c| c.2.contains("exceeded quota: none"));
-    place.wait("consumers", refused).await.map(drop)
+    namespace.wait_for_store("consumers", reports_quota).await.map(drop)
 }
 
 /// A user-supplied password reaches the connection URIs, however it is supplied.
-async fn passwords(world: &World) -> Result<()> {
-    let place = world.place("passwords").await?;
-    let with = |name: &str, named: Option<&str>| {
-        let mut store = place.manifest(name, &[("us-west", 1)]);
+async fn uses_supplied_passwords(fixture: &ApiFixture) -> Result<()> {
+    let namespace = fixture.create_namespace("passwords").await?;
+    let store_with_secret = |name: &str, secret_name: Option<&str>| {
+        let mut store = namespace.store_manifest(name, &[("us-west", 1)]);
         store["spec"]["durability"] = json!("Preferred");
-        if let Some(named) = named {
-            store["spec"]["database"] = json!({ "passwordSecretRef": { "name": named } });
+        if let Some(secret_name) = secret_name {
+            store["spec"]["database"] = json!({ "passwordSecretRef": { "name": secret_name } });
         }
         store
     };
     let login = |password: &str| json!({ "type": "kubernetes.io/basic-auth", "stringData": { "username": "app", "password": password } });
-    place
-        .make("Secret", "vault.login", login("S3cure/p@ss#1\n"))
+    namespace
+        .apply_core_object("Secret", "vault.login", login("S3cure/p@ss#1\n"))
         .await?;
-    world.apply(&with("named", Some("vault.login"))).await?;
-    let secret = has(&place, "named-app", "S3cure%2Fp%40ss%231").await?;
+    fixture.apply(&store_with_secret("named", Some("vault.login"))).await?;
+    let secret = wait_for_password(&namespace, "named-app", "S3cure%2Fp%40ss%231").await?;
     ensure!(
         secret["password"] == "S3cure/p@ss#1",
         "the trailing newline was not removed"
     );
 
     // Edited manually, with the trailing newline that `echo` adds.
-    let secrets = place.within::<Secret>();
+    let secrets = namespace.api::<Secret>();
     let patch = Patch::Merge(json!({ "stringData": { "password": "summer 2026\n" } }));
-    world.apply(&with("made", None)).await?;
-    until("the Secret", PATIENCE, PAUSE, || async {
+    fixture.apply(&store_with_secret("made", None)).await?;
+    wait_until("the Secret", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         Ok(secrets.get("made-app").await?)
     })
     .await?;
     secrets
         .patch("made-app", &PatchParams::default(), &patch)
         .await?;
-    let secret = has(&place, "made-app", "summer%202026").await?;
+    let secret = wait_for_password(&namespace, "made-app", "summer%202026").await?;
     ensure!(
         secret["password"] == "summer 2026",
         "the trailing newline was not removed"
     );
 
     // A Secret that predates the store is left untouched until the store references it.
-    place.make("Secret", "mine-app", login("mine2026")).await?;
-    world.apply(&with("mine", None)).await?;
-    let taken = place
-        .wait("mine", |s| {
+    namespace.apply_core_object("Secret", "mine-app", login("mine2026")).await?;
+    fixture.apply(&store_with_secret("mine", None)).await?;
+    let stalled_store = namespace
+        .wait_for_store("mine", |s| {
             condition(s, "Stalled").is_some_and(|c| c.1 == "NameTaken")
         })
         .await?;
-    let (_, _, message) = condition(&taken, "Stalled").context("no condition")?;
+    let (_, _, message) = condition(&stalled_store, "Stalled").context("no condition")?;
     ensure!(
         message.contains("reference the Secret in spec.database.passwordSecretRef"),
         "{message}"
@@ -165,16 +165,16 @@ async fn passwords(world: &World) -> Result<()> {
             .is_some_and(|d| d.len() == 2),
         "the operator modified the Secret"
     );
-    world.apply(&with("mine", Some("mine-app"))).await?;
-    has(&place, "mine-app", "mine2026").await?;
+    fixture.apply(&store_with_secret("mine", Some("mine-app"))).await?;
+    wait_for_password(&namespace, "mine-app", "mine2026").await?;
     ensure!(
         secrets.get("mine-app").await?.owner_references().is_empty(),
         "the Secret would be deleted with the store"
     );
 
-    world.apply(&with("early", Some("later"))).await?;
-    let waits = |s: &_| condition(s, "Stalled").is_some_and(|c| c.1 == "PasswordUnusable");
-    place.wait("early", waits).await?;
+    fixture.apply(&store_with_secret("early", Some("later"))).await?;
+    let is_stalled = |s: &_| condition(s, "Stalled").is_some_and(|c| c.1 == "PasswordUnusable");
+    namespace.wait_for_store("early", is_stalled).await?;
     ensure!(
         secrets.get_opt("early-app").await?.is_none(),
         "the operator generated a password"
@@ -184,9 +184,9 @@ async fn passwords(world: &World) -> Result<()> {
 
 /// Waits until every URI in the Secret contains the `encoded` password, and returns the Secret's
 /// data.
-async fn has(place: &Place<'_>, name: &str, encoded: &str) -> Result<BTreeMap<String, String>> {
-    let secrets = place.within::<Secret>();
-    until("the password to appear in the URIs", PATIENCE, PAUSE, || async {
+async fn wait_for_password(namespace: &TestNamespace<'_>, name: &str, encoded: &str) -> Result<BTreeMap<String, String>> {
+    let secrets = namespace.api::<Secret>();
+    wait_until("the password to appear in the URIs", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         let data = secrets.get(name).await?.data.unwrap_or_default();
         let text = data
             .into_iter()
@@ -202,26 +202,26 @@ async fn has(place: &Place<'_>, name: &str, encoded: &str) -> Result<BTreeMap<St
 }
 
 /// Checks the API server's validation errors for invalid database and toleration settings.
-async fn words(world: &World) -> Result<()> {
-    let place = world.place("words").await?;
-    let store = place.manifest("consumers", &[("us-west", 2)]);
-    world.apply(&store).await?;
-    let change = |at: &str, value: Value| {
+async fn validates_pod_settings(fixture: &ApiFixture) -> Result<()> {
+    let target = fixture.create_namespace("words").await?;
+    let store = target.store_manifest("consumers", &[("us-west", 2)]);
+    fixture.apply(&store).await?;
+    let change = |field: &str, value: Value| {
         let mut changed = store.clone();
-        if let Some(place) = changed.pointer_mut("/spec") {
-            place[at] = value;
+        if let Some(target) = changed.pointer_mut("/spec") {
+            target[field] = value;
         }
         changed
     };
     let dotted = json!({ "imagePullSecrets": [{ "name": "registry.example.com" }] });
-    world.apply(&change("postgres", dotted)).await?;
-    let tolerations = |one: Value| change("tolerations", json!([one]));
-    world
+    fixture.apply(&change("postgres", dotted)).await?;
+    let tolerations = |toleration: Value| change("tolerations", json!([toleration]));
+    fixture
         .apply(&tolerations(
             json!({ "key": "dedicated", "operator": "Exists" }),
         ))
         .await?;
-    for (wrong, said) in [
+    for (invalid, expected) in [
         (
             change("database", json!({ "name": "other" })),
             "spec.database.name and spec.database.owner cannot be changed",
@@ -239,9 +239,9 @@ async fn words(world: &World) -> Result<()> {
             "set effect to NoExecute",
         ),
     ] {
-        let refused = world.apply(&wrong).await.err().context("the invalid store was accepted")?;
-        let refused = format!("{refused:#}");
-        ensure!(refused.contains(said), "{refused}");
+        let error = fixture.apply(&invalid).await.err().context("the invalid store was accepted")?;
+        let error = format!("{error:#}");
+        ensure!(error.contains(expected), "{error}");
     }
     Ok(())
 }

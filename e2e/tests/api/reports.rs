@@ -20,22 +20,22 @@ use kube::runtime::reflector;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::world::{Place, World};
+use super::world::{TestNamespace, ApiFixture};
 
 #[tokio::test]
-async fn reports_of_drills_are_kept_as_a_chain() -> Result<()> {
-    let world = World::without_kinds().await?;
-    let place = world.place("drilled").await?;
-    Box::pin(one_behind_the_other(&place)).await?;
-    the_page_is_made_of_them(&place).await?;
-    nobody_elses_is_touched(&place).await?;
-    a_namespace_that_goes_is_let_go(&place).await?;
-    world.end()
+async fn stores_drill_reports_as_a_chain() -> Result<()> {
+    let fixture = ApiFixture::without_crds().await?;
+    let namespace = fixture.create_namespace("drilled").await?;
+    Box::pin(appends_reports_in_order(&namespace)).await?;
+    cli_exports_verifiable_reports(&namespace).await?;
+    does_not_overwrite_unrelated_config_map(&namespace).await?;
+    skips_report_in_terminating_namespace(&namespace).await?;
+    fixture.shut_down()
 }
 
 /// Builds the minimal operator context that signing and saving reports requires.
-fn operator(world: &World) -> Context {
-    let client = world.client();
+fn operator_context(fixture: &ApiFixture) -> Context {
+    let client = fixture.client();
     let reporter = Reporter {
         controller: "tests".into(),
         instance: None,
@@ -54,97 +54,97 @@ fn operator(world: &World) -> Context {
     }
 }
 
-fn drill(place: &Place<'_>, name: &str) -> Result<FailoverDrill> {
+fn test_drill(namespace: &TestNamespace<'_>, name: &str) -> Result<FailoverDrill> {
     let drill = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "FailoverDrill",
-        "metadata": { "name": name, "namespace": place.namespace },
+        "metadata": { "name": name, "namespace": namespace.name },
         "spec": { "storeRef": { "name": "consumers" }, "keepReports": 3 },
     });
     Ok(serde_json::from_value(drill)?)
 }
 
 /// Builds the record of a run that was due on the given day in December.
-fn record(place: &Place<'_>, day: u32, verdict: DrillVerdict) -> Result<DrillRecord> {
+fn test_record(namespace: &TestNamespace<'_>, day: u32, verdict: DrillVerdict) -> Result<DrillRecord> {
     let record = json!({
-        "namespace": place.namespace, "drill": "monthly", "store": "consumers", "storeUid": "u", "number": 99,
+        "namespace": namespace.name, "drill": "monthly", "store": "consumers", "storeUid": "u", "number": 99,
         "fault": {}, "load": {}, "expect": {}, "verdict": verdict, "reasons": ["a reason"], "version": "0.1.0",
         "dueAt": format!("2026-12-{day:02}T03:00:00.000000Z"), "endedAt": format!("2026-12-{day:02}T03:15:00.000000Z"),
     });
     Ok(serde_json::from_value(record)?)
 }
 
-async fn kept(place: &Place<'_>) -> Result<Vec<VerifiedReport>> {
-    let maps = place.within::<ConfigMap>();
-    let kept = StoredEnvelopes::from_config_map(&maps.get("monthly-reports").await?).parse()?;
-    let file = ReportFile::new(kept.envelopes, &kept.keys);
+async fn verified_reports(namespace: &TestNamespace<'_>) -> Result<Vec<VerifiedReport>> {
+    let config_maps = namespace.api::<ConfigMap>();
+    let stored = StoredEnvelopes::from_config_map(&config_maps.get("monthly-reports").await?).parse()?;
+    let file = ReportFile::new(stored.envelopes, &stored.keys);
     Ok(verify_reports(&file, &TrustAnchors::default())?)
 }
 
-async fn one_behind_the_other(place: &Place<'_>) -> Result<()> {
-    let (one, two) = (operator(place.world), operator(place.world));
-    let drill = drill(place, "monthly")?;
-    let skipped = record(place, 1, DrillVerdict::Skipped)?;
-    save_report(&one, &drill, skipped.clone()).await?;
+async fn appends_reports_in_order(namespace: &TestNamespace<'_>) -> Result<()> {
+    let (first_operator, second_operator) = (operator_context(namespace.fixture), operator_context(namespace.fixture));
+    let drill = test_drill(namespace, "monthly")?;
+    let skipped = test_record(namespace, 1, DrillVerdict::Skipped)?;
+    save_report(&first_operator, &drill, skipped.clone()).await?;
     // Repeat the write, as after a lost response.
-    save_report(&one, &drill, skipped).await?;
-    assert_eq!(kept(place).await?.len(), 1);
+    save_report(&first_operator, &drill, skipped).await?;
+    assert_eq!(verified_reports(namespace).await?.len(), 1);
     // Two concurrent writers, each of which may read before the other writes.
     let (second, third) = (
-        record(place, 2, DrillVerdict::Failed)?,
-        record(place, 3, DrillVerdict::Passed)?,
+        test_record(namespace, 2, DrillVerdict::Failed)?,
+        test_record(namespace, 3, DrillVerdict::Passed)?,
     );
-    tokio::try_join!(save_report(&one, &drill, second), save_report(&two, &drill, third))?;
-    let numbers = |all: &[VerifiedReport]| all.iter().map(|c| c.record.number).collect::<Vec<_>>();
-    assert_eq!(numbers(&kept(place).await?), [1, 2, 3]);
+    tokio::try_join!(save_report(&first_operator, &drill, second), save_report(&second_operator, &drill, third))?;
+    let numbers = |reports: &[VerifiedReport]| reports.iter().map(|c| c.record.number).collect::<Vec<_>>();
+    assert_eq!(numbers(&verified_reports(namespace).await?), [1, 2, 3]);
     // Only three reports are retained. The chain would also survive recreating the drill, because
     // the ConfigMap has no owner.
-    save_report(&two, &drill, record(place, 4, DrillVerdict::Passed)?).await?;
-    let all = kept(place).await?;
-    assert_eq!(numbers(&all), [2, 3, 4]);
-    assert_eq!(all[2].record.verdict, DrillVerdict::Passed);
-    let map = place.within::<ConfigMap>().get("monthly-reports").await?;
-    assert!(map.owner_references().is_empty());
+    save_report(&second_operator, &drill, test_record(namespace, 4, DrillVerdict::Passed)?).await?;
+    let reports = verified_reports(namespace).await?;
+    assert_eq!(numbers(&reports), [2, 3, 4]);
+    assert_eq!(reports[2].record.verdict, DrillVerdict::Passed);
+    let config_map = namespace.api::<ConfigMap>().get("monthly-reports").await?;
+    assert!(config_map.owner_references().is_empty());
     Ok(())
 }
 
-async fn the_page_is_made_of_them(place: &Place<'_>) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let ask = async |file: Option<&str>| {
-        let out = file.map(|file| folder.path().join(file));
+async fn cli_exports_verifiable_reports(namespace: &TestNamespace<'_>) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let run_report = async |file: Option<&str>| {
+        let out = file.map(|file| dir.path().join(file));
         let args = DrillReportArgs { number: None, out };
-        drill_report::run(place.world.client(), &place.namespace, "monthly", args).await
+        drill_report::run(namespace.fixture.client(), &namespace.name, "monthly", args).await
     };
-    let said = ask(None).await?;
-    ensure!(said.starts_with("PASSED  "), "{said}");
-    for (file, holds) in [
+    let output = run_report(None).await?;
+    ensure!(output.starts_with("PASSED  "), "{output}");
+    for (file, expected) in [
         ("page.html", "report 4 of"),
         ("all.json", "reports 2 to 4 of"),
     ] {
-        ask(Some(file)).await?;
-        let said = attest::verify(&VerifyArgs {
-            file: folder.path().join(file),
+        run_report(Some(file)).await?;
+        let output = attest::verify(&VerifyArgs {
+            file: dir.path().join(file),
             ..VerifyArgs::default()
         })?;
-        ensure!(said.contains(holds), "{said}");
+        ensure!(output.contains(expected), "{output}");
     }
     Ok(())
 }
 
-async fn nobody_elses_is_touched(place: &Place<'_>) -> Result<()> {
-    let ctx = operator(place.world);
-    let theirs = json!({ "data": { "000000000001.json": "mine" } });
-    place.make("ConfigMap", "yearly-reports", theirs).await?;
-    let yearly = drill(place, "yearly")?;
-    let refused = save_report(&ctx, &yearly, record(place, 5, DrillVerdict::Passed)?).await;
-    let error = refused.err().context("the ConfigMap was overwritten")?;
+async fn does_not_overwrite_unrelated_config_map(namespace: &TestNamespace<'_>) -> Result<()> {
+    let ctx = operator_context(namespace.fixture);
+    let unrelated = json!({ "data": { "000000000001.json": "mine" } });
+    namespace.apply_core_object("ConfigMap", "yearly-reports", unrelated).await?;
+    let yearly = test_drill(namespace, "yearly")?;
+    let result = save_report(&ctx, &yearly, test_record(namespace, 5, DrillVerdict::Passed)?).await;
+    let error = result.err().context("the ConfigMap was overwritten")?;
     ensure!(is_refused(&error), "{error:#}");
-    let words = format!("{error:#}");
+    let message = format!("{error:#}");
     ensure!(
-        words.contains("ConfigMap yearly-reports already exists and does not belong to this drill"),
-        "{words}"
+        message.contains("ConfigMap yearly-reports already exists and does not belong to this drill"),
+        "{message}"
     );
-    let map = place.within::<ConfigMap>().get("yearly-reports").await?;
-    let data = map.data.unwrap_or_default();
+    let config_map = namespace.api::<ConfigMap>().get("yearly-reports").await?;
+    let data = config_map.data.unwrap_or_default();
     assert_eq!(
         data.into_iter().collect::<Vec<_>>(),
         [("000000000001.json".to_owned(), "mine".to_owned())]
@@ -152,20 +152,20 @@ async fn nobody_elses_is_touched(place: &Place<'_>) -> Result<()> {
     Ok(())
 }
 
-async fn a_namespace_that_goes_is_let_go(place: &Place<'_>) -> Result<()> {
-    let namespaces: Api<Namespace> = Api::all(place.world.client());
+async fn skips_report_in_terminating_namespace(namespace: &TestNamespace<'_>) -> Result<()> {
+    let namespaces: Api<Namespace> = Api::all(namespace.fixture.client());
     namespaces
-        .delete(&place.namespace, &DeleteParams::default())
+        .delete(&namespace.name, &DeleteParams::default())
         .await?;
-    let ctx = operator(place.world);
-    let late = drill(place, "late")?;
-    save_report(&ctx, &late, record(place, 6, DrillVerdict::Stopped)?).await?;
-    let left = place
-        .within::<ConfigMap>()
+    let ctx = operator_context(namespace.fixture);
+    let late = test_drill(namespace, "late")?;
+    save_report(&ctx, &late, test_record(namespace, 6, DrillVerdict::Stopped)?).await?;
+    let config_maps = namespace
+        .api::<ConfigMap>()
         .list(&ListParams::default())
         .await?;
     ensure!(
-        left.iter().all(|map| map.name_any() != "late-reports"),
+        config_maps.iter().all(|map| map.name_any() != "late-reports"),
         "the report was saved in a terminating namespace"
     );
     Ok(())

@@ -9,7 +9,7 @@ use domicile::api::names::rights as names;
 use domicile::operator::workflow::scaling::pools::{self, ObservedPool};
 use domicile::operator::workflow::scaling::scale::{ScaleRequest, ScaleOutcome, scale};
 use domicile::rules::scaling::{ScalingDriver, ScalingReason, DesiredWorkers};
-use e2e::run::until;
+use e2e::run::wait_until;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
@@ -21,24 +21,24 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-use super::world::{PATIENCE, PAUSE, Place, World};
+use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
 
 const REGION: &str = "us-west";
 /// The number of workers before each scale-in.
-const ALL: u32 = 6;
+const INITIAL_WORKERS: u32 = 6;
 
 /// The worker Deployment of one workflow. Its pods run no containers.
-struct Workers<'a> {
-    place: &'a Place<'a>,
+struct WorkerPool<'a> {
+    namespace: &'a TestNamespace<'a>,
     workflow: RightsWorkflow,
     recorder: Recorder,
 }
 
-impl<'a> Workers<'a> {
-    async fn begin(place: &'a Place<'a>, name: &str) -> Result<Self> {
+impl<'a> WorkerPool<'a> {
+    async fn create(namespace: &'a TestNamespace<'a>, name: &str) -> Result<Self> {
         let workflow: RightsWorkflow = serde_json::from_value(json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow",
-            "metadata": { "name": name, "namespace": place.namespace, "uid": format!("uid-{name}") },
+            "metadata": { "name": name, "namespace": namespace.name, "uid": format!("uid-{name}") },
             "spec": {
                 "ledgerRef": { "name": "consumers" }, "residencyPolicyRef": { "name": "records" },
                 "regimes": ["us-va"], "identifiers": ["id"], "targets": [],
@@ -51,7 +51,7 @@ impl<'a> Workers<'a> {
         });
         let deployment = json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
-            "metadata": { "name": names::worker(name, REGION), "namespace": place.namespace, "labels": labels },
+            "metadata": { "name": names::worker(name, REGION), "namespace": namespace.name, "labels": labels },
             "spec": {
                 "replicas": 0, "selector": { "matchLabels": labels },
                 "template": {
@@ -60,37 +60,37 @@ impl<'a> Workers<'a> {
                 },
             },
         });
-        let deployments = place.within::<Deployment>();
+        let deployments = namespace.api::<Deployment>();
         let params = PatchParams::apply("domicile-operator");
-        let made = names::worker(name, REGION);
+        let deployment_name = names::worker(name, REGION);
         deployments
-            .patch(&made, &params, &Patch::Apply(deployment))
+            .patch(&deployment_name, &params, &Patch::Apply(deployment))
             .await?;
         let reporter = Reporter {
             controller: "domicile.dev/operator".into(),
             instance: Some("tests".into()),
         };
         Ok(Self {
-            place,
+            namespace,
             workflow,
-            recorder: Recorder::new(place.world.client(), reporter),
+            recorder: Recorder::new(namespace.fixture.client(), reporter),
         })
     }
 
     fn deployments(&self) -> Api<Deployment> {
-        self.place.within()
+        self.namespace.api()
     }
 
-    async fn found(&self) -> Result<ObservedPool> {
+    async fn observed_pool(&self) -> Result<ObservedPool> {
         let name = names::worker(&self.workflow.name_any(), REGION);
         let deployment = self.deployments().get(&name).await?;
-        let found = pools::observe_pools(&self.workflow, &[deployment.into()], &BTreeSet::new());
-        found.into_iter().next().context("the pool was not found")
+        let observed = pools::observe_pools(&self.workflow, &[deployment.into()], &BTreeSet::new());
+        observed.into_iter().next().context("the pool was not found")
     }
 
-    async fn set(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<ScaleOutcome> {
-        let found = self.found().await?;
-        let wish = DesiredWorkers {
+    async fn scale_to(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<ScaleOutcome> {
+        let observed = self.observed_pool().await?;
+        let desired = DesiredWorkers {
             region: REGION.into(),
             workers,
             needed: Some(workers),
@@ -98,14 +98,14 @@ impl<'a> Workers<'a> {
         };
         let change = ScaleRequest {
             workflow: &self.workflow,
-            observed: &found,
-            desired: &wish,
+            observed: &observed,
+            desired: &desired,
             busy,
             take_over: takes_over,
         };
         // Status updates by the Deployment controller can use up all attempts. The operator then retries in its next reconcile.
-        until("the write to be accepted", PATIENCE, PAUSE, || async {
-            let scaled = scale(&self.place.world.client(), &self.recorder, &change).await;
+        wait_until("the write to be accepted", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+            let scaled = scale(&self.namespace.fixture.client(), &self.recorder, &change).await;
             ensure!(!matches!(scaled, ScaleOutcome::Failed(_)), "{scaled:?}");
             Ok(scaled)
         })
@@ -113,102 +113,102 @@ impl<'a> Workers<'a> {
     }
 
     /// Waits until exactly `workers` pods exist and are running, and returns their names.
-    async fn until_there_are(&self, workers: u32) -> Result<Vec<String>> {
-        let pods = self.place.within::<Pod>();
-        let ours = format!("domicile.dev/workflow={}", self.workflow.name_any());
-        let ours = ListParams::default().labels(&ours);
-        until("the workers", PATIENCE, PAUSE, || async {
-            let all = pods.list(&ours).await?;
-            let there = all.iter();
-            let there = there.filter(|p| p.metadata.deletion_timestamp.is_none());
-            let there: Vec<&Pod> = there.collect();
-            let running = there.iter().filter(|p| {
+    async fn wait_for_workers(&self, workers: u32) -> Result<Vec<String>> {
+        let pods = self.namespace.api::<Pod>();
+        let selector = format!("domicile.dev/workflow={}", self.workflow.name_any());
+        let selector = ListParams::default().labels(&selector);
+        wait_until("the workers", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+            let list = pods.list(&selector).await?;
+            let active = list.iter();
+            let active = active.filter(|p| p.metadata.deletion_timestamp.is_none());
+            let active: Vec<&Pod> = active.collect();
+            let running = active.iter().filter(|p| {
                 let phase = p.status.as_ref().and_then(|s| s.phase.as_deref());
                 phase == Some("Running")
             });
-            let found = (there.len(), running.count());
-            let wanted = usize::try_from(workers)?;
-            ensure!(found == (wanted, wanted), "{found:?} instead of {workers}");
-            Ok(there.into_iter().map(ResourceExt::name_any).collect())
+            let counts = (active.len(), running.count());
+            let expected = usize::try_from(workers)?;
+            ensure!(counts == (expected, expected), "{counts:?} instead of {workers}");
+            Ok(active.into_iter().map(ResourceExt::name_any).collect())
         })
         .await
     }
 
     /// Scales out, marks a random subset of workers as busy, scales in, and checks that the busy
     /// workers remain.
-    async fn scale_in(&self, dice: &mut StdRng) -> Result<()> {
-        ensure!(self.set(ALL, &BTreeSet::new(), false).await? == ScaleOutcome::Applied);
-        let mut there = self.until_there_are(ALL).await?;
-        there.shuffle(dice);
-        let busy = there.iter().take(dice.random_range(0..there.len()));
+    async fn scale_in(&self, rng: &mut StdRng) -> Result<()> {
+        ensure!(self.scale_to(INITIAL_WORKERS, &BTreeSet::new(), false).await? == ScaleOutcome::Applied);
+        let mut workers = self.wait_for_workers(INITIAL_WORKERS).await?;
+        workers.shuffle(rng);
+        let busy = workers.iter().take(rng.random_range(0..workers.len()));
         let busy: BTreeSet<String> = busy.cloned().collect();
-        let wanted = dice.random_range(0..ALL);
-        ensure!(self.set(wanted, &busy, false).await? == ScaleOutcome::Applied);
-        let left = wanted.max(u32::try_from(busy.len())?);
-        let left: BTreeSet<String> = self.until_there_are(left).await?.into_iter().collect();
+        let desired = rng.random_range(0..INITIAL_WORKERS);
+        ensure!(self.scale_to(desired, &busy, false).await? == ScaleOutcome::Applied);
+        let remaining = desired.max(u32::try_from(busy.len())?);
+        let remaining: BTreeSet<String> = self.wait_for_workers(remaining).await?.into_iter().collect();
         ensure!(
-            busy.is_subset(&left),
-            "a busy worker was removed: before {there:?}, busy {busy:?}, remaining {left:?}"
+            busy.is_subset(&remaining),
+            "a busy worker was removed: before {workers:?}, busy {busy:?}, remaining {remaining:?}"
         );
         Ok(())
     }
 }
 
-async fn scale_ins(at_once: u64, each: usize) -> Result<()> {
-    let world = World::without_kinds().await?;
-    let place = world.place("workers").await?;
-    let runs = (0..at_once).map(|n| {
-        let place = &place;
+async fn run_scale_ins(concurrency: u64, rounds: usize) -> Result<()> {
+    let fixture = ApiFixture::without_crds().await?;
+    let namespace = fixture.create_namespace("workers").await?;
+    let runs = (0..concurrency).map(|n| {
+        let namespace = &namespace;
         async move {
-            let workers = Workers::begin(place, &format!("w{n}")).await?;
-            let mut dice = StdRng::seed_from_u64(n);
-            for _ in 0..each {
-                workers.scale_in(&mut dice).await?;
+            let workers = WorkerPool::create(namespace, &format!("w{n}")).await?;
+            let mut rng = StdRng::seed_from_u64(n);
+            for _ in 0..rounds {
+                workers.scale_in(&mut rng).await?;
             }
             anyhow::Ok(())
         }
     });
     try_join_all(runs).await?;
-    world.end()
+    fixture.shut_down()
 }
 
 #[tokio::test]
-async fn busy_workers_stay_while_idle_ones_go() -> Result<()> {
-    scale_ins(10, 5).await
+async fn scale_in_keeps_busy_workers() -> Result<()> {
+    run_scale_ins(10, 5).await
 }
 
 #[tokio::test]
 #[ignore = "make soak: a thousand scale-ins"]
-async fn busy_workers_stay_through_a_thousand_scale_ins() -> Result<()> {
-    scale_ins(20, 50).await
+async fn thousand_scale_ins_keep_busy_workers() -> Result<()> {
+    run_scale_ins(20, 50).await
 }
 
 /// The other field manager could be an autoscaler or a user who runs `kubectl scale`.
 #[tokio::test]
-async fn a_number_that_somebody_else_sets_is_left_alone_until_a_person_gives_it_back() -> Result<()>
+async fn respects_external_replica_count_until_takeover() -> Result<()>
 {
-    let world = World::without_kinds().await?;
-    let place = world.place("owned").await?;
-    let workers = Workers::begin(&place, "w").await?;
-    let nobody = BTreeSet::new();
-    ensure!(workers.set(2, &nobody, false).await? == ScaleOutcome::Applied);
-    assert_eq!(workers.found().await?.external_manager, None);
+    let fixture = ApiFixture::without_crds().await?;
+    let namespace = fixture.create_namespace("owned").await?;
+    let workers = WorkerPool::create(&namespace, "w").await?;
+    let none_busy = BTreeSet::new();
+    ensure!(workers.scale_to(2, &none_busy, false).await? == ScaleOutcome::Applied);
+    assert_eq!(workers.observed_pool().await?.external_manager, None);
     let deployment = format!("deployment/{}", names::worker("w", REGION));
-    let scaled = ["scale", "-n", "owned", &deployment, "--replicas=3"];
-    world.kubectl(&scaled).await?;
-    let refused = workers.set(5, &nobody, false).await?;
-    ensure!(refused == ScaleOutcome::ManagedBy("kubectl".into()), "{refused:?}");
-    assert_eq!(workers.found().await?.pool.workers, 3, "the operator overwrote the replica count");
-    world
+    let scale_args = ["scale", "-n", "owned", &deployment, "--replicas=3"];
+    fixture.kubectl(&scale_args).await?;
+    let outcome = workers.scale_to(5, &none_busy, false).await?;
+    ensure!(outcome == ScaleOutcome::ManagedBy("kubectl".into()), "{outcome:?}");
+    assert_eq!(workers.observed_pool().await?.pool.workers, 3, "the operator overwrote the replica count");
+    fixture
         .kubectl(&["scale", "-n", "owned", &deployment, "--replicas=0"])
         .await?;
-    let refused = workers.set(5, &nobody, false).await?;
-    ensure!(matches!(refused, ScaleOutcome::ManagedBy(_)), "{refused:?}");
-    world.kubectl(&scaled).await?;
+    let outcome = workers.scale_to(5, &none_busy, false).await?;
+    ensure!(matches!(outcome, ScaleOutcome::ManagedBy(_)), "{outcome:?}");
+    fixture.kubectl(&scale_args).await?;
     // Take over with the same replica count, so that only the field ownership changes.
-    ensure!(workers.set(3, &nobody, true).await? == ScaleOutcome::Applied);
-    assert_eq!(workers.found().await?.external_manager, None);
-    ensure!(workers.set(1, &nobody, false).await? == ScaleOutcome::Applied);
-    assert_eq!(workers.found().await?.pool.workers, 1);
-    world.end()
+    ensure!(workers.scale_to(3, &none_busy, true).await? == ScaleOutcome::Applied);
+    assert_eq!(workers.observed_pool().await?.external_manager, None);
+    ensure!(workers.scale_to(1, &none_busy, false).await? == ScaleOutcome::Applied);
+    assert_eq!(workers.observed_pool().await?.pool.workers, 1);
+    fixture.shut_down()
 }

@@ -2,15 +2,15 @@
 //! nodes.
 
 use anyhow::{Context, Result, ensure};
-use e2e::run::until;
+use e2e::run::wait_until;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::{ListParams, PostParams};
 use serde_json::json;
 
-use super::world::{PATIENCE, PAUSE, World};
+use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, ApiFixture};
 
-pub(super) async fn runs_pods_on_fake_nodes(world: &World) -> Result<()> {
+pub(super) async fn runs_pods_on_fake_nodes(world: &ApiFixture) -> Result<()> {
     let nodes = Api::<Node>::all(world.client());
     let nodes = nodes.list(&ListParams::default()).await?;
     assert_eq!(nodes.items.len(), 6);
@@ -23,7 +23,7 @@ pub(super) async fn runs_pods_on_fake_nodes(world: &World) -> Result<()> {
         },
     }))?;
     pods.create(&PostParams::default(), &pod).await?;
-    until("the pod to run", PATIENCE, PAUSE, || async {
+    wait_until("the pod to run", WAIT_TIMEOUT, POLL_INTERVAL, || async {
         let pod = pods.get("demo").await?;
         let node = pod.spec.and_then(|s| s.node_name);
         let phase = pod.status.and_then(|s| s.phase).context("no phase")?;

@@ -5,54 +5,54 @@
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{condition, wait_for};
-use e2e::run::{step, until};
+use e2e::run::{step, wait_until};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::world::{PATIENCE, PAUSE, Place, World};
+use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
 use super::{declared, drill_command};
 
 /// Uses its own fixture because it modifies the CRDs.
 #[tokio::test]
-async fn what_people_write_is_taken_or_answered_in_words() -> Result<()> {
-    let world = World::new().await?;
-    let place = world.place("shelf").await?;
-    world.policy().await?;
-    step("quantities and typos", numbers_and_slips(&place)).await?;
-    step("restores", what_would_not_be_restored_is_refused(&place)).await?;
-    step("list defaults", what_is_applied_stays_as_in_its_file(&place)).await?;
-    step("validation ratcheting", what_was_let_in_can_be_changed(&place)).await?;
+async fn accepts_valid_specs_and_explains_invalid_ones() -> Result<()> {
+    let fixture = ApiFixture::new().await?;
+    let namespace = fixture.create_namespace("shelf").await?;
+    fixture.apply_policy().await?;
+    step("quantities and typos", validates_quantities_and_parameters(&namespace)).await?;
+    step("restores", rejects_ineffective_restore_changes(&namespace)).await?;
+    step("list defaults", adds_no_defaults_to_list_items(&namespace)).await?;
+    step("validation ratcheting", ratchets_new_validation_rules(&namespace)).await?;
     // Run this before the operator starts, because the step writes the drill's status itself.
-    let drills = drill_command::shows_a_drill_until_it_is_over(&place);
+    let drills = drill_command::follows_drill_to_completion(&namespace);
     step("kubectl domicile drill", drills).await?;
-    world.regions().await?;
-    world.operator("one", 18103)?;
-    step("volumes", volumes_grow_where_they_can(&place)).await?;
-    let place = world.place("declared").await?;
-    let declared = declared::roles_have_secrets_and_stay_as_two_tools_apply_them(&place);
+    fixture.apply_regions().await?;
+    fixture.start_operator("one", 18103)?;
+    step("volumes", expands_volumes_if_storage_class_allows(&namespace)).await?;
+    let namespace = fixture.create_namespace("declared").await?;
+    let declared = declared::manages_role_secrets_and_applies_idempotently(&namespace);
     step("databases and roles", Box::pin(declared)).await?;
-    world.end()
+    fixture.shut_down()
 }
 
-async fn refusal(place: &Place<'_>, object: &Value) -> Result<String> {
-    let refused = place.world.apply(object).await.err();
-    Ok(format!("{:#}", refused.context("the invalid object was accepted")?))
+async fn expect_rejection(namespace: &TestNamespace<'_>, object: &Value) -> Result<String> {
+    let error = namespace.fixture.apply(object).await.err();
+    Ok(format!("{:#}", error.context("the invalid object was accepted")?))
 }
 
-async fn numbers_and_slips(place: &Place<'_>) -> Result<()> {
-    let with = |at: &str, value: Value| -> Result<Value> {
-        let mut store = place.manifest("plain", &[("us-west", 2)]);
+async fn validates_quantities_and_parameters(namespace: &TestNamespace<'_>) -> Result<()> {
+    let store_with = |path: &str, value: Value| -> Result<Value> {
+        let mut store = namespace.store_manifest("plain", &[("us-west", 2)]);
         store["spec"]["resources"] =
             json!({ "requests": { "cpu": 1 }, "limits": { "memory": 1_073_741_824 } });
         store["spec"]["postgres"] = json!({ "parameters": { "max_connections": 200 } });
-        *store.pointer_mut(at).context("no such field")? = value;
+        *store.pointer_mut(path).context("no such field")? = value;
         Ok(store)
     };
-    let store = with("/spec/resources/requests/cpu", json!(1))?;
-    let taken = place.world.apply(&store).await?;
-    assert_eq!(taken.data["spec"]["resources"]["requests"]["cpu"], 1);
-    for (at, value, says) in [
+    let store = store_with("/spec/resources/requests/cpu", json!(1))?;
+    let applied = namespace.fixture.apply(&store).await?;
+    assert_eq!(applied.data["spec"]["resources"]["requests"]["cpu"], 1);
+    for (path, value, expected) in [
         (
             "/spec/resources/limits/memory",
             json!("512m"),
@@ -66,85 +66,85 @@ async fn numbers_and_slips(place: &Place<'_>) -> Result<()> {
             "parameters [\"recovery_min_apply_delay\"] are managed by Domicile and cannot be set",
         ),
     ] {
-        let words = refusal(place, &with(at, value)?).await?;
-        ensure!(words.contains(says), "{words}");
+        let message = expect_rejection(namespace, &store_with(path, value)?).await?;
+        ensure!(message.contains(expected), "{message}");
     }
-    let words = refusal(place, &json!({
+    let message = expect_rejection(namespace, &json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "garbled" },
         "spec": { "citation": "\u{FFFD} 4 der B\u{FFFD}chereiordnung", "permits": [{ "data": "Primary", "regions": ["us-west"] }] },
     })).await?;
-    ensure!(words.contains("save it as UTF-8"), "{words}");
+    ensure!(message.contains("save it as UTF-8"), "{message}");
     Ok(())
 }
 
 /// A restore requires a new store. An initialized store would silently ignore `spec.restore`, so
 /// the change is rejected.
-async fn what_would_not_be_restored_is_refused(place: &Place<'_>) -> Result<()> {
+async fn rejects_ineffective_restore_changes(namespace: &TestNamespace<'_>) -> Result<()> {
     let store = |name: &str, restore: Value| {
-        let mut store = place.manifest(name, &[("us-west", 2)]);
+        let mut store = namespace.store_manifest(name, &[("us-west", 2)]);
         if !restore.is_null() {
             store["spec"]["restore"] = restore;
         }
         store
     };
-    let from = |to: Value| json!({ "locationRef": { "name": "west" }, "store": "old", "to": to });
-    let say = async |name: &str, known: &str| {
-        let namespace = ["-n", &place.namespace, "patch", "pds", name];
-        let status = ["--subresource=status", "--type=merge", "-p", known];
-        let patch = [&namespace[..], &status].concat();
-        place.world.kubectl(&patch).await
+    let restore_to = |to: Value| json!({ "locationRef": { "name": "west" }, "store": "old", "to": to });
+    let patch_status = async |name: &str, status_json: &str| {
+        let target_args = ["-n", &namespace.name, "patch", "pds", name];
+        let status = ["--subresource=status", "--type=merge", "-p", status_json];
+        let patch = [&target_args[..], &status].concat();
+        namespace.fixture.kubectl(&patch).await
     };
-    let begins = async |name: &str| say(name, r#"{"status":{"systemIdentifier":"7"}}"#).await;
+    let mark_initialized = async |name: &str| patch_status(name, r#"{"status":{"systemIdentifier":"7"}}"#).await;
     let spaced = json!({ "type": "Time", "time": "2026-11-22 09:41:00" });
-    let words = refusal(place, &store("back", from(spaced))).await?;
+    let message = expect_rejection(namespace, &store("back", restore_to(spaced))).await?;
     ensure!(
-        words.contains("use RFC 3339 with a time zone, such as 2026-11-22T09:41:00Z"),
-        "{words}"
+        message.contains("use RFC 3339 with a time zone, such as 2026-11-22T09:41:00Z"),
+        "{message}"
     );
 
-    place.world.apply(&store("begun", Value::Null)).await?;
-    begins("begun").await?;
-    let latest = from(json!({ "type": "Latest" }));
-    let words = refusal(place, &store("begun", latest.clone())).await?;
-    ensure!(words.contains("restore into a new store"), "{words}");
+    namespace.fixture.apply(&store("begun", Value::Null)).await?;
+    mark_initialized("begun").await?;
+    let latest = restore_to(json!({ "type": "Latest" }));
+    let message = expect_rejection(namespace, &store("begun", latest.clone())).await?;
+    ensure!(message.contains("restore into a new store"), "{message}");
 
     // A restore that is in progress cannot be removed from the spec either.
-    place.world.apply(&store("half", latest.clone())).await?;
-    let known = r#"{"status":{"backup":{"reason":"Restoring","message":"m"}}}"#;
-    say("half", known).await?;
-    let words = refusal(place, &store("half", Value::Null)).await?;
+    namespace.fixture.apply(&store("half", latest.clone())).await?;
+    let status_json = r#"{"status":{"backup":{"reason":"Restoring","message":"m"}}}"#;
+    patch_status("half", status_json).await?;
+    let message = expect_rejection(namespace, &store("half", Value::Null)).await?;
     ensure!(
-        words.contains("the store would start with an empty database"),
-        "{words}"
+        message.contains("the store would start with an empty database"),
+        "{message}"
     );
 
     // The database name may change until the restore is done, because the user may only then learn
     // the name in the backup.
-    let mut back = store("back", latest);
-    place.world.apply(&back).await?;
-    back["spec"]["database"] = json!({ "name": "webshop", "owner": "web" });
-    place.world.apply(&back).await?;
-    begins("back").await?;
-    place.world.apply(&back).await?;
-    let mut changed = back.clone();
+    let mut restored = store("back", latest);
+    namespace.fixture.apply(&restored).await?;
+    restored["spec"]["database"] = json!({ "name": "webshop", "owner": "web" });
+    namespace.fixture.apply(&restored).await?;
+    mark_initialized("back").await?;
+    namespace.fixture.apply(&restored).await?;
+    let mut changed = restored.clone();
     changed["spec"]["restore"]["to"] = json!({ "type": "Time", "time": "2026-11-22T09:41:00Z" });
-    let words = refusal(place, &changed).await?;
-    ensure!(words.contains("restore into a new store"), "{words}");
-    let mut changed = back.clone();
+    let message = expect_rejection(namespace, &changed).await?;
+    ensure!(message.contains("restore into a new store"), "{message}");
+    let mut changed = restored.clone();
     changed["spec"]["database"]["owner"] = json!("app");
-    let words = refusal(place, &changed).await?;
-    ensure!(words.contains("owner cannot be changed"), "{words}");
-    let spec = back["spec"].as_object_mut().context("no spec")?;
+    let message = expect_rejection(namespace, &changed).await?;
+    ensure!(message.contains("owner cannot be changed"), "{message}");
+    let spec = restored["spec"].as_object_mut().context("no spec")?;
     spec.remove("restore");
-    place.world.apply(&back).await?;
+    namespace.fixture.apply(&restored).await?;
     Ok(())
 }
 
 /// GitOps tools compare a list as a whole, so a default that the API server adds to a list item
 /// would be a permanent diff.
-async fn what_is_applied_stays_as_in_its_file(place: &Place<'_>) -> Result<()> {
-    let flow = json!({
-        "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "flow", "namespace": place.namespace },
+async fn adds_no_defaults_to_list_items(namespace: &TestNamespace<'_>) -> Result<()> {
+    let workflow = json!({
+        "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "flow", "namespace": namespace.name },
         "spec": {
             "ledgerRef": { "name": "plain" }, "residencyPolicyRef": { "name": "records" },
             "regimes": ["us-va"], "identifiers": ["email"],
@@ -167,76 +167,76 @@ async fn what_is_applied_stays_as_in_its_file(place: &Place<'_>) -> Result<()> {
             "workers": { "pools": [{ "region": "us-west", "max": 2 }] },
         },
     });
-    let taken = place.world.apply(&flow).await?;
+    let applied = namespace.fixture.apply(&workflow).await?;
     for list in ["/spec/targets", "/spec/workers/pools"] {
-        assert_eq!(taken.data.pointer(list), flow.pointer(list), "{list}");
+        assert_eq!(applied.data.pointer(list), workflow.pointer(list), "{list}");
     }
     Ok(())
 }
 
 /// Validation rules that an earlier release lacked apply only to changed fields, and do not block
 /// other updates.
-async fn what_was_let_in_can_be_changed(place: &Place<'_>) -> Result<()> {
-    let world = place.world;
-    let definition = "crd/privacydatastores.domicile.dev";
+async fn ratchets_new_validation_rules(namespace: &TestNamespace<'_>) -> Result<()> {
+    let fixture = namespace.fixture;
+    let crd = "crd/privacydatastores.domicile.dev";
     let schema = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
     let remove: Vec<Value> = ["storage/properties/size", "postgres/properties/parameters"]
         .iter()
-        .map(|at| json!({ "op": "remove", "path": format!("{schema}/{at}/x-kubernetes-validations") }))
+        .map(|path| json!({ "op": "remove", "path": format!("{schema}/{path}/x-kubernetes-validations") }))
         .collect();
     let patch = serde_json::to_string(&remove)?;
-    world
-        .kubectl(&["patch", definition, "--type=json", "-p", &patch])
+    fixture
+        .kubectl(&["patch", crd, "--type=json", "-p", &patch])
         .await?;
-    let mut old = place.manifest("old", &[("us-west", 2)]);
+    let mut old = namespace.store_manifest("old", &[("us-west", 2)]);
     old["spec"]["storage"]["size"] = json!("10");
     old["spec"]["postgres"] = json!({ "parameters": { "recovery_min_apply_delay": "10min" } });
-    until("the relaxed CRD to take effect", PATIENCE, PAUSE, || async {
-        world.apply(&old).await.map(drop)
+    wait_until("the relaxed CRD to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+        fixture.apply(&old).await.map(drop)
     })
     .await?;
-    world
+    fixture
         .kubectl(&["apply", "--server-side", "--force-conflicts", "-f", "crds"])
         .await?;
     let mut new = old.clone();
     new["metadata"]["name"] = json!("new");
-    until("the current CRD to take effect", PATIENCE, PAUSE, || async {
-        refusal(place, &new).await.map(drop)
+    wait_until("the current CRD to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
+        expect_rejection(namespace, &new).await.map(drop)
     })
     .await?;
     old["spec"]["failover"] = json!({ "detectionSeconds": 5 });
-    let taken = world.apply(&old).await?;
-    assert_eq!(taken.data["spec"]["failover"]["detectionSeconds"], 5);
+    let applied = fixture.apply(&old).await?;
+    assert_eq!(applied.data["spec"]["failover"]["detectionSeconds"], 5);
     let status = json!({ "status": { "summary": "0/2" } });
-    place
+    namespace
         .stores()
         .patch_status("old", &PatchParams::default(), &Patch::Merge(status))
         .await?;
     // The invalid fields can be corrected.
     old["spec"]["storage"]["size"] = json!("1Gi");
     old["spec"]["postgres"] = json!({ "parameters": { "work_mem": "8MB" } });
-    world.apply(&old).await.map(drop)
+    fixture.apply(&old).await.map(drop)
 }
 
-async fn volumes_grow_where_they_can(place: &Place<'_>) -> Result<()> {
-    place.store("consumers", &[("us-west", 2)]).await?;
+async fn expands_volumes_if_storage_class_allows(namespace: &TestNamespace<'_>) -> Result<()> {
+    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
     let provisioned = |status: &'static str, reason: &'static str| {
-        place.wait("consumers", move |s| {
+        namespace.wait_for_store("consumers", move |s| {
             condition(s, "Provisioned").is_some_and(|c| c.0 == status && c.1 == reason)
         })
     };
     provisioned("True", "AsSpecified").await?;
-    let ask = |size: &str| {
+    let request_size = |size: &str| {
         let patch = json!({ "spec": { "storage": { "size": size } } });
         async move {
             let params = PatchParams::default();
-            place
+            namespace
                 .stores()
                 .patch("consumers", &params, &Patch::Merge(patch))
                 .await
         }
     };
-    ask("2Gi").await?;
+    request_size("2Gi").await?;
     let store = provisioned("False", "VolumeCannotGrow").await?;
     let (_, _, message) = condition(&store, "Provisioned").context("no condition")?;
     ensure!(
@@ -245,34 +245,34 @@ async fn volumes_grow_where_they_can(place: &Place<'_>) -> Result<()> {
     );
     // An expansion that never happened can be reverted, but a size below the current one is
     // rejected.
-    ask("1Gi").await?;
-    let refused = ask("512Mi").await.err().context("the smaller size was accepted")?;
+    request_size("1Gi").await?;
+    let error = request_size("512Mi").await.err().context("the smaller size was accepted")?;
     ensure!(
-        refused
+        error
             .to_string()
             .contains("cannot shrink, and their current size is 1Gi"),
-        "{refused}"
+        "{error}"
     );
 
-    let grows = r#"{"allowVolumeExpansion":true}"#;
-    place
-        .world
+    let allow_expansion = r#"{"allowVolumeExpansion":true}"#;
+    namespace
+        .fixture
         .kubectl(&[
             "patch",
             "storageclass",
             e2e::provisioner::CLASS,
             "-p",
-            grows,
+            allow_expansion,
         ])
         .await?;
-    ask("2Gi").await?;
-    let claims = place.within::<PersistentVolumeClaim>();
+    request_size("2Gi").await?;
+    let pvcs = namespace.api::<PersistentVolumeClaim>();
     for name in ["consumers-1", "consumers-2"] {
-        let grown = wait_for(claims.clone(), name, |claim| {
-            let claim = serde_json::to_value(claim).unwrap_or_default();
-            claim["spec"]["resources"]["requests"]["storage"] == "2Gi"
+        let grown = wait_for(pvcs.clone(), name, |pvc| {
+            let pvc = serde_json::to_value(pvc).unwrap_or_default();
+            pvc["spec"]["resources"]["requests"]["storage"] == "2Gi"
         });
-        tokio::time::timeout(PATIENCE, grown)
+        tokio::time::timeout(WAIT_TIMEOUT, grown)
             .await
             .with_context(|| format!("{name} was not expanded"))??;
     }

@@ -7,37 +7,37 @@ use anyhow::{Context as _, Result, ensure};
 use e2e::harness::condition;
 use serde_json::json;
 
-use super::world::Place;
+use super::world::TestNamespace;
 
 const CANARY: &str = "Kanarkey";
 
 /// The report must list what could not be collected, and must not contain any secret value.
-pub(super) async fn names_what_is_missing_and_no_secret(place: &Place<'_>) -> Result<()> {
-    let (world, namespace) = (place.world, place.namespace.as_str());
-    let mut store = place.manifest("consumers", &[("us-west", 2)]);
+pub(super) async fn lists_collection_failures_and_redacts_secrets(namespace: &TestNamespace<'_>) -> Result<()> {
+    let (fixture, namespace_name) = (namespace.fixture, namespace.name.as_str());
+    let mut store = namespace.store_manifest("consumers", &[("us-west", 2)]);
     // A missing policy prevents pod creation. Pods on fake nodes could not be queried anyway.
     store["spec"]["residencyPolicyRef"]["name"] = json!("nobodys");
     store["spec"]["postgres"] = json!({ "parameters": { "app.token": CANARY, "work_mem": "8MB" } });
     store["metadata"]["annotations"] = json!({ "example.com/contact": CANARY });
-    world.apply(&store).await?;
+    fixture.apply(&store).await?;
     let secret = json!({ "stringData": { "password": CANARY } });
-    place.make("Secret", "consumers-note", secret).await?;
-    place
-        .wait("consumers", |s| {
+    namespace.apply_core_object("Secret", "consumers-note", secret).await?;
+    namespace
+        .wait_for_store("consumers", |s| {
             condition(s, "Stalled").is_some_and(|c| c.1 == "PolicyNotFound")
         })
         .await?;
-    let refuses = format!("PostgreSQL doesn't start: invalid value \"{CANARY}\"");
+    let startup_error = format!("PostgreSQL doesn't start: invalid value \"{CANARY}\"");
     // Omit the role, or the operator would treat the entry as left over from an earlier store and
     // remove it.
-    let entry = json!({ "message": refuses });
-    place.say("consumers-1", entry, json!({})).await?;
+    let entry = json!({ "message": startup_error });
+    namespace.report_instance_status("consumers-1", entry, json!({})).await?;
 
-    let folder = tempfile::tempdir()?;
-    let path = folder.path().join("report.txt");
+    let dir = tempfile::tempdir()?;
+    let path = dir.path().join("report.txt");
     let file = path.display().to_string();
-    let command = ["report", "consumers", "-n", namespace, "-o", &file];
-    world.domicile(&command).await?;
+    let command = ["report", "consumers", "-n", namespace_name, "-o", &file];
+    fixture.domicile(&command).await?;
     let mode = std::fs::metadata(&path)?.permissions().mode();
     ensure!(mode & 0o777 == 0o600, "{mode:o}");
     let report = std::fs::read_to_string(&path)?;
@@ -53,11 +53,11 @@ pub(super) async fn names_what_is_missing_and_no_secret(place: &Place<'_>) -> Re
     }
     ensure!(!report.contains(CANARY), "{report}");
 
-    let again = world.domicile(&command).await;
-    let words = format!("{:#}", again.err().context("the existing file was overwritten")?);
+    let second_run = fixture.domicile(&command).await;
+    let message = format!("{:#}", second_run.err().context("the existing file was overwritten")?);
     ensure!(
-        words.contains("specify a writable path that does not exist yet"),
-        "{words}"
+        message.contains("specify a writable path that does not exist yet"),
+        "{message}"
     );
     Ok(())
 }

@@ -10,14 +10,14 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::world::{PATIENCE, Place, World};
+use super::world::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
 
 /// Shorter than the 60-second resync interval, so that only a watch-triggered reconcile passes.
-const SOON: Duration = Duration::from_secs(40);
+const RECREATE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The group, version, kind and name of owned objects whose deletion triggers no other reconcile.
 /// The ClusterRoleBindings are cluster-scoped.
-const OBJECTS: [(&str, &str, &str, &str); 9] = [
+const OWNED_OBJECTS: [(&str, &str, &str, &str); 9] = [
     ("", "v1", "Service", "consumers-gateway"),
     ("", "v1", "Service", "consumers-desk"),
     ("", "v1", "ServiceAccount", "consumers-rights-gateway"),
@@ -55,25 +55,25 @@ const OBJECTS: [(&str, &str, &str, &str); 9] = [
 ];
 
 /// Requires a running operator, the Regions and the `records` policy.
-pub(super) async fn are_kept_whole(world: &World) -> Result<()> {
-    let place = world.place("workflows").await?;
-    place.store("consumers", &[("us-west", 2)]).await?;
-    begin(&place).await?;
-    for (group, version, kind, name) in OBJECTS {
+pub(super) async fn recreates_deleted_objects(fixture: &ApiFixture) -> Result<()> {
+    let namespace = fixture.create_namespace("workflows").await?;
+    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    create_workflow(&namespace).await?;
+    for (group, version, kind, name) in OWNED_OBJECTS {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));
         let api: Api<DynamicObject> = if kind == "ClusterRoleBinding" {
-            Api::all_with(world.client(), &resource)
+            Api::all_with(fixture.client(), &resource)
         } else {
-            Api::namespaced_with(world.client(), &place.namespace, &resource)
+            Api::namespaced_with(fixture.client(), &namespace.name, &resource)
         };
-        let made = tokio::time::timeout(PATIENCE, wait_for(api.clone(), name, |_| true));
-        let before = made
+        let created = tokio::time::timeout(WAIT_TIMEOUT, wait_for(api.clone(), name, |_| true));
+        let old_uid = created
             .await
             .with_context(|| format!("{kind} {name} was not created"))??
             .uid();
         api.delete(name, &DeleteParams::default()).await?;
-        let back = wait_for(api, name, |o| o.uid() != before);
-        tokio::time::timeout(SOON, back)
+        let recreated = wait_for(api, name, |o| o.uid() != old_uid);
+        tokio::time::timeout(RECREATE_TIMEOUT, recreated)
             .await
             .with_context(|| format!("{kind} {name} was not recreated"))??;
     }
@@ -82,8 +82,8 @@ pub(super) async fn are_kept_whole(world: &World) -> Result<()> {
 
 /// Creates a workflow whose keys Secret already exists, so that the operator does not wait for the
 /// ledger.
-async fn begin(place: &Place<'_>) -> Result<()> {
-    let (world, namespace) = (place.world, &place.namespace);
+async fn create_workflow(namespace: &TestNamespace<'_>) -> Result<()> {
+    let (fixture, namespace_name) = (namespace.fixture, &namespace.name);
     let permits = [
         json!({ "data": "Gateway", "regions": ["us-west"] }),
         json!({ "data": "Worker", "regions": ["us-west"] }),
@@ -95,13 +95,13 @@ async fn begin(place: &Place<'_>) -> Result<()> {
         }),
         json!({
             "apiVersion": "v1", "kind": "Secret", "stringData": { "hash": "h".repeat(32) },
-            "metadata": { "name": "consumers-rights-keys", "namespace": namespace, "labels": {
+            "metadata": { "name": "consumers-rights-keys", "namespace": namespace_name, "labels": {
                 "app.kubernetes.io/managed-by": "domicile.dev", "domicile.dev/workflow": "consumers",
             } },
         }),
         json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow",
-            "metadata": { "name": "consumers", "namespace": namespace },
+            "metadata": { "name": "consumers", "namespace": namespace_name },
             "spec": {
                 "ledgerRef": { "name": "consumers" }, "residencyPolicyRef": { "name": "requests" },
                 "regimes": ["us-va"], "identifiers": ["id"],
@@ -113,7 +113,7 @@ async fn begin(place: &Place<'_>) -> Result<()> {
         }),
     ];
     for object in &objects {
-        world.apply(object).await?;
+        fixture.apply(object).await?;
     }
     Ok(())
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use e2e::api::ApiServer;
-use e2e::figures::{self, Figure};
+use e2e::figures::{self, BenchResult};
 use e2e::harness::wait_for;
-use e2e::run::{product, until};
+use e2e::run::{domicile_binary, wait_until};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -21,71 +21,71 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::operators::{Operators, Start, end};
+use super::operators::{OperatorProcesses, LaunchConfig, kill_and_wait};
 
 /// The timeout for any single wait. It allows for a busy machine and is not a performance target.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 /// The interval for polling state that cannot be watched.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn root() -> PathBuf {
+pub(super) fn repo_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
 /// Returns the API resource for one of Domicile's kinds.
-pub(super) fn kind(name: &str) -> ApiResource {
+pub(super) fn domicile_resource(name: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk("domicile.dev", "v1alpha1", name))
 }
 
 /// Merges `rows` into the residency benchmark results, keeping the rows that other tests wrote.
-pub(super) fn publish(rows: &[Figure]) -> Result<()> {
-    figures::merge(&root().join("target/figures/residency.json"), rows)
+pub(super) fn publish_results(rows: &[BenchResult]) -> Result<()> {
+    figures::merge(&repo_root().join("target/figures/residency.json"), rows)
 }
 
 /// An API server with a volume provisioner and the operators that a test has started.
-pub(super) struct World {
+pub(super) struct ApiFixture {
     // Declared first so that the operators are dropped before the API server.
-    operators: Operators,
+    operators: OperatorProcesses,
     server: ApiServer,
     provisioner: tokio::task::JoinHandle<Result<()>>,
 }
 
-impl Drop for World {
+impl Drop for ApiFixture {
     fn drop(&mut self) {
         self.provisioner.abort();
     }
 }
 
-impl World {
+impl ApiFixture {
     /// Starts an API server with the CRDs and a StorageClass, but without admission policies or an
     /// operator.
     pub(super) async fn new() -> Result<Self> {
-        let world = Self::without_kinds().await?;
-        world.install_kinds().await?;
-        Ok(world)
+        let fixture = Self::without_crds().await?;
+        fixture.install_crds().await?;
+        Ok(fixture)
     }
 
     /// Starts an API server with only a StorageClass.
-    pub(super) async fn without_kinds() -> Result<Self> {
+    pub(super) async fn without_crds() -> Result<Self> {
         let server = ApiServer::start().await?;
         let layout = server.layout().clone();
-        let world = Self {
+        let fixture = Self {
             server,
-            operators: Operators::new(),
+            operators: OperatorProcesses::new(),
             provisioner: tokio::spawn(async move { e2e::provisioner::serve(&layout).await }),
         };
-        world
+        fixture
             .apply(&json!({
                 "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
                 "metadata": { "name": e2e::provisioner::CLASS, "annotations": { "storageclass.kubernetes.io/is-default-class": "true" } },
                 "provisioner": e2e::provisioner::NAME, "volumeBindingMode": "WaitForFirstConsumer",
             }))
             .await?;
-        Ok(world)
+        Ok(fixture)
     }
 
     /// Installs Domicile's CRDs and waits until they are established.
-    pub(super) async fn install_kinds(&self) -> Result<()> {
+    pub(super) async fn install_crds(&self) -> Result<()> {
         self.kubectl(&["apply", "--server-side", "-f", "crds"])
             .await?;
         // Unlike `apply`, `wait` would otherwise recurse into crds/released.
@@ -108,37 +108,37 @@ impl World {
     }
 
     /// Drops the fixture, and checks that etcd has exited and the working directory is removed.
-    pub(super) fn end(self) -> Result<()> {
+    pub(super) fn shut_down(self) -> Result<()> {
         let root = self.server.layout().root().to_owned();
         let etcd =
-            e2e::daemon::record(self.server.layout(), "etcd").context("no record of etcd")?;
-        ensure!(etcd.alive(), "etcd exited before shutdown");
+            e2e::daemon::read_record(self.server.layout(), "etcd").context("no record of etcd")?;
+        ensure!(etcd.is_alive(), "etcd exited before shutdown");
         drop(self);
-        ensure!(!etcd.alive(), "etcd is still running");
+        ensure!(!etcd.is_alive(), "etcd is still running");
         ensure!(!root.exists(), "{} was not removed", root.display());
         Ok(())
     }
 
     /// Runs kubectl in the repository root and returns its stdout.
     pub(super) async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        let program = e2e::tools::KUBERNETES.path("kubectl")?;
-        let output = tokio::process::Command::new(&program)
+        let kubectl = e2e::tools::KUBERNETES.path("kubectl")?;
+        let output = tokio::process::Command::new(&kubectl)
             .arg("--kubeconfig")
             .arg(self.server.kubeconfig())
             .args(arguments)
-            .current_dir(root())
+            .current_dir(repo_root())
             .kill_on_drop(true)
             .output();
-        said(arguments, &output.await?)
+        checked_stdout(arguments, &output.await?)
     }
 
     /// Runs a `domicile` command and returns its stdout.
     pub(super) async fn domicile(&self, arguments: &[&str]) -> Result<String> {
-        let output = tokio::process::Command::new(product()?)
+        let output = tokio::process::Command::new(domicile_binary()?)
             .args(arguments)
             .env("KUBECONFIG", self.server.kubeconfig())
             .output();
-        said(
+        checked_stdout(
             arguments,
             &output
                 .await
@@ -148,8 +148,8 @@ impl World {
 
     /// Spawns a `domicile` command with piped output, so that the caller can read it while the
     /// command runs.
-    pub(super) fn begin(&self, arguments: &[&str]) -> Result<tokio::process::Child> {
-        let mut command = tokio::process::Command::new(product()?);
+    pub(super) fn spawn_domicile(&self, arguments: &[&str]) -> Result<tokio::process::Child> {
+        let mut command = tokio::process::Command::new(domicile_binary()?);
         command
             .args(arguments)
             .env("KUBECONFIG", self.server.kubeconfig())
@@ -180,18 +180,18 @@ impl World {
 
     /// Starts an operator process, with its Lease in the `default` namespace. It appends to the log
     /// of any earlier operator with the same identity.
-    pub(super) fn operator(&self, identity: &str, port: u16) -> Result<()> {
-        self.operator_with(identity, port, &[])
+    pub(super) fn start_operator(&self, identity: &str, port: u16) -> Result<()> {
+        self.start_operator_with_env(identity, port, &[])
     }
 
     /// Starts an operator with additional environment variables, as the Helm chart would set them.
-    pub(super) fn operator_with(
+    pub(super) fn start_operator_with_env(
         &self,
         identity: &str,
         port: u16,
-        variables: &[(&str, &str)],
+        env: &[(&str, &str)],
     ) -> Result<()> {
-        let (http, grace) = (format!("127.0.0.1:{port}"), e2e::drift::GRACE.as_secs());
+        let (http, grace) = (format!("127.0.0.1:{port}"), e2e::drift::GRACE_PERIOD.as_secs());
         // Many cases run concurrently and each may stop a store, so raise the limit on stopped
         // stores and shorten the grace period.
         let arguments = format!(
@@ -199,41 +199,41 @@ impl World {
              --residency-grace {grace}s --residency-most-stopped 100"
         );
         let kubeconfig = self.server.kubeconfig().display().to_string();
-        let variables = [("KUBECONFIG", kubeconfig.as_str())]
+        let env = [("KUBECONFIG", kubeconfig.as_str())]
             .iter()
-            .chain(variables)
+            .chain(env)
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        let start = Start {
+        let launch = LaunchConfig {
             arguments: arguments.split_whitespace().map(str::to_owned).collect(),
-            variables,
-            log: self.server.layout().logs().join(format!("{identity}.log")),
+            env,
+            log_path: self.server.layout().logs().join(format!("{identity}.log")),
         };
-        self.operators.start(identity, start)
+        self.operators.start(identity, launch)
     }
 
     /// Kills an operator with SIGKILL, so that it cannot release its Lease.
-    pub(super) fn kill(&self, identity: &str) -> Result<()> {
-        end(&mut self.operators.take(identity)?)
+    pub(super) fn kill_operator(&self, identity: &str) -> Result<()> {
+        kill_and_wait(&mut self.operators.take(identity)?)
     }
 
     /// Stops an operator with SIGTERM, as Kubernetes does, so that it releases its Lease.
-    pub(super) async fn stop(&self, identity: &str) -> Result<()> {
+    pub(super) async fn stop_operator(&self, identity: &str) -> Result<()> {
         let mut operator = self.operators.take(identity)?;
         kill(Pid::from_raw(operator.id().try_into()?), Signal::SIGTERM)?;
-        until("the operator to exit", PATIENCE, PAUSE, || {
-            let ended = operator.try_wait().map_err(Into::into);
-            std::future::ready(ended.and_then(|status| status.context("the operator is still running")))
+        wait_until("the operator to exit", WAIT_TIMEOUT, POLL_INTERVAL, || {
+            let exit_status = operator.try_wait().map_err(Into::into);
+            std::future::ready(exit_status.and_then(|status| status.context("the operator is still running")))
         })
         .await
         .map(drop)
     }
 
-    pub(super) fn all(&self, of: &str) -> Api<DynamicObject> {
-        Api::all_with(self.client(), &kind(of))
+    pub(super) fn cluster_api(&self, kind: &str) -> Api<DynamicObject> {
+        Api::all_with(self.client(), &domicile_resource(kind))
     }
 
-    pub(super) async fn regions(&self) -> Result<()> {
+    pub(super) async fn apply_regions(&self) -> Result<()> {
         self.kubectl(&["apply", "-f", "config/samples/10-regions.yaml"])
             .await
             .map(drop)
@@ -241,7 +241,7 @@ impl World {
 
     /// Applies the `records` policy, which permits primaries in us-west and standbys in us-west and
     /// us-east.
-    pub(super) async fn policy(&self) -> Result<()> {
+    pub(super) async fn apply_policy(&self) -> Result<()> {
         self.apply(&json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": "records" },
             "spec": { "basis": "Contract", "citation": "Annex 2", "permits": [
@@ -253,42 +253,42 @@ impl World {
     }
 
     /// Creates a namespace and waits until pods can be created in it.
-    pub(super) async fn place(&self, name: &str) -> Result<Place<'_>> {
-        let place = Place {
-            world: self,
-            namespace: name.to_owned(),
+    pub(super) async fn create_namespace(&self, name: &str) -> Result<TestNamespace<'_>> {
+        let test_namespace = TestNamespace {
+            fixture: self,
+            name: name.to_owned(),
         };
         let namespace =
             json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": name } });
         self.apply(&namespace).await?;
-        place.open().await?;
-        Ok(place)
+        test_namespace.wait_for_service_account().await?;
+        Ok(test_namespace)
     }
 }
 
 /// A namespace in an [`ApiFixture`], with helpers for the stores in it.
-pub(super) struct Place<'a> {
-    pub(super) world: &'a World,
-    pub(super) namespace: String,
+pub(super) struct TestNamespace<'a> {
+    pub(super) fixture: &'a ApiFixture,
+    pub(super) name: String,
 }
 
-impl Place<'_> {
+impl TestNamespace<'_> {
     pub(super) fn stores(&self) -> Api<DynamicObject> {
-        let kind = kind("PrivacyDataStore");
-        Api::namespaced_with(self.world.client(), &self.namespace, &kind)
+        let kind = domicile_resource("PrivacyDataStore");
+        Api::namespaced_with(self.fixture.client(), &self.name, &kind)
     }
 
-    pub(super) fn within<K>(&self) -> Api<K>
+    pub(super) fn api<K>(&self) -> Api<K>
     where
         K: kube::Resource<Scope = kube::core::NamespaceResourceScope>,
         K::DynamicType: Default,
     {
-        Api::namespaced(self.world.client(), &self.namespace)
+        Api::namespaced(self.fixture.client(), &self.name)
     }
 
-    async fn open(&self) -> Result<()> {
-        let accounts = self.within::<ServiceAccount>();
-        until("the default ServiceAccount", PATIENCE, PAUSE, || async {
+    async fn wait_for_service_account(&self) -> Result<()> {
+        let accounts = self.api::<ServiceAccount>();
+        wait_until("the default ServiceAccount", WAIT_TIMEOUT, POLL_INTERVAL, || async {
             accounts.get("default").await.map_err(Into::into)
         })
         .await
@@ -296,70 +296,70 @@ impl Place<'_> {
     }
 
     /// Applies an object of a core (`v1`) kind.
-    pub(super) async fn make(&self, kind: &str, name: &str, mut content: Value) -> Result<()> {
+    pub(super) async fn apply_core_object(&self, kind: &str, name: &str, mut content: Value) -> Result<()> {
         content["apiVersion"] = json!("v1");
         content["kind"] = json!(kind);
-        content["metadata"] = json!({ "name": name, "namespace": self.namespace });
-        self.world.apply(&content).await.map(drop)
+        content["metadata"] = json!({ "name": name, "namespace": self.name });
+        self.fixture.apply(&content).await.map(drop)
     }
 
     /// Creates or updates a store under the `records` policy.
-    pub(super) async fn store(&self, name: &str, placement: &[(&str, i32)]) -> Result<()> {
-        let store = self.manifest(name, placement);
-        self.world.apply(&store).await.map(drop)
+    pub(super) async fn apply_store(&self, name: &str, placement: &[(&str, i32)]) -> Result<()> {
+        let store = self.store_manifest(name, placement);
+        self.fixture.apply(&store).await.map(drop)
     }
 
-    pub(super) fn manifest(&self, name: &str, placement: &[(&str, i32)]) -> Value {
+    pub(super) fn store_manifest(&self, name: &str, placement: &[(&str, i32)]) -> Value {
         let placement: Vec<Value> = placement
             .iter()
             .map(|(r, n)| json!({ "region": r, "instances": n }))
             .collect();
         json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
-            "metadata": { "name": name, "namespace": self.namespace },
+            "metadata": { "name": name, "namespace": self.name },
             "spec": { "residencyPolicyRef": { "name": "records" }, "placement": placement, "storage": { "size": "1Gi" } },
         })
     }
 
-    pub(super) async fn wait(
+    pub(super) async fn wait_for_store(
         &self,
         store: &str,
-        wanted: impl Fn(&DynamicObject) -> bool,
+        predicate: impl Fn(&DynamicObject) -> bool,
     ) -> Result<DynamicObject> {
-        let mut last = Value::Null;
-        let found = tokio::time::timeout(
-            PATIENCE,
+        let mut last_status = Value::Null;
+        let result = tokio::time::timeout(
+            WAIT_TIMEOUT,
             wait_for(self.stores(), store, |s| {
-                last = s.data["status"].clone();
-                wanted(s)
+                last_status = s.data["status"].clone();
+                predicate(s)
             }),
         )
         .await;
-        found.map_err(|_| anyhow::anyhow!("store {store} did not reach the expected state: {last}"))?
+        result.map_err(|_| anyhow::anyhow!("store {store} did not reach the expected state: {last_status}"))?
     }
 
     /// Waits until the store has this many instances, each assigned to a node.
-    pub(super) async fn placed(&self, store: &str, instances: usize) -> Result<DynamicObject> {
-        self.wait(store, |s| {
-            let all = s.data["status"]["instances"].as_array();
-            all.is_some_and(|all| {
-                all.len() == instances && all.iter().all(|i| i["node"].is_string())
+    pub(super) async fn wait_for_placement(&self, store: &str, instances: usize) -> Result<DynamicObject> {
+        self.wait_for_store(store, |s| {
+            let entries = s.data["status"]["instances"].as_array();
+            entries.is_some_and(|entries| {
+                entries.len() == instances && entries.iter().all(|i| i["node"].is_string())
             })
         })
         .await
     }
 
     pub(super) async fn pods(&self) -> Result<Vec<Pod>> {
-        let all = self.within::<Pod>().list(&ListParams::default()).await?;
-        let mut pods = all.items;
+        let list = self.api::<Pod>().list(&ListParams::default()).await?;
+        let mut pods = list.items;
         pods.sort_by_key(ResourceExt::name_any);
         Ok(pods)
     }
 
     /// Writes the status that an instance of the `consumers` store would report. `store_status`
     /// holds the store-wide fields that only the primary reports.
-    pub(super) async fn say(&self, name: &str, entry: Value, store: Value) -> Result<()> {
-        let mut status = store;
+    pub(super) async fn report_instance_status(&self, name: &str, entry: Value, store_status: Value) -> Result<()> {
+        let mut status = store_status;
         status["instances"] = json!([entry]);
         status["instances"][0]["name"] = json!(name);
         let patch = json!({ "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore", "status": status });
@@ -370,7 +370,7 @@ impl Place<'_> {
         Ok(())
     }
 
-    pub(super) async fn annotate(&self, annotation: &str, value: &str) -> Result<()> {
+    pub(super) async fn annotate_store(&self, annotation: &str, value: &str) -> Result<()> {
         let patch = json!({ "metadata": { "annotations": { annotation: value } } });
         self.stores()
             .patch("consumers", &PatchParams::default(), &Patch::Merge(patch))
@@ -378,8 +378,8 @@ impl Place<'_> {
         Ok(())
     }
 
-    pub(super) async fn notes(&self, reason: &str) -> Result<Vec<String>> {
-        let events: Api<k8s_openapi::api::events::v1::Event> = self.within();
+    pub(super) async fn event_notes(&self, reason: &str) -> Result<Vec<String>> {
+        let events: Api<k8s_openapi::api::events::v1::Event> = self.api();
         Ok(events
             .list(&ListParams::default())
             .await?
@@ -390,7 +390,7 @@ impl Place<'_> {
     }
 }
 
-fn said(arguments: &[&str], output: &std::process::Output) -> Result<String> {
+fn checked_stdout(arguments: &[&str], output: &std::process::Output) -> Result<String> {
     ensure!(
         output.status.success(),
         "{}: {}",

@@ -4,6 +4,6 @@ use anyhow::Result;
 use e2e::harness::Harness;
 
 #[tokio::test]
-async fn every_namespace_that_was_deleted_is_gone() -> Result<()> {
-    Harness::attach().await?.until_namespaces_end().await
+async fn deleted_namespaces_finish_terminating() -> Result<()> {
+    Harness::attach().await?.wait_for_terminating_namespaces().await
 }

@@ -11,7 +11,7 @@ mod shared;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::harness::{Harness, Scope};
+use e2e::harness::{Harness, TestNamespace};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -19,11 +19,11 @@ use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use serde_json::{Value, json};
 
 /// The region and instance count of most test stores.
-const SAMPLE: [(&str, i32); 2] = [("us-west", 2), ("us-east", 1)];
+const DEFAULT_PLACEMENT: [(&str, i32); 2] = [("us-west", 2), ("us-east", 1)];
 
 /// Raises the failure detection time for tests that are not about failover, so that a brief stall
 /// of the machine does not cause one.
-fn patient(store: &mut Value) {
+fn relax_failure_detection(store: &mut Value) {
     store["spec"]["failover"] = json!({ "detectionSeconds": 10 });
 }
 
@@ -31,25 +31,25 @@ fn patient(store: &mut Value) {
 /// creating the store if necessary.
 ///
 /// Tests must not delete its pods or change its spec. `alone::at_rest` deletes the namespace.
-async fn standing(harness: &Harness) -> Result<Scope> {
-    let scope = harness.keep_namespace("e2e-standing").await?;
+async fn shared_store(harness: &Harness) -> Result<TestNamespace> {
+    let scope = harness.ensure_namespace("e2e-standing").await?;
     scope
-        .apply(&scope.manifest("consumers", &SAMPLE, patient))
+        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, relax_failure_detection))
         .await?;
-    scope.wait_ready("consumers").await?;
+    scope.wait_for_ready("consumers").await?;
     Ok(scope)
 }
 
 /// Polls until `sql` returns `expected` on `instance`, for up to 60 seconds. WAL replay on a
 /// standby is asynchronous, and PostgreSQL does not signal it.
-async fn sql_until(scope: &Scope, instance: &str, sql: &str, wanted: &str) -> Result<()> {
+async fn wait_for_sql_result(scope: &TestNamespace, instance: &str, sql: &str, expected: &str) -> Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     loop {
-        let got = scope.sql(instance, "app", sql).await;
-        match got {
-            Ok(ref got) if got == wanted => return Ok(()),
+        let result = scope.sql(instance, "app", sql).await;
+        match result {
+            Ok(ref result) if result == expected => return Ok(()),
             _ if tokio::time::Instant::now() > deadline => {
-                anyhow::bail!("{instance}: {sql} returned {got:?} instead of {wanted} after 60 s")
+                anyhow::bail!("{instance}: {sql} returned {result:?} instead of {expected} after 60 s")
             }
             _ => tokio::time::sleep(Duration::from_millis(200)).await,
         }
@@ -57,26 +57,26 @@ async fn sql_until(scope: &Scope, instance: &str, sql: &str, wanted: &str) -> Re
 }
 
 /// Waits until all objects of a deleted store are gone, including its PVCs.
-async fn nothing_left(scope: &Scope, store: &str) -> Result<()> {
+async fn wait_for_store_cleanup(scope: &TestNamespace, store: &str) -> Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(90);
     loop {
-        let mut left = Vec::new();
-        left.extend(scope.owned::<Pod>(store).await?);
-        left.extend(scope.owned::<PersistentVolumeClaim>(store).await?);
-        left.extend(scope.owned::<Service>(store).await?);
-        left.extend(scope.owned::<Secret>(store).await?);
-        left.extend(scope.owned::<EndpointSlice>(store).await?);
-        left.extend(scope.owned::<Role>(store).await?);
-        left.extend(scope.owned::<RoleBinding>(store).await?);
-        left.extend(scope.owned::<ServiceAccount>(store).await?);
-        left.extend(scope.owned::<PodDisruptionBudget>(store).await?);
-        if left.is_empty() {
+        let mut remaining = Vec::new();
+        remaining.extend(scope.owned_names::<Pod>(store).await?);
+        remaining.extend(scope.owned_names::<PersistentVolumeClaim>(store).await?);
+        remaining.extend(scope.owned_names::<Service>(store).await?);
+        remaining.extend(scope.owned_names::<Secret>(store).await?);
+        remaining.extend(scope.owned_names::<EndpointSlice>(store).await?);
+        remaining.extend(scope.owned_names::<Role>(store).await?);
+        remaining.extend(scope.owned_names::<RoleBinding>(store).await?);
+        remaining.extend(scope.owned_names::<ServiceAccount>(store).await?);
+        remaining.extend(scope.owned_names::<PodDisruptionBudget>(store).await?);
+        if remaining.is_empty() {
             return Ok(());
         }
         // The garbage collector does not signal completion, so poll.
         ensure!(
             tokio::time::Instant::now() < deadline,
-            "objects of {store} remain after 90 s: {left:?}"
+            "objects of {store} remain after 90 s: {remaining:?}"
         );
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

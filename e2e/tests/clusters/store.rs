@@ -4,18 +4,18 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use e2e::clusters::{found, until_ready};
-use e2e::harness::PATIENCE;
+use e2e::clusters::{create_store, wait_for_ready};
+use e2e::harness::DEFAULT_TIMEOUT;
 use e2e::topology::REGIONS;
 
 const NAMESPACE: &str = "e2e-clusters";
 
 #[tokio::test]
 #[ignore = "make soak: three clusters, each with a control plane"]
-async fn a_store_over_three_clusters_outlives_one_of_them() -> Result<()> {
-    let scopes = found(NAMESPACE).await?;
+async fn store_survives_loss_of_one_of_three_clusters() -> Result<()> {
+    let scopes = create_store(NAMESPACE).await?;
     for (scope, region) in scopes.iter().zip(REGIONS) {
-        scope.client("client", region.label, "books").await?;
+        scope.start_client("client", region.label, "books").await?;
     }
     let [west, east, central] = &scopes[..] else {
         anyhow::bail!("expected three clusters");
@@ -29,25 +29,25 @@ async fn a_store_over_three_clusters_outlives_one_of_them() -> Result<()> {
     ensure!(west.primary("books").await? == "books-1");
 
     // The partition includes the cluster's API server and operator.
-    east.harness().bed.cut_region("us-west").await?;
-    let lost = Instant::now();
+    east.harness().testbed.partition_region("us-west").await?;
+    let partitioned_at = Instant::now();
     let write = "insert into seen values ('after') returning place";
     while east.client_sql("client", write).await.is_err() {
-        ensure!(lost.elapsed() < PATIENCE, "no other cluster took over");
+        ensure!(partitioned_at.elapsed() < DEFAULT_TIMEOUT, "no other cluster took over");
     }
     println!(
         "after losing a whole cluster, writes resumed in {:?}",
-        lost.elapsed()
+        partitioned_at.elapsed()
     );
-    let elsewhere = |s: &kube::api::DynamicObject| s.data["status"]["primary"] != "books-1";
-    central.wait("books", PATIENCE, elsewhere).await?;
+    let has_failed_over = |s: &kube::api::DynamicObject| s.data["status"]["primary"] != "books-1";
+    central.wait_for_store("books", DEFAULT_TIMEOUT, has_failed_over).await?;
     let count = central
         .client_sql("client", "select count(distinct place) from seen")
         .await?;
     ensure!(count.trim() == "4", "{count}");
 
-    east.harness().bed.heal_region("us-west").await?;
-    until_ready(&scopes).await?;
+    east.harness().testbed.heal_region("us-west").await?;
+    wait_for_ready(&scopes).await?;
     let count = west
         .client_sql("client", "select count(distinct place) from seen")
         .await?;

@@ -8,35 +8,35 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-const HURRIED: Patience = Patience {
-    connect: 2,
-    speed: 1_000_000,
-    slow: 1,
+const SHORT_LIMITS: DownloadLimits = DownloadLimits {
+    connect_timeout_secs: 2,
+    min_bytes_per_sec: 1_000_000,
+    speed_window_secs: 1,
 };
 
 /// Serves the files in `dir` over HTTP, pausing halfway through each response. Returns the base
 /// URL.
-async fn serve(folder: PathBuf, pause: Duration) -> String {
+async fn serve(dir: PathBuf, pause: Duration) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let folder = folder.clone();
+            let dir = dir.clone();
             tokio::spawn(async move {
                 let mut request = vec![0; 4096];
                 let n = stream.read(&mut request).await.unwrap();
                 let request = String::from_utf8_lossy(&request[..n]).into_owned();
                 let path = request.split(' ').nth(1).unwrap().trim_start_matches('/');
-                let Ok(body) = fs::read(folder.join(path)) else {
-                    let none = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
-                    return stream.write_all(none).await.unwrap();
+                let Ok(body) = fs::read(dir.join(path)) else {
+                    let not_found = b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n";
+                    return stream.write_all(not_found).await.unwrap();
                 };
                 let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
-                let (one, two) = body.split_at(body.len() / 2);
+                let (first_half, second_half) = body.split_at(body.len() / 2);
                 // Write errors are expected if the client has given up.
-                let _ = stream.write_all(&[head.as_bytes(), one].concat()).await;
+                let _ = stream.write_all(&[head.as_bytes(), first_half].concat()).await;
                 tokio::time::sleep(pause).await;
-                let _ = stream.write_all(two).await;
+                let _ = stream.write_all(second_half).await;
             });
         }
     });
@@ -52,19 +52,19 @@ async fn publish(mirror: &Path) -> Release {
         folder: "tool-{arch}/bin/".into(),
         sums: BTreeMap::new(),
     };
-    let (root, folder) = (
+    let (root, binary_dir) = (
         mirror.join("tree"),
         release.folder.replace("{arch}", architecture()),
     );
-    fs::create_dir_all(root.join(&folder)).unwrap();
-    let program = root.join(&folder).join("tool");
-    fs::write(&program, "#!/bin/sh\necho it runs\n").unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    fs::write(root.join(&folder).join("other"), "not asked for").unwrap();
-    let archive = mirror.join(address(&release, "").trim_start_matches("https://"));
+    fs::create_dir_all(root.join(&binary_dir)).unwrap();
+    let binary = root.join(&binary_dir).join("tool");
+    fs::write(&binary, "#!/bin/sh\necho it runs\n").unwrap();
+    fs::set_permissions(&binary, fs::Permissions::from_mode(0o755)).unwrap();
+    fs::write(root.join(&binary_dir).join("other"), "not asked for").unwrap();
+    let archive = mirror.join(archive_url(&release, "").trim_start_matches("https://"));
     fs::create_dir_all(archive.parent().unwrap()).unwrap();
     let (archive, root) = (archive.display().to_string(), root.display().to_string());
-    let top = folder.split('/').next().unwrap();
+    let top = binary_dir.split('/').next().unwrap();
     run(&["tar", "-czf", &archive, "-C", &root, top])
         .await
         .unwrap();
@@ -74,67 +74,67 @@ async fn publish(mirror: &Path) -> Release {
 }
 
 #[tokio::test]
-async fn an_archive_is_taken_from_a_mirror_and_only_what_was_asked_for() {
-    let (mirror, into) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+async fn extracts_only_requested_binaries_from_mirror() {
+    let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let release = publish(mirror.path()).await;
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let fetched = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
+    let fetched = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
     assert_eq!(fetched.unwrap(), Ok(()));
-    let program = into.path().join("tool").display().to_string();
-    assert_eq!(run(&[&program]).await.unwrap(), "it runs\n");
-    assert_eq!(fs::read_dir(into.path()).unwrap().count(), 1);
+    let binary = target_dir.path().join("tool").display().to_string();
+    assert_eq!(run(&[&binary]).await.unwrap(), "it runs\n");
+    assert_eq!(fs::read_dir(target_dir.path()).unwrap().count(), 1);
 }
 
 #[tokio::test]
-async fn another_archive_than_was_published_is_refused_and_said() {
-    let (mirror, into) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+async fn rejects_archive_with_wrong_checksum() {
+    let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut release = publish(mirror.path()).await;
-    let right = release.sums[architecture()].clone();
-    let wrong = "0".repeat(128);
-    release.sums.insert(architecture().into(), wrong.clone());
+    let actual = release.sums[architecture()].clone();
+    let pinned = "0".repeat(128);
+    release.sums.insert(architecture().into(), pinned.clone());
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let refused = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
-    let Err(Trouble::Archive(why)) = refused.unwrap() else {
+    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+    let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected a checksum error");
     };
-    assert!(why.contains(&right) && why.contains(&wrong), "{why}");
-    assert!(!into.path().join("tool").exists());
+    assert!(reason.contains(&actual) && reason.contains(&pinned), "{reason}");
+    assert!(!target_dir.path().join("tool").exists());
 }
 
 #[tokio::test]
-async fn a_missing_archive_is_no_trouble_for_the_next() {
-    let (mirror, into) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+async fn missing_archive_is_not_a_network_error() {
+    let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut release = publish(mirror.path()).await;
     release.url = release.url.replace("v1", "v2");
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let missing = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
-    let Err(Trouble::Archive(why)) = missing.unwrap() else {
+    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+    let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected an archive error");
     };
-    assert!(why.contains("/v2/") && why.contains("404"), "{why}");
+    assert!(reason.contains("/v2/") && reason.contains("404"), "{reason}");
 }
 
 #[tokio::test]
-async fn who_is_slow_or_away_is_given_up() {
-    let (mirror, into) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+async fn abandons_slow_or_unreachable_server() {
+    let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let release = publish(mirror.path()).await;
     let slow = serve(mirror.path().to_owned(), Duration::from_secs(3600)).await;
     // A port that was free a moment ago.
-    let gone = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let away = format!("http://{}", gone.local_addr().unwrap());
-    drop(gone);
-    for url in [slow, away] {
-        let given_up = unpack(&release, &url, &["tool"], into.path(), HURRIED).await;
-        let Err(Trouble::Network(why)) = given_up.unwrap() else {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let unreachable = format!("http://{}", listener.local_addr().unwrap());
+    drop(listener);
+    for url in [slow, unreachable] {
+        let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+        let Err(FetchError::Network(reason)) = result.unwrap() else {
             panic!("expected a network error for {url}");
         };
-        assert!(why.contains(MIRROR_ENV), "{why}");
+        assert!(reason.contains(MIRROR_ENV), "{reason}");
     }
 }
 
 #[test]
-fn the_pinned_releases_are_those_that_are_built() {
-    let releases = releases().unwrap();
+fn pinned_releases_match_tool_versions() {
+    let releases = pinned_releases().unwrap();
     for tool in [KUBERNETES, ETCD, COREDNS, HELM] {
         let release = releases.iter().find(|r| r.name == tool.name).unwrap();
         assert_eq!(release.version, tool.version, "{}", tool.name);

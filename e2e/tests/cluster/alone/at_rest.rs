@@ -4,54 +4,54 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::harness::{Harness, Write, wait_for};
+use e2e::harness::{Harness, AuditedWrite, wait_for};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use crate::{SAMPLE, patient, standing};
+use crate::{DEFAULT_PLACEMENT, relax_failure_detection, shared_store};
 
 /// The window exceeds one minute, the longest interval of any periodic work for an idle store.
 #[tokio::test]
 #[ignore = "make soak: observes an idle store for more than a minute"]
-async fn a_quiet_minute_costs_the_api_server_nothing() -> Result<()> {
+async fn api_server_sees_no_writes_in_a_quiet_minute() -> Result<()> {
     let harness = Harness::attach().await?;
-    standing(&harness).await?;
-    harness.until_namespaces_end().await?;
-    quiet(&harness, 1, Duration::from_secs(75)).await
+    shared_store(&harness).await?;
+    harness.wait_for_terminating_namespaces().await?;
+    ensure_no_idle_writes(&harness, 1, Duration::from_secs(75)).await
 }
 
 #[tokio::test]
 #[ignore = "make soak: observes two idle stores for five minutes"]
-async fn five_quiet_minutes_cost_the_api_server_nothing() -> Result<()> {
+async fn api_server_sees_no_writes_in_five_quiet_minutes() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace("e2e-quiet").await?;
+    let scope = harness.fresh_namespace("e2e-quiet").await?;
     for store in ["one", "two"] {
         scope
-            .apply(&scope.manifest(store, &SAMPLE, patient))
+            .apply(&scope.store_manifest(store, &DEFAULT_PLACEMENT, relax_failure_detection))
             .await?;
     }
     for store in ["one", "two"] {
-        scope.wait_ready(store).await?;
+        scope.wait_for_ready(store).await?;
     }
-    harness.until_namespaces_end().await?;
-    quiet(&harness, 2, Duration::from_secs(300)).await?;
+    harness.wait_for_terminating_namespaces().await?;
+    ensure_no_idle_writes(&harness, 2, Duration::from_secs(300)).await?;
     scope.remove().await
 }
 
-async fn quiet(harness: &Harness, stores: usize, lasts: Duration) -> Result<()> {
-    let attests = |w: &Write| w.resource == "configmaps" && w.object.ends_with("-attestations");
+async fn ensure_no_idle_writes(harness: &Harness, stores: usize, duration: Duration) -> Result<()> {
+    let is_attestation = |w: &AuditedWrite| w.resource == "configmaps" && w.object.ends_with("-attestations");
     // Allow up to a minute for in-flight work to finish. The API server's audit log is the only way
     // to observe it.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    let begin = loop {
-        let begin = jiff::Timestamp::now();
+    let idle_since = loop {
+        let idle_since = jiff::Timestamp::now();
         tokio::time::sleep(Duration::from_secs(10)).await;
-        let writes = harness.writes(begin)?;
-        if writes.iter().all(|w| w.resource == "leases" || attests(w)) {
-            break begin;
+        let writes = harness.writes_since(idle_since)?;
+        if writes.iter().all(|w| w.resource == "leases" || is_attestation(w)) {
+            break idle_since;
         }
         ensure!(
             tokio::time::Instant::now() < deadline,
@@ -59,47 +59,47 @@ async fn quiet(harness: &Harness, stores: usize, lasts: Duration) -> Result<()> 
         );
     };
     // The ten idle seconds above count toward the duration.
-    tokio::time::sleep(lasts.saturating_sub(Duration::from_secs(10))).await;
-    let writes = harness.writes(begin)?;
+    tokio::time::sleep(duration.saturating_sub(Duration::from_secs(10))).await;
+    let writes = harness.writes_since(idle_since)?;
     let (leases, rest): (Vec<_>, Vec<_>) = writes.into_iter().partition(|w| w.resource == "leases");
     // Each store may be attested once for the hourly schedule, and once for its most recent change.
-    let (attested, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(attests);
+    let (attested, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(is_attestation);
     ensure!(
         attested.len() <= 2 * stores,
         "too many attestation writes: {attested:#?}"
     );
     ensure!(
         others.is_empty(),
-        "unexpected writes during {lasts:?} of idle time: {others:#?}"
+        "unexpected writes during {duration:?} of idle time: {others:#?}"
     );
     ensure!(
         !leases.is_empty(),
         "the audit log has no Lease renewals, so it is not recording writes"
     );
     ensure!(
-        leases.len() as u64 <= lasts.as_secs(),
-        "{} lease writes in {lasts:?}",
+        leases.len() as u64 <= duration.as_secs(),
+        "{} lease writes in {duration:?}",
         leases.len()
     );
-    println!("{} lease writes in {lasts:?}, and no other", leases.len());
+    println!("{} lease writes in {duration:?}, and no other", leases.len());
     Ok(())
 }
 
 #[tokio::test]
-async fn the_operator_is_upgraded_while_stores_serve() -> Result<()> {
+async fn stores_keep_serving_during_operator_restart() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = standing(&harness).await?;
+    let scope = shared_store(&harness).await?;
     let pods = async || -> Result<Vec<_>> {
-        let ours = ListParams::default().labels("domicile.dev/store=consumers");
-        let all = scope.api::<Pod>().list(&ours).await?;
-        Ok(all.iter().map(ResourceExt::uid).collect())
+        let selector = ListParams::default().labels("domicile.dev/store=consumers");
+        let list = scope.api::<Pod>().list(&selector).await?;
+        Ok(list.iter().map(ResourceExt::uid).collect())
     };
     let before = pods().await?;
     assert_eq!(before.len(), 3);
     let primary = scope.primary("consumers").await?;
     let deployments: Api<Deployment> = Api::namespaced(harness.client(), "domicile-system");
-    for scale in [0, 2] {
-        let patch = Patch::Merge(json!({ "spec": { "replicas": scale } }));
+    for replicas in [0, 2] {
+        let patch = Patch::Merge(json!({ "spec": { "replicas": replicas } }));
         deployments
             .patch("domicile-operator", &PatchParams::default(), &patch)
             .await?;
@@ -108,7 +108,7 @@ async fn the_operator_is_upgraded_while_stores_serve() -> Result<()> {
             "domicile-operator",
             |d: &Deployment| {
                 d.status.as_ref().is_some_and(|s| {
-                    s.ready_replicas.unwrap_or(0) == scale && s.replicas.unwrap_or(0) == scale
+                    s.ready_replicas.unwrap_or(0) == replicas && s.replicas.unwrap_or(0) == replicas
                 })
             },
         )
@@ -122,8 +122,8 @@ async fn the_operator_is_upgraded_while_stores_serve() -> Result<()> {
             )
             .await?;
     }
-    scope.wait_ready("consumers").await?;
+    scope.wait_for_ready("consumers").await?;
     ensure!(before == pods().await?, "a pod was replaced");
     // Delete the shared store, because the following tests disrupt its nodes.
-    scope.leave().await
+    scope.remove_in_background().await
 }

@@ -8,30 +8,30 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::bench::{between_regions, clean, ground};
-use e2e::failover::cases::{Case, Shape};
-use e2e::failover::client::Pace;
-use e2e::failover::report::line;
-use e2e::harness::{Harness, PATIENCE, Scope};
-use e2e::run::until;
+use e2e::failover::bench::{set_region_latency, clean_up, ensure_fixture};
+use e2e::failover::cases::{FailoverCase, StoreTopology};
+use e2e::failover::client::ClientTiming;
+use e2e::failover::report::format_sample;
+use e2e::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace};
+use e2e::run::wait_until;
 use kube::api::DynamicObject;
 
 /// The longest acceptable gap between commits, even on a busy machine.
-const FAR_TOO_LONG: f64 = 30.0;
+const MAX_COMMIT_GAP_SECONDS: f64 = 30.0;
 
 /// The fault's name, the run number that selects its variant, and the inter-region latency in
 /// milliseconds.
-type Run = (&'static str, usize, u64);
+type FaultRun = (&'static str, usize, u64);
 
 #[tokio::test]
-async fn nothing_acknowledged_is_lost_and_there_are_never_two_primaries() -> Result<()> {
-    hold(&[("graceful", 1, 0), ("node-cut", 1, 0), ("pod-kill", 2, 0)]).await
+async fn common_faults_cause_no_data_loss_or_split_brain() -> Result<()> {
+    run_faults(&[("graceful", 1, 0), ("node-cut", 1, 0), ("pod-kill", 2, 0)]).await
 }
 
 #[tokio::test]
 #[ignore = "make soak: four more faults, which the instance tests also cover"]
-async fn whatever_else_happens_to_a_primary_nothing_acknowledged_is_lost() -> Result<()> {
-    hold(&[
+async fn other_primary_faults_cause_no_data_loss() -> Result<()> {
+    run_faults(&[
         ("postmaster-kill", 1, 0),
         ("pod-freeze", 1, 0),
         ("api-down", 1, 0),
@@ -41,56 +41,56 @@ async fn whatever_else_happens_to_a_primary_nothing_acknowledged_is_lost() -> Re
     .await
 }
 
-async fn hold(runs: &[Run]) -> Result<()> {
+async fn run_faults(runs: &[FaultRun]) -> Result<()> {
     let harness = Harness::attach().await?;
-    let program = Path::new(env!("CARGO_BIN_EXE_bench"));
-    let ground = Box::pin(ground(&harness, program, Pace::PROBE, Shape::Home)).await?;
-    let mut wrong = Vec::new();
+    let bench_binary = Path::new(env!("CARGO_BIN_EXE_bench"));
+    let fixture = Box::pin(ensure_fixture(&harness, bench_binary, ClientTiming::PROBE, StoreTopology::OnePrimaryRegion)).await?;
+    let mut failures = Vec::new();
     for &(name, number, latency) in runs {
-        between_regions(&harness, latency).await?;
-        let sample = Box::pin(ground.run(Case::parse(name)?, latency, number)).await?;
-        println!("{}", line(&sample));
-        let mut said = sample.violations.clone();
-        if sample.back.is_none() {
-            said.push("the old primary did not rejoin".to_owned());
+        set_region_latency(&harness, latency).await?;
+        let sample = Box::pin(fixture.run(FailoverCase::parse(name)?, latency, number)).await?;
+        println!("{}", format_sample(&sample));
+        let mut problems = sample.violations.clone();
+        if sample.recovery_time.is_none() {
+            problems.push("the old primary did not rejoin".to_owned());
         }
-        if sample.gap > FAR_TOO_LONG {
-            said.push(format!("no commit for {:.1} s", sample.gap));
+        if sample.gap > MAX_COMMIT_GAP_SECONDS {
+            problems.push(format!("no commit for {:.1} s", sample.gap));
         }
         if sample.commits < 100 {
-            said.push(format!("only {} commits: too few for a meaningful test", sample.commits));
+            problems.push(format!("only {} commits: too few for a meaningful test", sample.commits));
         }
-        let at = format!("{name} at {latency} ms");
-        wrong.extend(said.into_iter().map(|w| format!("{at}: {w}")));
+        let run_label = format!("{name} at {latency} ms");
+        failures.extend(problems.into_iter().map(|w| format!("{run_label}: {w}")));
     }
-    between_regions(&harness, 0).await?;
-    if let Err(e) = told(&ground.scope, &ground.store).await {
-        wrong.push(format!("{e:#}"));
+    set_region_latency(&harness, 0).await?;
+    if let Err(e) = ensure_failover_reported(&fixture.scope, &fixture.store).await {
+        failures.push(format!("{e:#}"));
     }
-    Box::pin(clean(&harness, false)).await?;
-    ground.scope.leave().await?;
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Box::pin(clean_up(&harness, false)).await?;
+    fixture.scope.remove_in_background().await?;
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
 /// Checks that the store's status and the new primary's metrics report the milestones of the last
 /// failover.
-async fn told(scope: &Scope, store: &str) -> Result<()> {
+async fn ensure_failover_reported(scope: &TestNamespace, store: &str) -> Result<()> {
     let routed = |s: &DynamicObject| s.data["status"]["lastFailover"]["routedAt"].is_string();
-    let store = scope.wait(store, PATIENCE, routed).await?;
+    let store = scope.wait_for_store(store, DEFAULT_TIMEOUT, routed).await?;
     let primary = store.data["status"]["lastFailover"]["primary"].as_str();
     let primary = primary.context("lastFailover has no primary")?;
     let namespace = &scope.namespace;
     let path = format!("/api/v1/namespaces/{namespace}/pods/{primary}:8008/proxy/metrics");
     // The primary derives these metrics from the status that it wrote, so they lag behind it.
-    until(
+    wait_until(
         "the failover metrics",
         Duration::from_secs(30),
         Duration::from_millis(200),
         || async {
             let text = scope
                 .harness()
-                .bed
+                .testbed
                 .kubectl(&["get", "--raw", &path])
                 .await?;
             for milestone in ["fenced", "elected", "promoted", "routed"] {

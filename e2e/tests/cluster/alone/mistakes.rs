@@ -10,25 +10,25 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::inject::{operators, scale_operator};
-use e2e::harness::{Harness, PATIENCE, POLICY, Scope, condition};
+use e2e::failover::inject::{operator_replicas, scale_operator};
+use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, condition};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams};
 use serde_json::{Value, json};
 
-use crate::{SAMPLE, patient};
+use crate::{DEFAULT_PLACEMENT, relax_failure_detection};
 
 const STORE: &str = "consumers";
 const NAMESPACE: &str = "e2e-mistakes";
-const REGION: &str = "topology.kubernetes.io/region";
+const REGION_LABEL: &str = "topology.kubernetes.io/region";
 /// How long to check that no instance is stopped. Immediate enforcement would take two seconds plus
 /// one reconcile.
-const WATCHED: Duration = Duration::from_secs(5);
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(5);
 /// Twice the slowest switchover observed, and the longest acceptable gap even on a busy machine.
-const FAR_TOO_LONG: Duration = Duration::from_secs(30);
+const MAX_COMMIT_GAP: Duration = Duration::from_secs(30);
 
-const UNGUARDED: [&str; 5] = [
+const DELETE_REGION_GUARDS_ARGS: [&str; 5] = [
     "delete",
     "validatingadmissionpolicybinding",
     "domicile-region-change",
@@ -39,26 +39,26 @@ const UNGUARDED: [&str; 5] = [
 /// A configuration mistake, as the kubectl commands that apply and revert it.
 struct Mistake {
     name: &'static str,
-    made: Vec<Vec<String>>,
-    mended: Vec<Vec<String>>,
-    meanwhile: Meanwhile,
+    apply: Vec<Vec<String>>,
+    revert: Vec<Vec<String>>,
+    concurrent_fault: ConcurrentFault,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Meanwhile {
-    Nothing,
+enum ConcurrentFault {
+    None,
     /// A standby's pod is deleted.
-    PodDies,
+    PodDeleted,
     /// The operator is down when the mistake is applied, and starts afterward.
-    OperatorStarts,
+    OperatorRestart,
 }
 
-fn call(arguments: &[&str]) -> Vec<String> {
+fn kubectl_args(arguments: &[&str]) -> Vec<String> {
     arguments.iter().map(|&a| a.to_owned()).collect()
 }
 
-fn patch(kind: &str, name: &str, change: &Value) -> Vec<String> {
-    call(&[
+fn patch_args(kind: &str, name: &str, change: &Value) -> Vec<String> {
+    kubectl_args(&[
         "patch",
         kind,
         name,
@@ -68,129 +68,129 @@ fn patch(kind: &str, name: &str, change: &Value) -> Vec<String> {
     ])
 }
 
-fn label(node: &str, value: &str) -> Vec<String> {
-    call(&[
+fn label_args(node: &str, value: &str) -> Vec<String> {
+    kubectl_args(&[
         "label",
         "node",
         node,
         "--overwrite",
-        &format!("{REGION}={value}"),
+        &format!("{REGION_LABEL}={value}"),
     ])
 }
 
 /// Returns the commands that delete an object that is in use. They first remove the deletion
 /// protection, which a cluster without Domicile's admission policies also lacks.
-fn unprotected(kind: &str, name: &str) -> Vec<Vec<String>> {
+fn force_delete_commands(kind: &str, name: &str) -> Vec<Vec<String>> {
     let binding = "domicile-protection";
     vec![
-        call(&["delete", "validatingadmissionpolicybinding", binding]),
-        call(&["delete", kind, name]),
+        kubectl_args(&["delete", "validatingadmissionpolicybinding", binding]),
+        kubectl_args(&["delete", kind, name]),
     ]
 }
 
-fn mistakes(files: &Files) -> Vec<Mistake> {
-    let regions = || vec![call(&["apply", "-f", &files.regions])];
-    let policy = || vec![call(&["apply", "-f", &files.policy])];
-    let protection = || call(&["apply", "-f", &files.protection]);
-    let with = |one: Vec<String>, mut all: Vec<Vec<String>>| {
-        all.insert(0, one);
-        all
+fn all_mistakes(manifests: &ManifestPaths) -> Vec<Mistake> {
+    let regions = || vec![kubectl_args(&["apply", "-f", &manifests.regions])];
+    let policy = || vec![kubectl_args(&["apply", "-f", &manifests.policy])];
+    let protection = || kubectl_args(&["apply", "-f", &manifests.protection]);
+    let prepend = |command: Vec<String>, mut commands: Vec<Vec<String>>| {
+        commands.insert(0, command);
+        commands
     };
-    let witness = |change: &Value| {
+    let patch_node_selector = |change: &Value| {
         let spec = json!({ "spec": { "nodes": change } });
-        vec![patch("region", "us-west", &spec)]
+        vec![patch_args("region", "us-west", &spec)]
     };
     let west = ["w1", "w2", "w3"];
-    let plain = |name, made, mended| Mistake {
+    let mistake = |name, apply, revert| Mistake {
         name,
-        made,
-        mended,
-        meanwhile: Meanwhile::Nothing,
+        apply,
+        revert,
+        concurrent_fault: ConcurrentFault::None,
     };
-    let typo = || witness(&json!({ "labels": { REGION: "us-west2" } }));
+    let typo = || patch_node_selector(&json!({ "labels": { REGION_LABEL: "us-west2" } }));
     let provider = json!({ "providerIDPrefix": "cloud:///us-west-2" });
-    let twin = files.twin.as_str();
+    let overlapping_region = manifests.overlapping_region.as_str();
     vec![
         Mistake {
-            meanwhile: Meanwhile::PodDies,
-            ..plain("a typo in a Region's label", typo(), regions())
+            concurrent_fault: ConcurrentFault::PodDeleted,
+            ..mistake("a typo in a Region's label", typo(), regions())
         },
-        plain(
+        mistake(
             "a providerID that no node has",
-            witness(&provider),
-            witness(&json!({ "providerIDPrefix": null })),
+            patch_node_selector(&provider),
+            patch_node_selector(&json!({ "providerIDPrefix": null })),
         ),
-        plain(
+        mistake(
             "an extra label that no node has",
-            witness(&json!({ "labels": { "inspected": "yes" } })),
-            witness(&json!({ "labels": { "inspected": null } })),
+            patch_node_selector(&json!({ "labels": { "inspected": "yes" } })),
+            patch_node_selector(&json!({ "labels": { "inspected": null } })),
         ),
-        plain(
+        mistake(
             "another Region claims the same nodes",
-            vec![call(&["apply", "-f", twin])],
-            vec![call(&["delete", "-f", twin])],
+            vec![kubectl_args(&["apply", "-f", overlapping_region])],
+            vec![kubectl_args(&["delete", "-f", overlapping_region])],
         ),
-        plain(
+        mistake(
             "a Region is deleted",
-            unprotected("region", "us-west"),
-            with(protection(), regions()),
+            force_delete_commands("region", "us-west"),
+            prepend(protection(), regions()),
         ),
-        plain(
+        mistake(
             "the Region CRD is deleted",
-            vec![call(&["delete", "crd", "regions.domicile.dev"])],
-            with(
-                call(&[
+            vec![kubectl_args(&["delete", "crd", "regions.domicile.dev"])],
+            prepend(
+                kubectl_args(&[
                     "apply",
                     "--server-side",
                     "--force-conflicts",
                     "-f",
-                    &files.region_kind,
+                    &manifests.region_crd,
                 ]),
                 regions(),
             ),
         ),
-        plain(
+        mistake(
             "the policy is deleted",
-            unprotected("residencypolicy", POLICY),
-            with(protection(), policy()),
+            force_delete_commands("residencypolicy", POLICY),
+            prepend(protection(), policy()),
         ),
-        plain(
+        mistake(
             "the policy no longer permits any instance",
-            vec![patch(
+            vec![patch_args(
                 "residencypolicy",
                 POLICY,
                 &json!({ "spec": { "permits": [{ "data": "Backup", "regions": ["us-west"] }] } }),
             )],
             policy(),
         ),
-        plain(
+        mistake(
             "the namespace is labeled with a policy that doesn't exist",
-            vec![call(&[
+            vec![kubectl_args(&[
                 "label",
                 "namespace",
                 NAMESPACE,
                 "domicile.dev/residency=nobodys",
             ])],
-            vec![call(&[
+            vec![kubectl_args(&[
                 "label",
                 "namespace",
                 NAMESPACE,
                 "domicile.dev/residency-",
             ])],
         ),
-        plain(
+        mistake(
             "a node reports an unknown region",
-            vec![label("w1", "nowhere-1")],
-            vec![label("w1", "us-west-2")],
+            vec![label_args("w1", "nowhere-1")],
+            vec![label_args("w1", "us-west-2")],
         ),
-        plain(
+        mistake(
             "a controller changes the nodes' region labels to uppercase",
-            west.iter().map(|n| label(n, "US-WEST-2")).collect(),
-            west.iter().map(|n| label(n, "us-west-2")).collect(),
+            west.iter().map(|n| label_args(n, "US-WEST-2")).collect(),
+            west.iter().map(|n| label_args(n, "us-west-2")).collect(),
         ),
         Mistake {
-            meanwhile: Meanwhile::OperatorStarts,
-            ..plain(
+            concurrent_fault: ConcurrentFault::OperatorRestart,
+            ..mistake(
                 "a typo while the operator restarts",
                 typo(),
                 regions(),
@@ -200,87 +200,87 @@ fn mistakes(files: &Files) -> Vec<Mistake> {
 }
 
 /// Paths of the manifests that apply and revert mistakes.
-struct Files {
+struct ManifestPaths {
     regions: String,
-    region_kind: String,
+    region_crd: String,
     protection: String,
     policy: String,
-    twin: String,
+    overlapping_region: String,
 }
 
-impl Files {
-    async fn write(harness: &Harness, folder: &Path) -> Result<Self> {
+impl ManifestPaths {
+    async fn prepare(harness: &Harness, dir: &Path) -> Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let there = |path: &str| root.join(path).display().to_string();
-        let made = |name: &str, object: &Value| -> Result<String> {
-            let path = folder.join(name);
+        let repo_path = |path: &str| root.join(path).display().to_string();
+        let write_manifest = |name: &str, object: &Value| -> Result<String> {
+            let path = dir.join(name);
             std::fs::write(&path, object.to_string())?;
             Ok(path.display().to_string())
         };
         let policy = harness
-            .bed
+            .testbed
             .kubectl(&["get", "residencypolicy", POLICY, "-o", "json"])
             .await?;
         let mut policy: Value = serde_json::from_str(&policy)?;
         policy["metadata"] = json!({ "name": POLICY });
         policy["status"] = Value::Null;
-        let twin = json!({
+        let overlapping_region = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "Region", "metadata": { "name": "e2e-twin" },
-            "spec": { "nodes": { "labels": { REGION: "us-west-2" } } },
+            "spec": { "nodes": { "labels": { REGION_LABEL: "us-west-2" } } },
         });
         Ok(Self {
-            regions: there("config/samples/10-regions.yaml"),
-            region_kind: there("crds/domicile.dev_regions.yaml"),
-            protection: there("config/admission/protection.yaml"),
-            policy: made("policy.json", &policy)?,
-            twin: made("twin.json", &twin)?,
+            regions: repo_path("config/samples/10-regions.yaml"),
+            region_crd: repo_path("crds/domicile.dev_regions.yaml"),
+            protection: repo_path("config/admission/protection.yaml"),
+            policy: write_manifest("policy.json", &policy)?,
+            overlapping_region: write_manifest("twin.json", &overlapping_region)?,
         })
     }
 }
 
 /// Tests the most common mistake, once with a deleted pod and once with an operator restart.
 #[tokio::test]
-async fn a_wrong_character_in_the_rules_takes_no_store_down() -> Result<()> {
-    hold(|mistake| mistake.meanwhile != Meanwhile::Nothing).await
+async fn store_survives_typo_in_region() -> Result<()> {
+    run_mistakes(|mistake| mistake.concurrent_fault != ConcurrentFault::None).await
 }
 
 #[tokio::test]
 #[ignore = "make soak: applies and reverts ten more mistakes in sequence"]
-async fn no_mistake_in_the_rules_takes_a_store_down() -> Result<()> {
-    hold(|mistake| mistake.meanwhile == Meanwhile::Nothing).await
+async fn store_survives_other_configuration_mistakes() -> Result<()> {
+    run_mistakes(|mistake| mistake.concurrent_fault == ConcurrentFault::None).await
 }
 
-async fn hold(tried: fn(&Mistake) -> bool) -> Result<()> {
+async fn run_mistakes(tried: fn(&Mistake) -> bool) -> Result<()> {
     let harness = Harness::attach().await?;
     // Remove the admission bindings that would reject most of these mistakes while a store exists.
-    harness.bed.kubectl(&UNGUARDED).await?;
-    let scope = harness.namespace(NAMESPACE).await?;
+    harness.testbed.kubectl(&DELETE_REGION_GUARDS_ARGS).await?;
+    let scope = harness.fresh_namespace(NAMESPACE).await?;
     scope
-        .apply(&scope.manifest(STORE, &SAMPLE, patient))
+        .apply(&scope.store_manifest(STORE, &DEFAULT_PLACEMENT, relax_failure_detection))
         .await?;
-    scope.wait_ready(STORE).await?;
-    scope.client("app", "us-east-1", STORE).await?;
+    scope.wait_for_ready(STORE).await?;
+    scope.start_client("app", "us-east-1", STORE).await?;
     scope
         .client_sql("app", "create table wrote (at timestamptz default now())")
         .await?;
-    let folder = tempfile::tempdir()?;
-    let files = Files::write(&harness, folder.path()).await?;
-    let longest = Mutex::new(Duration::ZERO);
-    let mut wrong = Vec::new();
-    for mistake in mistakes(&files).into_iter().filter(tried) {
+    let dir = tempfile::tempdir()?;
+    let manifests = ManifestPaths::prepare(&harness, dir.path()).await?;
+    let longest_gap = Mutex::new(Duration::ZERO);
+    let mut failures = Vec::new();
+    for mistake in all_mistakes(&manifests).into_iter().filter(tried) {
         let tried = tokio::select! {
-            tried = Box::pin(try_one(&scope, &mistake)) => tried,
-            broken = write(&scope, &longest) => broken,
+            tried = Box::pin(run_mistake(&scope, &mistake)) => tried,
+            writer_result = write_continuously(&scope, &longest_gap) => writer_result,
         };
-        let gap = std::mem::take(&mut *longest.lock().map_err(|e| anyhow::anyhow!("{e}"))?);
+        let gap = std::mem::take(&mut *longest_gap.lock().map_err(|e| anyhow::anyhow!("{e}"))?);
         match tried {
-            Ok(()) if gap < FAR_TOO_LONG => {}
-            Ok(()) => wrong.push(format!("{}: no commit for {gap:.1?}", mistake.name)),
+            Ok(()) if gap < MAX_COMMIT_GAP => {}
+            Ok(()) => failures.push(format!("{}: no commit for {gap:.1?}", mistake.name)),
             Err(e) => {
-                wrong.push(format!("{}: {e:#}", mistake.name));
+                failures.push(format!("{}: {e:#}", mistake.name));
                 // Restore a healthy cluster for the next mistake.
-                run(&scope, &mistake.mended).await?;
-                scope.wait(STORE, PATIENCE, well).await?;
+                run_kubectl_commands(&scope, &mistake.revert).await?;
+                scope.wait_for_store(STORE, DEFAULT_TIMEOUT, is_healthy).await?;
             }
         }
         println!(
@@ -291,17 +291,17 @@ async fn hold(tried: fn(&Mistake) -> bool) -> Result<()> {
     }
     let guards = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/admission/regions.yaml");
     let guards = guards.display().to_string();
-    harness.bed.kubectl(&["apply", "-f", &guards]).await?;
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    harness.testbed.kubectl(&["apply", "-f", &guards]).await?;
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     scope.remove().await
 }
 
-async fn run(scope: &Scope, calls: &[Vec<String>]) -> Result<()> {
-    for call in calls {
-        let call: Vec<&str> = call.iter().map(String::as_str).collect();
-        let deadline = Instant::now() + PATIENCE;
+async fn run_kubectl_commands(scope: &TestNamespace, commands: &[Vec<String>]) -> Result<()> {
+    for args in commands {
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
         loop {
-            match scope.harness().bed.kubectl(&call).await {
+            match scope.harness().testbed.kubectl(&args).await {
                 Ok(_) => break,
                 // A deleted admission policy stays in effect briefly, and the API server does not
                 // signal when that ends.
@@ -318,48 +318,48 @@ async fn run(scope: &Scope, calls: &[Vec<String>]) -> Result<()> {
 }
 
 /// Returns whether the store is ready, available and resident, with all three instances.
-fn well(store: &DynamicObject) -> bool {
-    let is = |kind| condition(store, kind).is_some_and(|c| c.0 == "True");
-    is("Ready") && is("Resident") && is("Available") && store.data["status"]["summary"] == "3/3"
+fn is_healthy(store: &DynamicObject) -> bool {
+    let is_true = |kind| condition(store, kind).is_some_and(|c| c.0 == "True");
+    is_true("Ready") && is_true("Resident") && is_true("Available") && store.data["status"]["summary"] == "3/3"
 }
 
-async fn pods(scope: &Scope) -> Result<BTreeMap<String, String>> {
-    let ours = ListParams::default().labels(&format!("domicile.dev/store={STORE}"));
-    let all = scope.api::<Pod>().list(&ours).await?;
-    let living = all
+async fn pod_uids(scope: &TestNamespace) -> Result<BTreeMap<String, String>> {
+    let selector = ListParams::default().labels(&format!("domicile.dev/store={STORE}"));
+    let list = scope.api::<Pod>().list(&selector).await?;
+    let active = list
         .iter()
         .filter(|p| p.metadata.deletion_timestamp.is_none());
-    Ok(living
+    Ok(active
         .map(|p| (p.name_any(), p.uid().unwrap_or_default()))
         .collect())
 }
 
-async fn try_one(scope: &Scope, mistake: &Mistake) -> Result<()> {
-    let bed = &scope.harness().bed;
-    let mut before = pods(scope).await?;
-    let replicas = operators(bed).await?;
-    if mistake.meanwhile == Meanwhile::OperatorStarts {
-        scale_operator(bed, 0).await?;
+async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
+    let testbed = &scope.harness().testbed;
+    let mut before = pod_uids(scope).await?;
+    let replicas = operator_replicas(testbed).await?;
+    if mistake.concurrent_fault == ConcurrentFault::OperatorRestart {
+        scale_operator(testbed, 0).await?;
     }
-    run(scope, &mistake.made).await.context("failed to apply the mistake")?;
-    if mistake.meanwhile == Meanwhile::OperatorStarts {
-        scale_operator(bed, replicas).await?;
+    run_kubectl_commands(scope, &mistake.apply).await.context("failed to apply the mistake")?;
+    if mistake.concurrent_fault == ConcurrentFault::OperatorRestart {
+        scale_operator(testbed, replicas).await?;
     }
-    let doubts = |s: &DynamicObject| condition(s, "Resident").is_some_and(|c| c.0 != "True");
-    let said = scope
-        .wait(STORE, PATIENCE, doubts)
+    let reports_problem = |s: &DynamicObject| condition(s, "Resident").is_some_and(|c| c.0 != "True");
+    let store = scope
+        .wait_for_store(STORE, DEFAULT_TIMEOUT, reports_problem)
         .await
         .context("the Resident condition never reported the problem")?;
-    if mistake.meanwhile == Meanwhile::PodDies {
+    if mistake.concurrent_fault == ConcurrentFault::PodDeleted {
         let primary = scope.primary(STORE).await?;
-        let dies = before.keys().find(|n| **n != primary && !n.ends_with("-3"));
-        let dies = dies.context("no standby in us-west")?.clone();
-        bed.kubectl(&["delete", "pod", &dies, "-n", &scope.namespace])
+        let victim = before.keys().find(|n| **n != primary && !n.ends_with("-3"));
+        let victim = victim.context("no standby in us-west")?.clone();
+        testbed.kubectl(&["delete", "pod", &victim, "-n", &scope.namespace])
             .await?;
-        before.remove(&dies);
+        before.remove(&victim);
     }
-    tokio::time::sleep(WATCHED).await;
-    let after = pods(scope).await?;
+    tokio::time::sleep(OBSERVATION_PERIOD).await;
+    let after = pod_uids(scope).await?;
     let stopped: Vec<&String> = before
         .iter()
         .filter(|(name, uid)| after.get(*name) != Some(*uid))
@@ -368,34 +368,34 @@ async fn try_one(scope: &Scope, mistake: &Mistake) -> Result<()> {
     ensure!(
         stopped.is_empty(),
         "stopped: {stopped:?}; {:?}",
-        condition(&said, "Resident")
+        condition(&store, "Resident")
     );
-    run(scope, &mistake.mended).await.context("failed to revert the mistake")?;
-    let mended = Instant::now();
+    run_kubectl_commands(scope, &mistake.revert).await.context("failed to revert the mistake")?;
+    let reverted_at = Instant::now();
     scope
-        .wait(STORE, Duration::from_secs(60), well)
+        .wait_for_store(STORE, Duration::from_secs(60), is_healthy)
         .await
         .context("the store did not recover")?;
     println!(
         "{:<62} recovered after {:.1} s",
         mistake.name,
-        mended.elapsed().as_secs_f64()
+        reverted_at.elapsed().as_secs_f64()
     );
     Ok(())
 }
 
 /// Commits in an endless loop, and records the longest gap between successful commits.
-async fn write(scope: &Scope, longest: &Mutex<Duration>) -> Result<()> {
-    let mut last = Instant::now();
+async fn write_continuously(scope: &TestNamespace, longest_gap: &Mutex<Duration>) -> Result<()> {
+    let mut last_commit = Instant::now();
     loop {
         // A failed commit is retried, and the time until one succeeds counts as the gap.
-        let done = scope
+        let result = scope
             .client_sql("app", "insert into wrote default values")
             .await;
-        let mut longest = longest.lock().map_err(|e| anyhow::anyhow!("{e}"))?;
-        *longest = (*longest).max(last.elapsed());
-        if done.is_ok() {
-            last = Instant::now();
+        let mut longest_gap = longest_gap.lock().map_err(|e| anyhow::anyhow!("{e}"))?;
+        *longest_gap = (*longest_gap).max(last_commit.elapsed());
+        if result.is_ok() {
+            last_commit = Instant::now();
         }
     }
 }

@@ -4,74 +4,74 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::inject::Victim;
-use e2e::harness::{Harness, Instance, PATIENCE, Scope, condition, gone, instances, wait_for};
+use e2e::failover::inject::TargetPod;
+use e2e::harness::{Harness, Instance, DEFAULT_TIMEOUT, TestNamespace, condition, wait_for_deletion, instances, wait_for};
 use e2e::residency::failovers;
-use e2e::residency::ground::Ground;
-use e2e::residency::history::History;
+use e2e::residency::ground::ResidencyFixture;
+use e2e::residency::history::StatusHistory;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DynamicObject, EvictParams, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::{SAMPLE, sql_until};
+use crate::{DEFAULT_PLACEMENT, wait_for_sql_result};
 
 /// An instance waits while no permitted node is available. An instance whose node moves to a
 /// forbidden region is stopped and recreated in a permitted one. It is not promoted, even if its
 /// verified region label is forged and the primary fails.
 #[tokio::test]
-async fn no_copy_is_made_stays_or_takes_over_outside() -> Result<()> {
+async fn never_places_keeps_or_promotes_instance_out_of_policy() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace("e2e-nodes").await?;
-    cordon(&harness, &EAST, true).await?;
-    let outcome = waits_for_a_lawful_node(&scope).await;
-    cordon(&harness, &EAST, false).await?;
+    let scope = harness.fresh_namespace("e2e-nodes").await?;
+    set_cordoned(&harness, &EAST_NODES, true).await?;
+    let outcome = instance_waits_for_permitted_node(&scope).await;
+    set_cordoned(&harness, &EAST_NODES, false).await?;
     outcome?;
-    let store = scope.wait_ready("consumers").await?;
+    let store = scope.wait_for_ready("consumers").await?;
 
-    scope.client("east", "us-east-1", "consumers").await?;
+    scope.start_client("east", "us-east-1", "consumers").await?;
     scope
         .client_sql("east", "create table seen as select 1 as id")
         .await?;
     let primary = store.data["status"]["primary"].as_str().unwrap_or_default();
-    let all = instances(&store)?;
-    let west = |i: &&Instance| i.region == "us-west" && i.name != primary;
-    let standby = all.iter().find(west).context("no standby in us-west")?;
-    let outcome = is_made_again_inside(&scope, standby, primary).await;
-    let home = json!({ REGION: "us-west-2" });
-    label(&harness, &standby.node, &home).await?;
+    let members = instances(&store)?;
+    let is_west_standby = |i: &&Instance| i.region == "us-west" && i.name != primary;
+    let standby = members.iter().find(is_west_standby).context("no standby in us-west")?;
+    let outcome = violating_instance_is_fenced_and_replaced(&scope, standby, primary).await;
+    let original_labels = json!({ REGION_LABEL: "us-west-2" });
+    patch_node_labels(&harness, &standby.node, &original_labels).await?;
     outcome?;
     // Once its node is permitted again, the old instance is surplus and is removed like any other
     // that the spec does not need.
     scope
-        .wait("consumers", PATIENCE, |s| {
+        .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| {
             ["Ready", "Resident"]
                 .iter()
                 .all(|kind| condition(s, kind).is_some_and(|c| c.0 == "True"))
-                && instances(s).is_ok_and(|all| all.len() == 3)
+                && instances(s).is_ok_and(|members| members.len() == 3)
         })
         .await?;
-    scope.leave().await
+    scope.remove_in_background().await
 }
 
-const REGION: &str = "topology.kubernetes.io/region";
-const STAMP: &str = "node-restriction.kubernetes.io/domicile-region";
+const REGION_LABEL: &str = "topology.kubernetes.io/region";
+const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
 
-async fn label(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
+async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Result<()> {
     let nodes: Api<Node> = Api::all(harness.client());
     let patch = Patch::Merge(json!({ "metadata": { "labels": labels } }));
     nodes.patch(node, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-const EAST: [&str; 2] = ["e1", "e2"];
+const EAST_NODES: [&str; 2] = ["e1", "e2"];
 
 /// Cordons or uncordons nodes, and waits until their taints reflect the change.
-async fn cordon(harness: &Harness, names: &[&str], on: bool) -> Result<()> {
+async fn set_cordoned(harness: &Harness, names: &[&str], cordoned: bool) -> Result<()> {
     let nodes: Api<Node> = Api::all(harness.client());
     for node in names.iter().copied() {
-        let patch = Patch::Merge(json!({ "spec": { "unschedulable": on } }));
+        let patch = Patch::Merge(json!({ "spec": { "unschedulable": cordoned } }));
         nodes.patch(node, &PatchParams::default(), &patch).await?;
         wait_for(nodes.clone(), node, |n: &Node| {
             // The node controller updates the taint shortly after the flag changes.
@@ -80,7 +80,7 @@ async fn cordon(harness: &Harness, names: &[&str], on: bool) -> Result<()> {
                     .iter()
                     .flatten()
                     .any(|t| t.key == "node.kubernetes.io/unschedulable")
-                    == on
+                    == cordoned
             })
         })
         .await?;
@@ -88,14 +88,14 @@ async fn cordon(harness: &Harness, names: &[&str], on: bool) -> Result<()> {
     Ok(())
 }
 
-async fn waits_for_a_lawful_node(scope: &Scope) -> Result<()> {
+async fn instance_waits_for_permitted_node(scope: &TestNamespace) -> Result<()> {
     scope
-        .apply(&scope.manifest("consumers", &SAMPLE, |store| {
+        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, |store| {
             store["spec"]["deletionPolicy"] = json!("Retain");
         }))
         .await?;
     let store = scope
-        .wait("consumers", PATIENCE, |s| {
+        .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| {
             s.data["status"]["summary"] == "2/3"
                 && condition(s, "Ready").is_some_and(|c| c.1 == "NoLawfulNode")
                 && condition(s, "Available").is_some_and(|c| c.0 == "True")
@@ -115,27 +115,27 @@ async fn waits_for_a_lawful_node(scope: &Scope) -> Result<()> {
         let node = pod.spec.and_then(|s| s.node_name).unwrap_or_default();
         ensure!(node.starts_with('w'), "placed outside us-west: {node}");
     }
-    let volumes = scope.owned::<PersistentVolumeClaim>("consumers").await?;
+    let volumes = scope.owned_names::<PersistentVolumeClaim>("consumers").await?;
     ensure!(volumes.len() == 2, "expected exactly two PVCs: {volumes:?}");
     Ok(())
 }
 
-async fn is_made_again_inside(scope: &Scope, standby: &Instance, primary: &str) -> Result<()> {
-    let victim = Victim::find(scope, primary).await?;
-    let history = History::begin(scope);
-    let begin = Instant::now();
-    let forged = json!({ REGION: "eu-central-1", STAMP: "us-west" });
-    label(scope.harness(), &standby.node, &forged).await?;
+async fn violating_instance_is_fenced_and_replaced(scope: &TestNamespace, standby: &Instance, primary: &str) -> Result<()> {
+    let victim = TargetPod::find(scope, primary).await?;
+    let history = StatusHistory::start(scope);
+    let started_at = Instant::now();
+    let forged = json!({ REGION_LABEL: "eu-central-1", VERIFIED_REGION_LABEL: "us-west" });
+    patch_node_labels(scope.harness(), &standby.node, &forged).await?;
     let resident = |reason: &'static str| {
         move |s: &DynamicObject| condition(s, "Resident").is_some_and(|c| c.1 == reason)
     };
-    let found = scope
-        .wait("consumers", PATIENCE, resident("Outside"))
+    let violating_store = scope
+        .wait_for_store("consumers", DEFAULT_TIMEOUT, resident("Outside"))
         .await?;
     // The killed primary is now the only instance that is eligible for promotion.
     victim.kill_postmaster()?;
-    println!("detected after {:.1} s", begin.elapsed().as_secs_f64());
-    let (_, _, message) = condition(&found, "Resident").context("no Resident condition")?;
+    println!("detected after {:.1} s", started_at.elapsed().as_secs_f64());
+    let (_, _, message) = condition(&violating_store, "Resident").context("no Resident condition")?;
     ensure!(
         message.contains(&format!(
             "{} is on node {}: region eu-central is not permitted for Standby by ResidencyPolicy e2e-records (basis Policy: End-to-end tests)",
@@ -144,37 +144,37 @@ async fn is_made_again_inside(scope: &Scope, standby: &Instance, primary: &str) 
         "{message}"
     );
     let fenced = scope
-        .wait("consumers", PATIENCE, resident("Fenced"))
+        .wait_for_store("consumers", DEFAULT_TIMEOUT, resident("Fenced"))
         .await?;
-    println!("stopped after {:.1} s", begin.elapsed().as_secs_f64());
+    println!("stopped after {:.1} s", started_at.elapsed().as_secs_f64());
     let (status, _, message) = condition(&fenced, "Resident").context("no Resident")?;
     ensure!(
         status == "False" && message.contains("delete the PVC"),
         "{message}"
     );
-    let whole = scope
-        .wait("consumers", PATIENCE, |s| {
+    let recovered = scope
+        .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| {
             s.data["status"]["summary"] == "3/3"
                 && instances(s).is_ok_and(|all| all.iter().all(|i| i.name != standby.name))
         })
         .await?;
-    println!("recovered after {:.1} s", begin.elapsed().as_secs_f64());
+    println!("recovered after {:.1} s", started_at.elapsed().as_secs_f64());
     ensure!(
-        condition(&whole, "Resident").is_some_and(|c| c.1 == "Fenced"),
+        condition(&recovered, "Resident").is_some_and(|c| c.1 == "Fenced"),
         "the Resident condition should still report the fenced volume"
     );
-    let seen = history.since("consumers", begin);
+    let observations = history.since("consumers", started_at);
     ensure!(
-        seen.iter().any(|s| s.term > seen[0].term),
-        "no instance was elected in a later term: {seen:?}"
+        observations.iter().any(|s| s.term > observations[0].term),
+        "no instance was elected in a later term: {observations:?}"
     );
     ensure!(
-        seen.iter().all(|s| s.primary != standby.name),
-        "the violating instance was promoted: {seen:?}"
+        observations.iter().all(|s| s.primary != standby.name),
+        "the violating instance was promoted: {observations:?}"
     );
-    for i in instances(&whole)? {
+    for i in instances(&recovered)? {
         ensure!(i.node != standby.node, "{} is on {}", i.name, i.node);
-        sql_until(scope, &i.name, "select count(*) from seen", "1").await?;
+        wait_for_sql_result(scope, &i.name, "select count(*) from seen", "1").await?;
     }
     for pod in scope.api::<Pod>().list(&ListParams::default()).await? {
         let name = pod.name_any();
@@ -192,53 +192,53 @@ async fn is_made_again_inside(scope: &Scope, standby: &Instance, primary: &str) 
 /// Every commit needs both instances, and their volumes are node-local. The drain waits for a
 /// temporary standby, so that writes are never blocked.
 #[tokio::test]
-async fn a_node_is_emptied_while_a_store_needs_both_of_its_instances() -> Result<()> {
+async fn drains_node_of_two_instance_store_without_blocking_writes() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace("e2e-emptied").await?;
+    let scope = harness.fresh_namespace("e2e-emptied").await?;
     scope
-        .apply(&scope.manifest("books", &[("us-west", 2)], |store| {
+        .apply(&scope.store_manifest("books", &[("us-west", 2)], |store| {
             store["spec"]["durability"] = json!("Required");
             store["spec"]["deletionPolicy"] = json!("Retain");
         }))
         .await?;
-    let store = scope.wait_ready("books").await?;
+    let store = scope.wait_for_ready("books").await?;
     let primary = store.data["status"]["primary"].as_str().unwrap_or_default();
-    let all = instances(&store)?;
-    let standby = all
+    let members = instances(&store)?;
+    let standby = members
         .iter()
         .find(|i| i.name != primary)
         .context("no standby")?;
     let node = [standby.node.as_str()];
-    cordon(&harness, &node, true).await?;
-    let outcome = is_emptied(&scope, standby).await;
-    cordon(&harness, &node, false).await?;
+    set_cordoned(&harness, &node, true).await?;
+    let outcome = evict_standby_and_write(&scope, standby).await;
+    set_cordoned(&harness, &node, false).await?;
     outcome?;
     scope
-        .wait("books", PATIENCE, |s| {
+        .wait_for_store("books", DEFAULT_TIMEOUT, |s| {
             condition(s, "Ready").is_some_and(|c| c.0 == "True")
                 && s.data["status"]["summary"] == "2/2"
         })
         .await?;
     // The temporary standby is now surplus, and the operator deletes its PVC.
-    gone(scope.api::<PersistentVolumeClaim>(), "books-3").await?;
-    scope.leave().await
+    wait_for_deletion(scope.api::<PersistentVolumeClaim>(), "books-3").await?;
+    scope.remove_in_background().await
 }
 
-async fn is_emptied(scope: &Scope, standby: &Instance) -> Result<()> {
+async fn evict_standby_and_write(scope: &TestNamespace, standby: &Instance) -> Result<()> {
     scope
-        .wait("books", PATIENCE, |s| s.data["status"]["summary"] == "3/3")
+        .wait_for_store("books", DEFAULT_TIMEOUT, |s| s.data["status"]["summary"] == "3/3")
         .await?;
     // The PDB's status lags until the disruption controller has observed the new pod.
-    let budget = |b: &PodDisruptionBudget| {
+    let allows_disruption = |b: &PodDisruptionBudget| {
         b.status
             .as_ref()
             .is_some_and(|s| s.disruptions_allowed > Some(0))
     };
-    wait_for(scope.api(), "books", budget).await?;
+    wait_for(scope.api(), "books", allows_disruption).await?;
     let pods = scope.api::<Pod>();
     pods.evict(&standby.name, &EvictParams::default()).await?;
     scope
-        .wait("books", PATIENCE, |s| {
+        .wait_for_store("books", DEFAULT_TIMEOUT, |s| {
             s.data["status"]["summary"] == "2/3" || s.data["status"]["summary"] == "1/2"
         })
         .await?;
@@ -252,17 +252,17 @@ async fn is_emptied(scope: &Scope, standby: &Instance) -> Result<()> {
 /// Runs 12 of the 300 failovers that `make bench-residency` runs.
 #[tokio::test]
 #[ignore = "make soak: four rounds over three stores"]
-async fn nobody_is_promoted_where_labels_are_stale_or_forged() -> Result<()> {
-    let ground = Ground::make(Harness::attach().await?).await?;
-    let (mut promoted, mut wrong) = (0, Vec::new());
+async fn never_promotes_on_node_with_stale_or_forged_labels() -> Result<()> {
+    let fixture = ResidencyFixture::set_up(Harness::attach().await?).await?;
+    let (mut promoted, mut violations) = (0, Vec::new());
     let mut outcome = Ok(());
     for seed in 1..=4 {
-        match Box::pin(failovers::round(&ground, seed)).await {
-            Ok(all) => {
-                for one in all {
-                    println!("{one:?}");
-                    promoted += one.promoted.len();
-                    wrong.extend(one.violations.iter().map(|v| format!("{v}: {one:?}")));
+        match Box::pin(failovers::run_round(&fixture, seed)).await {
+            Ok(results) => {
+                for result in results {
+                    println!("{result:?}");
+                    promoted += result.promoted.len();
+                    violations.extend(result.violations.iter().map(|v| format!("{v}: {result:?}")));
                 }
             }
             Err(e) => {
@@ -271,10 +271,10 @@ async fn nobody_is_promoted_where_labels_are_stale_or_forged() -> Result<()> {
             }
         }
     }
-    ground.heal().await?;
+    fixture.heal().await?;
     outcome?;
-    ensure!(wrong.is_empty(), "{wrong:#?}");
+    ensure!(violations.is_empty(), "{violations:#?}");
     // One round affects only a single node, which leaves each store two instances to choose from.
     ensure!(promoted >= 3, "too few failovers: {promoted}");
-    ground.leave().await
+    fixture.tear_down().await
 }

@@ -7,27 +7,27 @@ use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::Api;
 use kube::api::{DeleteParams, ListParams};
 
-use crate::{SAMPLE, nothing_left};
+use crate::{DEFAULT_PLACEMENT, wait_for_store_cleanup};
 
 #[tokio::test]
 #[ignore = "make soak: kills the operator during the creation of three stores"]
-async fn an_operator_killed_in_mid_creation_leaks_nothing() -> Result<()> {
+async fn operator_killed_during_creation_leaks_nothing() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace("e2e-killed").await?;
+    let scope = harness.fresh_namespace("e2e-killed").await?;
     let operators: Api<Pod> = Api::namespaced(harness.client(), "domicile-system");
-    let killed = DeleteParams {
+    let force_delete = DeleteParams {
         grace_period_seconds: Some(0),
         ..DeleteParams::default()
     };
     // Kill the operator at different stages: after the first Secret, the first PVC and the first
     // pod.
-    for (n, depth) in ["secret", "claim", "pod"].iter().enumerate() {
+    for (n, stage) in ["secret", "claim", "pod"].iter().enumerate() {
         let store = format!("killed{n}");
         scope
-            .apply(&scope.manifest(&store, &SAMPLE, |_| {}))
+            .apply(&scope.store_manifest(&store, &DEFAULT_PLACEMENT, |_| {}))
             .await?;
         let first = format!("{store}-1");
-        match *depth {
+        match *stage {
             "secret" => {
                 drop(wait_for(scope.api::<Secret>(), &format!("{store}-ca"), |_| true).await?);
             }
@@ -37,34 +37,34 @@ async fn an_operator_killed_in_mid_creation_leaks_nothing() -> Result<()> {
             _ => drop(wait_for(scope.api::<Pod>(), &first, |_| true).await?),
         }
         operators
-            .delete_collection(&killed, &ListParams::default())
+            .delete_collection(&force_delete, &ListParams::default())
             .await?;
         scope
-            .wait_ready(&store)
+            .wait_for_ready(&store)
             .await
-            .with_context(|| format!("killed after the first {depth}"))?;
+            .with_context(|| format!("killed after the first {stage}"))?;
 
         let instances: Vec<String> = (1..=3).map(|i| format!("{store}-{i}")).collect();
-        assert_eq!(scope.owned::<Pod>(&store).await?, instances);
+        assert_eq!(scope.owned_names::<Pod>(&store).await?, instances);
         assert_eq!(
-            scope.owned::<PersistentVolumeClaim>(&store).await?,
+            scope.owned_names::<PersistentVolumeClaim>(&store).await?,
             instances
         );
-        let with = |extra: &[&str]| {
-            let mut all = instances.clone();
-            all.extend(extra.iter().map(|e| format!("{store}-{e}")));
-            all.sort();
-            all
+        let instance_names_and = |extra: &[&str]| {
+            let mut names = instances.clone();
+            names.extend(extra.iter().map(|e| format!("{store}-{e}")));
+            names.sort();
+            names
         };
-        assert_eq!(scope.owned::<Service>(&store).await?, with(&["ro", "rw"]));
+        assert_eq!(scope.owned_names::<Service>(&store).await?, instance_names_and(&["ro", "rw"]));
         let mut secrets: Vec<String> = instances.iter().map(|i| format!("{i}-tls")).collect();
         secrets.extend([format!("{store}-app"), format!("{store}-ca")]);
         secrets.sort();
-        assert_eq!(scope.owned::<Secret>(&store).await?, secrets);
+        assert_eq!(scope.owned_names::<Secret>(&store).await?, secrets);
         for owned in [
-            scope.owned::<ServiceAccount>(&store).await?,
-            scope.owned::<Role>(&store).await?,
-            scope.owned::<RoleBinding>(&store).await?,
+            scope.owned_names::<ServiceAccount>(&store).await?,
+            scope.owned_names::<Role>(&store).await?,
+            scope.owned_names::<RoleBinding>(&store).await?,
         ] {
             assert_eq!(owned, [format!("{store}-instance")]);
         }
@@ -73,7 +73,7 @@ async fn an_operator_killed_in_mid_creation_leaks_nothing() -> Result<()> {
     for n in 0..3 {
         let store = format!("killed{n}");
         scope.delete_store(&store).await?;
-        nothing_left(&scope, &store).await?;
+        wait_for_store_cleanup(&scope, &store).await?;
     }
     scope.remove().await
 }

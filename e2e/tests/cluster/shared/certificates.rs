@@ -3,78 +3,78 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, PATIENCE, condition};
+use e2e::harness::{Harness, DEFAULT_TIMEOUT, condition};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{DynamicObject, Patch, PatchParams};
 use serde_json::json;
 
-use crate::{SAMPLE, patient};
+use crate::{DEFAULT_PLACEMENT, relax_failure_detection};
 
 #[tokio::test]
 #[ignore = "make soak: waits three times for pods to receive new certificates"]
-async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
+async fn rotates_ca_without_locking_out_clients() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace("e2e-authority").await?;
+    let scope = harness.fresh_namespace("e2e-authority").await?;
     scope
-        .apply(&scope.manifest("consumers", &SAMPLE, patient))
+        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, relax_failure_detection))
         .await?;
-    let before = scope.wait_ready("consumers").await?;
-    scope.client("east", "us-east-1", "consumers").await?;
+    let before = scope.wait_for_ready("consumers").await?;
+    scope.start_client("east", "us-east-1", "consumers").await?;
     scope
         .client_sql("east", "create table seen (id int primary key)")
         .await?;
-    let authority = || async {
+    let ca_bundle = || async {
         let secret = scope.api::<Secret>().get("consumers-app").await?;
         let data = secret.data.context("the Secret is empty")?;
         let ca = data.get("ca.crt").context("no ca.crt")?;
         let end = "-----END CERTIFICATE-----";
-        let all = String::from_utf8(ca.0.clone())?;
-        let all = all.split_inclusive(end).map(|c| c.trim().to_owned());
-        anyhow::Ok(all.filter(|c| !c.is_empty()).collect::<Vec<_>>())
+        let certificates = String::from_utf8(ca.0.clone())?;
+        let certificates = certificates.split_inclusive(end).map(|c| c.trim().to_owned());
+        anyhow::Ok(certificates.filter(|c| !c.is_empty()).collect::<Vec<_>>())
     };
-    let old = authority().await?;
+    let old = ca_bundle().await?;
     ensure!(old.len() == 1, "{old:?}");
     // The overlap period is long enough for the kubelet to deliver the new CA to clients.
-    let asked =
+    let annotation =
         json!({ "metadata": { "annotations": { "domicile.dev/rotate-authority": "15s" } } });
-    scope.patch("consumers", asked).await?;
-    let begin = tokio::time::Instant::now();
+    scope.patch("consumers", annotation).await?;
+    let started_at = tokio::time::Instant::now();
     let rotated = async {
-        let is = |s: &DynamicObject, reason: &str| {
+        let has_reason = |s: &DynamicObject, reason: &str| {
             condition(s, "Certified").is_some_and(|c| c.0 == "True" && c.1 == reason)
         };
         scope
-            .wait("consumers", PATIENCE, |s| is(s, "Rotating"))
+            .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| has_reason(s, "Rotating"))
             .await?;
-        println!("announced after {:.1} s", begin.elapsed().as_secs_f64());
-        let both = authority().await?;
+        println!("announced after {:.1} s", started_at.elapsed().as_secs_f64());
+        let both = ca_bundle().await?;
         ensure!(both.len() == 2 && both.contains(&old[0]), "{both:?}");
         scope
-            .wait("consumers", PATIENCE + PATIENCE, |s| is(s, "AsSpecified"))
+            .wait_for_store("consumers", DEFAULT_TIMEOUT + DEFAULT_TIMEOUT, |s| has_reason(s, "AsSpecified"))
             .await
     };
     let writes = async {
         // Open new sessions continuously. Each verifies the server against the CA bundle currently
         // mounted in the pod.
-        let mut slow = 0;
+        let mut failures = 0;
         for n in 1..10_000 {
             let sql = format!("insert into seen values ({n}) on conflict do nothing");
             while let Err(e) = scope.client_sql("east", &sql).await {
-                let words = format!("{e:#}");
+                let message = format!("{e:#}");
                 // Tolerate a few timeouts, because two seconds per session is short on a busy
                 // machine. Never tolerate a TLS or authentication error.
-                slow += 1;
+                failures += 1;
                 let locked_out = ["certificate", "SSL", "authentication"];
                 ensure!(
-                    slow <= 3 && !locked_out.iter().any(|w| words.contains(w)),
-                    "insert {n}, {slow} failed: {words}"
+                    failures <= 3 && !locked_out.iter().any(|w| message.contains(w)),
+                    "insert {n}, {failures} failed: {message}"
                 );
             }
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
         anyhow::Ok(())
     };
-    let touches = async {
+    let secret_refresher = async {
         // The kubelet refreshes a pod's Secrets about once a minute, but immediately when the pod
         // changes.
         let pods = scope.api::<Pod>();
@@ -90,11 +90,11 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
     };
     let after = tokio::select! {
         after = rotated => after?,
-        failed = touches => { failed?; anyhow::bail!("the rotation did not finish") }
-        broken = writes => { broken?; anyhow::bail!("the rotation did not finish") }
+        refresher_result = secret_refresher => { refresher_result?; anyhow::bail!("the rotation did not finish") }
+        writer_result = writes => { writer_result?; anyhow::bail!("the rotation did not finish") }
     };
-    println!("rotated after {:.1} s", begin.elapsed().as_secs_f64());
-    let new = authority().await?;
+    println!("rotated after {:.1} s", started_at.elapsed().as_secs_f64());
+    let new = ca_bundle().await?;
     ensure!(new.len() == 1 && new != old, "{new:?}");
     for key in ["term", "primary"] {
         assert_eq!(
@@ -114,7 +114,7 @@ async fn an_authority_is_replaced_and_nobody_is_locked_out() -> Result<()> {
     }
     // New connections trust only the new CA. Replace a pod to check that it can still rejoin.
     scope.replace_pod("consumers-2", Some(0)).await?;
-    scope.wait_ready("consumers").await?;
+    scope.wait_for_ready("consumers").await?;
     scope
         .client_sql("east", "insert into seen values (0)")
         .await?;

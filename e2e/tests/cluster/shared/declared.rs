@@ -2,20 +2,20 @@
 //! the data in a store.
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::harness::{Harness, Scope, condition};
+use e2e::harness::{Harness, TestNamespace, condition};
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use crate::patient;
+use crate::relax_failure_detection;
 
 /// A value that is placed in rows, statements and errors, and must not appear in any diagnostic
 /// output.
 const CANARY: &str = "kanarkey";
 /// How often each of two field managers applies the same spec.
-const TIMES: usize = 10;
+const APPLY_REPETITIONS: usize = 10;
 
 /// Returns a partial spec that declares databases, roles, extensions, libraries and parameters.
-fn whole() -> Value {
+fn declared_spec() -> Value {
     json!({
         "database": { "extensions": ["citext"] },
         "databases": [{ "name": "billing", "owner": "billing", "extensions": ["pg_trgm"] }],
@@ -25,12 +25,12 @@ fn whole() -> Value {
 }
 
 /// Applies the declared spec as `field_manager`, and returns the store's resulting generation.
-async fn apply(scope: &Scope, tool: &str) -> Result<Option<i64>> {
+async fn apply_as(scope: &TestNamespace, field_manager: &str) -> Result<Option<i64>> {
     let object = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
-        "metadata": { "name": "books", "namespace": scope.namespace }, "spec": whole(),
+        "metadata": { "name": "books", "namespace": scope.namespace }, "spec": declared_spec(),
     });
-    let params = PatchParams::apply(tool).validation_strict();
+    let params = PatchParams::apply(field_manager).validation_strict();
     let (stores, patch) = (scope.stores(), Patch::Apply(object));
     Ok(stores
         .patch("books", &params, &patch)
@@ -40,108 +40,108 @@ async fn apply(scope: &Scope, tool: &str) -> Result<Option<i64>> {
 }
 
 /// Returns the time at which each instance's PostgreSQL started and last loaded its configuration.
-async fn begun(scope: &Scope) -> Result<Vec<String>> {
+async fn start_and_reload_times(scope: &TestNamespace) -> Result<Vec<String>> {
     let sql = "select pg_postmaster_start_time(), pg_conf_load_time()";
-    let mut all = Vec::new();
+    let mut times = Vec::new();
     for instance in ["books-1", "books-2"] {
-        all.push(scope.sql(instance, "postgres", sql).await?);
+        times.push(scope.sql(instance, "postgres", sql).await?);
     }
-    Ok(all)
+    Ok(times)
 }
 
 #[tokio::test]
-async fn two_tools_apply_the_same_and_nobody_is_told_of() -> Result<()> {
+async fn repeated_applies_change_nothing_and_diagnostics_leak_no_data() -> Result<()> {
     let harness = Harness::attach().await?;
-    let scope = harness.namespace("e2e-declared").await?;
-    let manifest = scope.manifest("books", &[("us-west", 2)], patient);
+    let scope = harness.fresh_namespace("e2e-declared").await?;
+    let manifest = scope.store_manifest("books", &[("us-west", 2)], relax_failure_detection);
     scope.apply(&manifest).await?;
-    scope.wait_ready("books").await?;
-    let generation = apply(&scope, "one").await?;
+    scope.wait_for_ready("books").await?;
+    let generation = apply_as(&scope, "one").await?;
     scope
-        .wait_condition("books", "Declared", "True", "")
+        .wait_for_condition("books", "Declared", "True", "")
         .await?;
-    scope.wait_ready("books").await?;
+    scope.wait_for_ready("books").await?;
     let primary = scope.primary("books").await?;
     let billing = "select count(*) from pg_extension where extname = 'pg_trgm'";
     assert_eq!(scope.sql(&primary, "billing", billing).await?, "1");
 
-    let before = begun(&scope).await?;
-    for _ in 0..TIMES {
-        for tool in ["two", "one"] {
+    let before = start_and_reload_times(&scope).await?;
+    for _ in 0..APPLY_REPETITIONS {
+        for field_manager in ["two", "one"] {
             ensure!(
-                apply(&scope, tool).await? == generation,
-                "{tool} changed the store"
+                apply_as(&scope, field_manager).await? == generation,
+                "{field_manager} changed the store"
             );
         }
     }
-    nobody_is_told_of(&scope, &primary).await?;
-    assert_eq!(begun(&scope).await?, before);
-    let store = scope.wait_ready("books").await?;
+    ensure_diagnostics_leak_no_data(&scope, &primary).await?;
+    assert_eq!(start_and_reload_times(&scope).await?, before);
+    let store = scope.wait_for_ready("books").await?;
     let declared = condition(&store, "Declared").context("no condition")?;
     ensure!(declared.0 == "True", "{declared:?}");
-    scope.leave().await
+    scope.remove_in_background().await
 }
 
-async fn nobody_is_told_of(scope: &Scope, primary: &str) -> Result<()> {
-    let people = format!(
+async fn ensure_diagnostics_leak_no_data(scope: &TestNamespace, primary: &str) -> Result<()> {
+    let setup_sql = format!(
         "create table people (name text primary key); insert into people values ('{CANARY}'); \
          update people set name = name where name = '{CANARY}'"
     );
-    scope.sql(primary, "app", &people).await?;
-    for refused in [
+    scope.sql(primary, "app", &setup_sql).await?;
+    for failing_sql in [
         format!("insert into people values ('{CANARY}')"),
         format!("select '{CANARY}'::int"),
         format!("select {CANARY} from people"),
     ] {
-        let said = scope.sql(primary, "app", &refused).await;
-        ensure!(said.is_err(), "{refused} unexpectedly succeeded");
+        let result = scope.sql(primary, "app", &failing_sql).await;
+        ensure!(result.is_err(), "{failing_sql} unexpectedly succeeded");
     }
     // One session locks the row, and a second session then blocks on it.
-    let holds = format!(
+    let locking_sql = format!(
         "begin; update people set name = name where name = '{CANARY}'; select pg_sleep(60)"
     );
-    let waits = format!("update people set name = name where name = '{CANARY}'");
-    let looked = async {
-        until_somebody(scope, primary, "wait_event = 'PgSleep'").await?;
-        let looked = async {
-            until_somebody(scope, primary, "wait_event_type = 'Lock'").await?;
-            look(scope, primary).await
+    let blocked_sql = format!("update people set name = name where name = '{CANARY}'");
+    let diagnostics = async {
+        wait_for_session(scope, primary, "wait_event = 'PgSleep'").await?;
+        let diagnostics = async {
+            wait_for_session(scope, primary, "wait_event_type = 'Lock'").await?;
+            check_diagnostic_outputs(scope, primary).await
         };
         tokio::select! {
-            done = scope.sql(primary, "app", &waits) => anyhow::bail!("the second session did not block: {done:?}"),
-            looked = looked => looked,
+            result = scope.sql(primary, "app", &blocked_sql) => anyhow::bail!("the second session did not block: {result:?}"),
+            diagnostics = diagnostics => diagnostics,
         }
     };
     tokio::select! {
-        done = scope.sql(primary, "app", &holds) => anyhow::bail!("the locking session ended early: {done:?}"),
-        looked = looked => looked,
+        result = scope.sql(primary, "app", &locking_sql) => anyhow::bail!("the locking session ended early: {result:?}"),
+        diagnostics = diagnostics => diagnostics,
     }
 }
 
-async fn until_somebody(scope: &Scope, primary: &str, waits: &str) -> Result<()> {
-    let sql = format!("select count(*) from pg_stat_activity where {waits}");
+async fn wait_for_session(scope: &TestNamespace, primary: &str, filter: &str) -> Result<()> {
+    let sql = format!("select count(*) from pg_stat_activity where {filter}");
     while scope.sql(primary, "app", &sql).await? == "0" {}
     Ok(())
 }
 
 /// Collects the output of every diagnostic command, log and metrics endpoint, and checks that none
 /// contains the canary.
-async fn look(scope: &Scope, primary: &str) -> Result<()> {
-    let (bed, namespace) = (&scope.harness().bed, scope.namespace.as_str());
-    let folder = tempfile::tempdir()?;
-    let file = folder.path().join("report.txt").display().to_string();
-    let blocked = bed.domicile(&["blocked", "books", "-n", namespace]).await?;
+async fn check_diagnostic_outputs(scope: &TestNamespace, primary: &str) -> Result<()> {
+    let (testbed, namespace) = (&scope.harness().testbed, scope.namespace.as_str());
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("report.txt").display().to_string();
+    let blocked = testbed.domicile(&["blocked", "books", "-n", namespace]).await?;
     ensure!(blocked.contains("people"), "no blocked session in\n{blocked}");
-    let slow = bed.domicile(&["slow", "books", "-n", namespace]).await?;
+    let slow = testbed.domicile(&["slow", "books", "-n", namespace]).await?;
     ensure!(
         slow.contains("UPDATE people") || slow.contains("update people"),
         "{slow}"
     );
-    bed.domicile(&["report", "books", "-n", namespace, "-o", &file])
+    testbed.domicile(&["report", "books", "-n", namespace, "-o", &file])
         .await?;
     let report = std::fs::read_to_string(&file)?;
     ensure!(!report.contains("\nFailed to collect "), "{report}");
-    let mut all = vec![("blocked", blocked), ("slow", slow), ("report", report)];
+    let mut outputs = vec![("blocked", blocked), ("slow", slow), ("report", report)];
     let [first, second] = ["books-1", "books-2"].map(|instance| {
         format!("/api/v1/namespaces/{namespace}/pods/{instance}:8008/proxy/metrics")
     });
@@ -153,13 +153,13 @@ async fn look(scope: &Scope, primary: &str) -> Result<()> {
         ["get", "--output=yaml", "pds,events,pods,configmaps"],
     ] {
         let command = [&command[..], &["--namespace", namespace]].concat();
-        all.push((command[2], bed.kubectl(&command).await?));
+        outputs.push((command[2], testbed.kubectl(&command).await?));
     }
-    for (what, text) in all {
-        ensure!(!text.is_empty(), "{what} is empty");
+    for (source, text) in outputs {
+        ensure!(!text.is_empty(), "{source} is empty");
         ensure!(
             !text.contains(CANARY),
-            "{what}, with {primary} as primary:\n{text}"
+            "{source}, with {primary} as primary:\n{text}"
         );
     }
     Ok(())
