@@ -5,7 +5,7 @@ use anyhow::Context as _;
 use clap::{Parser, Subcommand};
 use domicile::cli::gateway_session::GatewaySession;
 use domicile::cli::output::{OutputArgs, print_text as show};
-use domicile::shared::{log_line, telemetry};
+use domicile::shared::{log_format, telemetry};
 use domicile::{api, cli, desk, drill, instance, operator, pooler, rights};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -95,7 +95,7 @@ enum Command {
         /// Path to the spreadsheet.
         table: PathBuf,
         #[command(flatten)]
-        args: Box<cli::file::ImportArgs>,
+        args: Box<cli::bulk_import::ImportArgs>,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -136,7 +136,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        whom: cli::ask_postgres::InstanceArgs,
+        whom: cli::postgres_query::InstanceArgs,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
@@ -156,7 +156,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        whom: cli::ask_postgres::InstanceArgs,
+        whom: cli::postgres_query::InstanceArgs,
         #[command(flatten)]
         output: OutputArgs,
         #[command(flatten)]
@@ -196,7 +196,7 @@ enum Command {
         /// Name of the PrivacyDataStore.
         store: String,
         #[command(flatten)]
-        args: cli::rotate::RotateCaArgs,
+        args: cli::rotate_ca::RotateCaArgs,
         #[command(flatten)]
         cluster: cli::ClusterArgs,
     },
@@ -351,7 +351,7 @@ fn init_store_logging() {
         ("instance", env::INSTANCE),
     ] {
         if let Ok(value) = std::env::var(variable) {
-            log_line::set_process_field(field, &value);
+            log_format::set_process_field(field, &value);
         }
     }
 }
@@ -450,7 +450,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         } => {
             let (client, namespace) = cluster.connect().await?;
             let stop = shutdown_token()?;
-            let result = cli::file::run(client, &namespace, &spreadsheet, &args, &cluster, stop, show);
+            let result = cli::bulk_import::run(client, &namespace, &spreadsheet, &args, &cluster, stop, show);
             return Box::pin(result).await;
         }
         Command::Desk {
@@ -555,7 +555,7 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            let result = cli::rotate::run(client, &namespace, &store, args).await?;
+            let result = cli::rotate_ca::run(client, &namespace, &store, args).await?;
             show(&result)
         }
         Command::SharedSecret { store, cluster } => {

@@ -15,7 +15,7 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use crate::control::audit_log;
+use crate::control_plane::audit_log;
 use crate::testbed::TestBed;
 
 /// The residency policy of the test stores. It permits primaries in us-west, and standbys in

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::figures::{BenchResult, publish};
+use crate::bench_results::{BenchResult, publish};
 use crate::harness::Harness;
 use crate::processes::{ProcessUsage, domicile_processes};
 

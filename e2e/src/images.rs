@@ -2,7 +2,7 @@
 //!
 //! All images are built locally, because the test bed has no container registry.
 
-use crate::image::{self, ImageConfig, LayerEntry, ImageSummary};
+use crate::image_archive::{self, ImageConfig, LayerEntry, ImageSummary};
 use crate::layout::{Layout, cache_dir, temporary_path};
 use crate::run::{last_line, run, run_with_progress, succeeds};
 use crate::tools::{COREDNS, METRICS_SERVER, Tool, build_lock, hex};
@@ -158,7 +158,7 @@ async fn build_pause() -> Result<PathBuf> {
             user: "65535".into(),
             ..ImageConfig::default()
         };
-        image::write_binary_image(&out, PAUSE, &binary, "/pause", &config)?;
+        image_archive::write_binary_image(&out, PAUSE, &binary, "/pause", &config)?;
         let _ = fs::remove_file(source);
         let _ = fs::remove_file(binary);
     }
@@ -171,7 +171,7 @@ async fn build_busybox() -> Result<PathBuf> {
         .context("failed to read /bin/busybox (run scripts/setup to install it)")?;
     let out = archive_path("busybox", &[&content])?;
     if !out.exists() {
-        let mut entries = image::binary_layer(binary, "/bin/busybox");
+        let mut entries = image_archive::binary_layer(binary, "/bin/busybox");
         for applet in run(&["/bin/busybox", "--list"])
             .await?
             .lines()
@@ -181,13 +181,13 @@ async fn build_busybox() -> Result<PathBuf> {
         }
         let layer = temporary_path(&out.with_extension("layer"));
         fs::create_dir_all(out.parent().unwrap_or(Path::new("/")))?;
-        image::write_layer(&layer, &entries)?;
+        image_archive::write_layer(&layer, &entries)?;
         let config = ImageConfig {
             command: vec!["sh".into()],
             env: vec!["PATH=/bin".into()],
             ..ImageConfig::default()
         };
-        image::write(&out, BUSYBOX, &layer, &config)?;
+        image_archive::write(&out, BUSYBOX, &layer, &config)?;
         let _ = fs::remove_file(layer);
     }
     Ok(out)
@@ -203,7 +203,7 @@ fn build_tool_image(tool: &Tool, image: &str) -> Result<PathBuf> {
             user: "65532".into(),
             ..ImageConfig::default()
         };
-        image::write_binary_image(&out, image, &tool.path(name)?, &format!("/{name}"), &config)?;
+        image_archive::write_binary_image(&out, image, &tool.path(name)?, &format!("/{name}"), &config)?;
     }
     Ok(out)
 }
@@ -291,7 +291,7 @@ async fn build_debian_images(images: &[(&str, ImageConfig)], extra_args: &[&str]
     command.env("SOURCE_DATE_EPOCH", "1700000000");
     run_with_progress(&description, &mut command, &log, last_line).await?;
     for ((name, config), archive) in images.iter().zip(&archives) {
-        image::write(archive, name, &rootfs, config)?;
+        image_archive::write(archive, name, &rootfs, config)?;
     }
     let _ = fs::remove_file(rootfs);
     Ok(archives)
@@ -327,7 +327,7 @@ pub async fn load<'n>(
     archive: &Path,
     nodes: impl IntoIterator<Item = &'n Node>,
 ) -> Result<usize> {
-    let summary = image::inspect(archive)?;
+    let summary = image_archive::inspect(archive)?;
     // The concurrency can exceed the number of CPUs, because an import spends half its time on disk
     // I/O.
     let results: Vec<bool> = stream::iter(nodes)

@@ -6,13 +6,13 @@
 //! the administrator.
 
 use crate::cgroups;
-use crate::control::proxy_arguments;
+use crate::control_plane::proxy_arguments;
 use crate::daemon::{self, Daemon};
 use crate::images;
 use crate::layout::{Layout, write_atomically};
 use crate::pki::Pki;
 use crate::run::{succeeds, wait_until, split_args};
-use crate::seed;
+use crate::containerd_seed;
 use crate::tools::KUBERNETES;
 use crate::topology::{CGROUP, DNS_SERVICE, Node};
 use anyhow::{Context, Result, ensure};
@@ -155,7 +155,7 @@ pub async fn start(layout: &Layout, pki: &Pki, node: &Node, seed: &Path) -> Resu
     let kubelet = kubelet_config(layout, pki, node);
     write_atomically(&kubelet_config_path(layout, node), kubelet.as_bytes())?;
 
-    seed::clone_seed(seed, &dir.join("containerd")).await?;
+    containerd_seed::clone_seed(seed, &dir.join("containerd")).await?;
     let containerd_daemon = node_daemon(
         node,
         "containerd",
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn node_configs_share_no_paths_and_set_no_topology_labels() {
         let layout = Layout::at(Path::new("/state"));
-        let pki = crate::control::pki(&layout);
+        let pki = crate::control_plane::pki(&layout);
         let [w1, w2, ..] = &NODES;
         for text in [
             containerd_config(&layout.node(w2.name), &layout.containerd_socket(w2.name)),

@@ -6,7 +6,7 @@ use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 
 use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
-use crate::names::HOSTNAME_ANNOTATION;
+use crate::external_dns::HOSTNAME_ANNOTATION;
 
 const NAME: &str = "objects";
 

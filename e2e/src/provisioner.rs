@@ -7,10 +7,10 @@
 
 pub mod elastic;
 
-use crate::balancers;
-use crate::control;
+use crate::load_balancers;
+use crate::control_plane;
 use crate::layout::Layout;
-use crate::names;
+use crate::external_dns;
 use anyhow::{Context, Result};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
@@ -219,7 +219,7 @@ fn error_policy<T>(_: Arc<T>, error: &ReconcileError, _: Arc<ControllerState>) -
 /// Runs the provisioner, the load balancer controller and the external DNS controller until
 /// SIGTERM.
 pub async fn serve(layout: &Layout) -> Result<()> {
-    let client = control::client(&layout.kubeconfig()).await?;
+    let client = control_plane::client(&layout.kubeconfig()).await?;
     let state = Arc::new(ControllerState {
         client: client.clone(),
         layout: layout.clone(),
@@ -239,13 +239,13 @@ pub async fn serve(layout: &Layout) -> Result<()> {
     .for_each(|_| async {});
     let balancers = async {
         // The watch reconnects by itself, so `serve` returns only after a failed write.
-        while let Err(e) = balancers::serve(client.clone(), layout.cluster()).await {
+        while let Err(e) = load_balancers::serve(client.clone(), layout.cluster()).await {
             log(&format!("{e:#}"));
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     };
     let names = async {
-        while let Err(e) = names::serve(client.clone(), layout).await {
+        while let Err(e) = external_dns::serve(client.clone(), layout).await {
             log(&format!("{e:#}"));
             tokio::time::sleep(Duration::from_secs(2)).await;
         }

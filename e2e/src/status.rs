@@ -4,13 +4,13 @@
 //! server is down.
 
 use crate::addons::{self, PROVISIONER};
-use crate::control::{self, COMPONENTS};
+use crate::control_plane::{self, COMPONENTS};
 use crate::daemon;
 use crate::faults::{Faults, RELAY};
 use crate::layout::Layout;
 use crate::node;
 use crate::topology::{Cluster, Region};
-use crate::{cgroups, cluster};
+use crate::{cgroups, lifecycle};
 use anyhow::Result;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
@@ -23,7 +23,7 @@ use std::time::Duration;
 #[must_use]
 pub fn components(layout: &Layout) -> Vec<String> {
     let mut components = daemon::list_names(&layout.for_cluster(Cluster::ALL_REGIONS));
-    for layout in cluster::cluster_layouts(layout) {
+    for layout in lifecycle::cluster_layouts(layout) {
         if let Some(region) = layout.cluster().region {
             let names = daemon::list_names(&layout).into_iter();
             components.extend(names.map(|name| format!("{region}/{name}")));
@@ -42,7 +42,7 @@ pub async fn render_table(layout: &Layout) -> Result<String> {
         let _ = writeln!(out, "partially started: 'testbed up' has not finished");
     }
     let faults = Faults::read(layout)?;
-    let clusters = cluster::cluster_layouts(layout);
+    let clusters = lifecycle::cluster_layouts(layout);
     let (mut ready, mut pods) = (BTreeMap::new(), Vec::new());
     for layout in &clusters {
         let cluster_id = layout.cluster();
@@ -151,7 +151,7 @@ pub async fn render_table(layout: &Layout) -> Result<String> {
 
 /// Returns the names of a cluster's ready nodes, and its pods that have not terminated.
 async fn query_cluster(layout: &Layout) -> Result<(Vec<String>, Vec<Pod>)> {
-    let client = control::client(&layout.kubeconfig()).await?;
+    let client = control_plane::client(&layout.kubeconfig()).await?;
     let ready = addons::ready_nodes(&client).await?;
     let pods: Api<Pod> = Api::all(client);
     let mut pods = pods.list(&ListParams::default()).await?.items;

@@ -8,7 +8,7 @@ use crate::layout::{Layout, cache_dir};
 use crate::run::{domicile_binary, run, run_with_input};
 use crate::tools::{self, HELM, KUBERNETES};
 use crate::topology::{Cluster, NODES, Node, Region, Shape};
-use crate::{cgroups, cluster, control, images};
+use crate::{cgroups, lifecycle, control_plane, images};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, ResourceExt};
@@ -34,13 +34,13 @@ impl TestBed {
     pub async fn attach() -> Result<Self> {
         let layout = Layout::system();
         ensure!(
-            cluster::is_up(&layout),
+            lifecycle::is_up(&layout),
             "the test bed is not running; start it with 'make demo' or 'testbed up'"
         );
         // With one cluster per region, any cluster serves for operations on the whole test bed.
-        let first = cluster::cluster_layouts(&layout).into_iter().next();
+        let first = lifecycle::cluster_layouts(&layout).into_iter().next();
         let first = first.context("the test bed has no cluster")?;
-        let client = control::client(&first.kubeconfig()).await?;
+        let client = control_plane::client(&first.kubeconfig()).await?;
         Ok(Self { layout, client })
     }
 
@@ -52,7 +52,7 @@ impl TestBed {
             exists,
             "region {region} has no cluster of its own; start the test bed with 'testbed up --shape routed'"
         );
-        let client = control::client(&layout.kubeconfig()).await?;
+        let client = control_plane::client(&layout.kubeconfig()).await?;
         Ok(Self { layout, client })
     }
 
@@ -60,8 +60,8 @@ impl TestBed {
     /// the handle is dropped.
     pub async fn start() -> Result<Self> {
         let layout = Layout::system();
-        if !cluster::is_up(&layout) {
-            cluster::up(&layout, Shape::One).await?;
+        if !lifecycle::is_up(&layout) {
+            lifecycle::up(&layout, Shape::One).await?;
         }
         Self::attach().await
     }
@@ -198,13 +198,13 @@ impl TestBed {
     /// Imports an image archive on every node that lacks that image. Returns the number of such
     /// nodes.
     pub async fn load_image(&self, archive: &Path) -> Result<usize> {
-        cluster::load_image(&self.layout, archive).await
+        lifecycle::load_image(&self.layout, archive).await
     }
 
     /// Imports an image archive on one node.
     pub async fn load_image_on_node(&self, archive: &Path, node: &str) -> Result<usize> {
         let node = find_node(node)?;
-        let layout = cluster::layout_for_node(&self.layout, node)?;
+        let layout = lifecycle::layout_for_node(&self.layout, node)?;
         images::load(&layout, archive, [node]).await
     }
 

@@ -13,7 +13,7 @@ use domicile_buckets::http::HttpClient;
 use domicile_buckets::{XmlElement, S3Error, ListCursor, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::{TargetError, FailureReason};
 
-use crate::place::{self, BucketCredentials};
+use crate::mounted_secret::{self, BucketCredentials};
 
 /// Maximum number of concurrent version listings during a deletion.
 const MAX_CONCURRENT_REQUESTS: usize = 8;
@@ -90,7 +90,7 @@ fn invalid_listing_error() -> TargetError {
 impl BackupBucket {
     /// Creates a handle to a store's backup prefix. Fails if the endpoint or the CA bundle is
     /// invalid.
-    pub fn open(config: &place::BackupDestination, access: &BucketCredentials) -> Result<Self, TargetError> {
+    pub fn open(config: &mounted_secret::BackupDestination, access: &BucketCredentials) -> Result<Self, TargetError> {
         let key = (access.key_id.as_str(), access.secret.as_str());
         let http = HttpClient::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
         Ok(Self {

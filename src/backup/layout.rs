@@ -26,7 +26,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::order::RestoreOrigin;
+use crate::restore_request::RestoreOrigin;
 
 /// A log sequence number: a byte position in the WAL.
 pub type Lsn = u64;

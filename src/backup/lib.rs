@@ -14,14 +14,14 @@
 //! This crate talks to neither Kubernetes nor PostgreSQL. Everything that it writes is encrypted,
 //! except for the few metadata files that describe how to read the rest.
 
-pub mod backups;
+pub mod base_backup;
 pub mod bucket;
-pub mod erased;
-pub mod extent;
+pub mod erasure_journal;
+pub mod wal_summary;
 pub mod layout;
-pub mod log;
-pub mod order;
-pub mod pack;
-pub mod place;
+pub mod wal_index;
+pub mod restore_request;
+pub mod codec;
+pub mod mounted_secret;
 pub mod retention;
-pub mod whereabouts;
+pub mod bucket_location;

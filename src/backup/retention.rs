@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::backups::BaseBackup;
+use crate::base_backup::BaseBackup;
 use crate::bucket::BucketObject;
-use crate::extent::WalSummary;
+use crate::wal_summary::WalSummary;
 use crate::layout::{self, Lsn};
 
 /// An incomplete backup that has received no chunk for this long is considered abandoned.
@@ -151,7 +151,7 @@ pub fn days_before(now: Timestamp, days: i64) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backups::tests::backup_on_day;
+    use crate::base_backup::tests::backup_on_day;
     use crate::layout::{BACKUP_METADATA_FILE, WalObject, base_backup_dir, base_backup_chunk_path, journal_object_path, segment_name};
     use proptest::prelude::*;
 

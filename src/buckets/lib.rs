@@ -12,17 +12,17 @@
 pub mod http;
 pub mod tls;
 
-mod answers;
-mod exchange;
-mod fault;
+mod response;
+mod conditional_write;
+mod error;
 mod objects;
 mod region;
-mod store;
+mod client;
 mod xml;
 
-pub use fault::{S3Error, is_retryable_code, is_not_found_code};
+pub use error::{S3Error, is_retryable_code, is_not_found_code};
 pub use objects::{VersionEntry, ListCursor, ObjectPath, VersionPage, MultipartUpload, ObjectVersion};
 pub use region::parse_bucket_location;
 pub use rusty_s3::Method;
-pub use store::{S3Request, ObjectStoreClient};
+pub use client::{S3Request, ObjectStoreClient};
 pub use xml::XmlElement;

@@ -7,8 +7,8 @@ use std::fmt;
 
 use rusty_s3::Method;
 
-use crate::fault::S3Error;
-use crate::store::{S3Request, ObjectStoreClient};
+use crate::error::S3Error;
+use crate::client::{S3Request, ObjectStoreClient};
 use crate::xml::{XmlElement, escape};
 use domicile_ledger::failure::{TargetError, FailureReason};
 

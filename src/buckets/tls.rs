@@ -3,7 +3,7 @@
 //!
 //! The original error text is never passed on, because it may contain a URL.
 
-use domicile_shared::tls_trouble::TlsHandshakeError;
+use domicile_shared::tls_error::TlsHandshakeError;
 
 use domicile_ledger::failure::{TargetError, FailureReason};
 

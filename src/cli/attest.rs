@@ -17,13 +17,13 @@ use kube::{Api, Client};
 
 use super::output::{OutputFormat, json_text};
 use super::status::format_table;
-use super::{drill_report, errors, record};
+use super::{drill_report, errors, audit_log};
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::residency::attestation::chain::{
     self, ChainError, VerifiedAttestation, AttestationExport, TrustAnchors,
 };
-use domicile_rules::residency::attestation::seal::PublicKey;
+use domicile_rules::residency::attestation::signing::PublicKey;
 use domicile_rules::residency::attestation::{AttestedFinding, ResidencyVerdict, StatementBody, AttestationContent};
 
 /// What `attest` is told.
@@ -145,8 +145,8 @@ pub fn verify_with_format(args: &VerifyArgs, format: OutputFormat) -> anyhow::Re
             .transpose()?,
     };
     let read_context = || format!("failed to read {}", args.file.display());
-    if record::is_audit_log(&args.file).with_context(read_context)? {
-        return record::verify(&args.file, &anchors, format);
+    if audit_log::is_audit_log(&args.file).with_context(read_context)? {
+        return audit_log::verify(&args.file, &anchors, format);
     }
     let text = std::fs::read_to_string(&args.file).with_context(read_context)?;
     if drill_report::is_drill_report(&text) {

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::ask_postgres::{InstanceArgs, query_json};
+use super::postgres_query::{InstanceArgs, query_json};
 use super::backups::format_duration;
 use super::output::OutputFormat;
 use super::status::{format_table, get_store};

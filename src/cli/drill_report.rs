@@ -3,11 +3,11 @@
 //! The command reads only one ConfigMap, so it works while the operator is down and after the drill
 //! is deleted. It never presents a report as valid unless the report has passed verification.
 
-mod check;
-mod course;
+mod verification;
+mod time_series;
 mod legacy_text;
-mod page;
-mod story;
+mod html;
+mod model;
 mod text;
 mod wording;
 
@@ -24,10 +24,10 @@ use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::drill::reports::{self, VerifiedReport, ReportFile};
 use domicile_rules::residency::attestation::chain::TrustAnchors;
-use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
-use story::ReportModel;
+use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
+use model::ReportModel;
 
-pub(super) use check::{is_drill_report, verify, verify_json};
+pub(super) use verification::{is_drill_report, verify, verify_json};
 
 /// Options of `drill-report`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -134,13 +134,13 @@ fn render_or_export(
         Some(number) => find_report_index(&verified, number)? + 1,
     };
     let up_to_selected = verified.get(..end).unwrap_or_default();
-    let window = story::comparison_window(up_to_selected);
+    let window = model::comparison_window(up_to_selected);
     let start = up_to_selected.len() - window.len();
     let slice = |start: usize| envelopes.get(start..end).unwrap_or_default().to_vec();
     match out {
         Some((path, ReportFormat::HtmlFile)) => {
             let file = ReportFile::new(slice(start), keys);
-            write_file(path, &page::render(&file, window, page::CURRENT_GENERATOR)?)?;
+            write_file(path, &html::render(&file, window, html::CURRENT_GENERATOR)?)?;
             Ok(format!("Wrote the HTML report to {}\n", path.display()))
         }
         Some((path, ReportFormat::SignedFile)) => {

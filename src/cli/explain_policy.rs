@@ -13,7 +13,7 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::explain_region::{render_dry_run, dry_run_json};
-use super::geography::TopologySnapshot;
+use super::topology::TopologySnapshot;
 use super::output::{OutputFormat, condition_json};
 use super::status::format_table;
 use domicile_api::{ResidencyPolicy, conditions, labels};
@@ -267,7 +267,7 @@ fn render_nodes(topology: &TopologySnapshot, permissions: &ResidencyPermissions)
 
 #[cfg(test)]
 mod tests {
-    use super::super::geography::ScheduledPod;
+    use super::super::topology::ScheduledPod;
     use super::*;
 
     fn sample_topology() -> TopologySnapshot {

@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::geography::TopologySnapshot;
+use super::topology::TopologySnapshot;
 use super::output::{OutputFormat, condition_json};
 use super::status::format_table;
 use domicile_api::{Region, conditions};

@@ -15,7 +15,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::output::{OutputFormat, condition_json};
-use super::requests::page::TerminalText;
+use super::requests::terminal_text::TerminalText;
 use super::requests::{format_deadline, get_workflow};
 use super::status::format_table;
 use domicile_api::conditions::{self, reasons};

@@ -5,7 +5,7 @@
 //! pods, and requesting an action requires permission to update the store. Errors name the missing
 //! permission.
 
-pub mod ask_postgres;
+pub mod postgres_query;
 pub mod attest;
 pub mod backups;
 pub mod blocked;
@@ -18,22 +18,22 @@ pub mod explain;
 pub mod explain_policy;
 pub mod explain_region;
 pub mod explain_workflow;
-pub mod file;
+pub mod bulk_import;
 pub mod gateway_session;
-pub mod geography;
+pub mod topology;
 pub mod lost_keys;
 pub mod output;
 pub mod promote_and_fence;
 pub mod psql;
 pub mod report;
 pub mod requests;
-pub mod rotate;
+pub mod rotate_ca;
 pub mod shared_secret;
 pub mod slow;
-pub mod statement_text;
+pub mod sql_redaction;
 pub mod status;
 
-mod record;
+mod audit_log;
 mod watch;
 
 use kube::Client;

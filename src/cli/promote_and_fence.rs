@@ -22,8 +22,8 @@ use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_operator::store::annotations::is_fenced;
-use domicile_operator::store::successor::{best_switchover_target, count_missing_slots, switchover_blocker};
-use domicile_operator::store::{elsewhere, primary};
+use domicile_operator::store::switchover_target::{best_switchover_target, count_missing_slots, switchover_blocker};
+use domicile_operator::store::{remote_clusters, primary};
 
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -128,7 +128,7 @@ pub async fn promote(
         return Ok(format!("{target} is already the primary\n"));
     }
     if let Some((current, _)) = &old_primary
-        && elsewhere::remote_status(&store, current).is_some()
+        && remote_clusters::remote_status(&store, current).is_some()
     {
         bail!(
             "primary {current} is in another Kubernetes cluster; request the switchover in that cluster"

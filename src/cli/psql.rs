@@ -15,7 +15,7 @@ use super::ClusterArgs;
 use super::status::get_store;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
-use domicile_operator::store::{elsewhere, primary};
+use domicile_operator::store::{remote_clusters, primary};
 
 /// What `psql` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -56,7 +56,7 @@ pub(super) fn select_instance(store: &PrivacyDataStore, requested: Option<&str>)
     let primary = primary::current(store).map(|l| l.name);
     if let (None, Some(remote)) = (
         requested,
-        primary.and_then(|name| elsewhere::remote_status(store, name)),
+        primary.and_then(|name| remote_clusters::remote_status(store, name)),
     ) {
         bail!(
             "primary {} is in another Kubernetes cluster; use that cluster's context, or select a local standby with --instance",

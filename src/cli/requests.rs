@@ -6,13 +6,13 @@
 //! exports and the audit log are read from the gateway's API as a ServiceAccount. The output never
 //! shows a data subject's identifiers.
 
-mod copy;
+mod download;
 mod evidence;
 mod json;
-mod one;
-pub(super) mod page;
-mod proof;
-mod table;
+mod workflow_details;
+pub(super) mod terminal_text;
+mod request_details;
+mod workflow_list;
 
 use anyhow::Context as _;
 use futures::{StreamExt as _, stream};
@@ -30,9 +30,9 @@ use super::gateway_session::GatewaySession;
 use super::output::OutputFormat;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels, names};
-use domicile_rights::gateway::answers::{Request, Tally};
-pub(super) use one::format_deadline;
-pub use one::render;
+use domicile_rights::gateway::api_types::{Request, Tally};
+pub(super) use workflow_details::format_deadline;
+pub use workflow_details::render;
 
 /// Timeout for fetching the counts from one gateway pod.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -83,16 +83,16 @@ pub async fn show_request(
     let Some(file) = save else {
         let request = fetch_request.await?;
         return Ok(format.render(
-            || proof::render(&request, Timestamp::now()),
+            || request_details::render(&request, Timestamp::now()),
             || json::request(&request),
         ));
     };
     // An account may have the verb `fetch` without `get`, so a failed read does not prevent the download.
     let request = fetch_request.await;
-    let bytes = copy::save_to_file(gateway, &format!("{path}/archive"), file).await?;
+    let bytes = download::save_to_file(gateway, &format!("{path}/archive"), file).await?;
     let text = || {
         let warnings = match &request {
-            Ok(request) => proof::secret_warnings(request),
+            Ok(request) => request_details::secret_warnings(request),
             Err(error) => format!("warning: failed to check the export for secrets: {error:#}\n"),
         };
         format!(
@@ -111,7 +111,7 @@ pub async fn save_audit_log(
     file: &Path,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let bytes = copy::save_to_file(gateway, "/v1/record", file).await?;
+    let bytes = download::save_to_file(gateway, "/v1/record", file).await?;
     let path = file.display();
     Ok(format.render(
         || format!("Saved the audit log to {path} ({bytes} bytes). To verify it, run `kubectl domicile verify {path}`\n"),
@@ -158,7 +158,7 @@ pub async fn list(
         .collect()
         .await;
     Ok(format.render(
-        || table::render(&snapshots, namespace),
+        || workflow_list::render(&snapshots, namespace),
         || json::list(&snapshots),
     ))
 }

@@ -12,10 +12,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::ask_postgres::{InstanceArgs, query_json};
+use super::postgres_query::{InstanceArgs, query_json};
 use super::backups::format_duration;
 use super::output::OutputFormat;
-use super::statement_text;
+use super::sql_redaction;
 use super::status::{format_table, get_store};
 
 /// The database in which the instance manager exposes the statistics functions.
@@ -135,7 +135,7 @@ pub fn render(store: &str, stats: &StatementStats) -> String {
             statement.rows.to_string(),
             statement.role.clone(),
             statement.database.clone().unwrap_or_else(|| "-".to_owned()),
-            statement_text::redact_statement(text, MAX_STATEMENT_CHARS),
+            sql_redaction::redact_statement(text, MAX_STATEMENT_CHARS),
         ]);
     }
     out.push_str(&format_table(&rows));
@@ -154,7 +154,7 @@ pub fn to_json(store: &str, stats: &StatementStats) -> Value {
             "rows": statement.rows,
             "role": statement.role,
             "database": statement.database,
-            "statement": statement_text::redact_statement(statement.text.as_deref().unwrap_or_default(), MAX_STATEMENT_CHARS),
+            "statement": sql_redaction::redact_statement(statement.text.as_deref().unwrap_or_default(), MAX_STATEMENT_CHARS),
         })
     });
     let statements: Vec<Value> = statements.collect();

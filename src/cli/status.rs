@@ -17,7 +17,7 @@ use domicile_api::instance_status::{Replica, Status};
 use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, names};
-use domicile_operator::store::elsewhere;
+use domicile_operator::store::remote_clusters;
 use domicile_rules::residency::ResidencyPermissions;
 
 /// Timeout for a status request to a pod.
@@ -78,7 +78,7 @@ async fn load_snapshot(client: Client, namespace: &str, name: &str) -> anyhow::R
         _ => None,
     };
     let primary = match store.status.as_ref().and_then(|s| s.primary.clone()) {
-        Some(primary) if elsewhere::remote_status(&store, &primary).is_some() => Err(format!(
+        Some(primary) if remote_clusters::remote_status(&store, &primary).is_some() => Err(format!(
             "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
         )),
         Some(primary) => fetch_pod_status(&client, namespace, &primary).await,
@@ -177,7 +177,7 @@ pub fn render(snapshot: &StoreSnapshot) -> String {
     out.push('\n');
     let mut instances = store.with_remote_instances().status.unwrap_or_default().instances;
     for instance in &mut instances {
-        if elsewhere::remote_status(store, &instance.name).is_some() {
+        if remote_clusters::remote_status(store, &instance.name).is_some() {
             instance.node = Some("(another cluster)".to_owned());
         }
     }
@@ -227,7 +227,7 @@ pub fn to_json(snapshot: &StoreSnapshot) -> Value {
 
 fn instance_json(snapshot: &StoreSnapshot, instance: &InstanceStatus) -> Value {
     let stale = is_stale(&snapshot.store, instance);
-    let remote = elsewhere::remote_status(&snapshot.store, &instance.name).is_some();
+    let remote = remote_clusters::remote_status(&snapshot.store, &instance.name).is_some();
     let mut replicas = snapshot
         .primary
         .iter()
@@ -303,7 +303,7 @@ fn is_stale(store: &PrivacyDataStore, instance: &InstanceStatus) -> bool {
     match instance.ready {
         Some(true) => instance.term.is_some() && instance.term < store_term,
         Some(false) => false,
-        None => elsewhere::remote_status(store, &instance.name).is_some(),
+        None => remote_clusters::remote_status(store, &instance.name).is_some(),
     }
 }
 

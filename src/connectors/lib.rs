@@ -21,7 +21,7 @@ mod nats;
 mod opensearch;
 mod redis;
 mod s3;
-mod several;
+mod shared_documents;
 mod templates;
 mod webhook;
 mod withholding;

@@ -6,20 +6,20 @@
 //! keys is rejected. A literal brace is doubled: `{{cart:{customerId}}}`. Errors and `Debug` output
 //! never contain an expanded key.
 
-mod others;
+mod overmatch;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
 use uuid::Uuid;
 
-use domicile_erasure::needs::check_combination_limit;
-use domicile_erasure::needs::required_value;
+use domicile_erasure::identifiers::check_combination_limit;
+use domicile_erasure::identifiers::required_value;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
-use domicile_ledger::spelling;
+use domicile_ledger::identifier_variants;
 
-pub use self::others::prefix_overlap_warning;
+pub use self::overmatch::prefix_overlap_warning;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Segment {
@@ -230,8 +230,8 @@ pub fn identifier_combinations<'n>(
 /// Returns the spellings that an identifier can have in a key: its text forms and, for a UUID, the
 /// forms with and without hyphens.
 pub fn spellings(value: &str) -> Vec<String> {
-    let mut variants = spelling::text_variants(value);
-    if let Ok(uuid) = Uuid::try_parse(spelling::trim(value)) {
+    let mut variants = identifier_variants::text_variants(value);
+    if let Ok(uuid) = Uuid::try_parse(identifier_variants::trim(value)) {
         variants.extend([uuid.hyphenated().to_string(), uuid.simple().to_string()]);
     }
     variants

@@ -4,7 +4,7 @@
 //! ends there. This module neither reads the clock nor defines deadline rules.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{RequestDeadlines, PrivacyRequestKind, RegimeRules, clocks, receipt_date, rules};
+use domicile_rules::deadlines::{RequestDeadlines, PrivacyRequestKind, RegimeRules, compute_deadlines, receipt_date, rules};
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ToSpan as _, Unit};

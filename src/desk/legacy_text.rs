@@ -3,10 +3,10 @@
 //! Scripts match on these headings and values, so they must not change. The query parameter `labels=standard` selects the terms that
 //! the pages use instead.
 
-use domicile_ledger::figures::Disposition;
+use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::model::{Channel, PrivacyRequestKind};
 
-use crate::{deeds, figures, register, words};
+use crate::{audit_events, compliance_metrics, register, ui_text};
 
 const REGISTER_COLUMNS: [&str; register::COLUMNS.len()] = [
     "reference",
@@ -60,7 +60,7 @@ impl Labels {
     #[must_use]
     pub fn channel(self, channel: Channel) -> &'static str {
         match (self, channel) {
-            (Self::Standard, _) => words::channel_label(channel),
+            (Self::Standard, _) => ui_text::channel_label(channel),
             (_, Channel::Api) => "by a form or an app",
             (_, Channel::Operator) => "by letter, telephone or at the counter",
             (_, Channel::Agent) => "by an agent",
@@ -72,7 +72,7 @@ impl Labels {
     #[must_use]
     pub fn outcome(self, outcome: Disposition) -> &'static str {
         match (self, outcome) {
-            (Self::Standard, _) => words::disposition_label(outcome),
+            (Self::Standard, _) => ui_text::disposition_label(outcome),
             (_, Disposition::Complied) => "complied with in whole",
             (_, Disposition::PartlyComplied) => "complied with in part",
             (_, Disposition::NoMatch) => "nothing found",
@@ -88,7 +88,7 @@ impl Labels {
     #[must_use]
     pub fn reason(self, code: &str) -> &str {
         match (self, code) {
-            (Self::Standard, _) => deeds::denial_reason_label(code),
+            (Self::Standard, _) => audit_events::denial_reason_label(code),
             (_, "not-verifiable") => "nobody can make sure that it is them",
             (_, "not-the-person") => "it isn't them",
             (_, "exempt") => "the law permits it",
@@ -101,7 +101,7 @@ impl Labels {
     pub fn denied(self, code: Option<&str>, grounds: &[String]) -> String {
         let reason = self.reason(code.unwrap_or_default());
         match (self, grounds) {
-            (Self::Standard, _) => figures::denial_label(code, grounds),
+            (Self::Standard, _) => compliance_metrics::denial_label(code, grounds),
             (_, []) => format!("refused: {reason}"),
             _ => format!("refused: {reason} by {}", grounds.join(", ")),
         }
@@ -151,7 +151,7 @@ mod tests {
             ];
             let reasons = ["not-verifiable", "not-the-person", "exempt", "other"];
             [
-                figures::REQUEST_KINDS.map(|kind| labels.kind(kind)).join("|"),
+                compliance_metrics::REQUEST_KINDS.map(|kind| labels.kind(kind)).join("|"),
                 channels.map(|channel| labels.channel(channel)).join("|"),
                 outcomes.map(|outcome| labels.outcome(outcome)).join("|"),
                 reasons.map(|code| labels.reason(code)).join("|"),

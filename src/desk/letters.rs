@@ -5,20 +5,20 @@
 //! letters apply. `custom_templates` loads a team's own texts. A letter never contains a name, and
 //! never claims more than the evidence shows.
 
-mod own;
+mod custom_templates;
 mod remedies;
 
 use std::collections::BTreeSet;
 
 use domicile_ledger::RequestView;
-use domicile_ledger::acts::{AuditEvent, Letter};
-use domicile_ledger::extension::extended_deadline;
+use domicile_ledger::actions::{AuditEvent, Letter};
+use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome, RequestState};
 use jiff::Timestamp;
 use jiff::civil::Date;
 
 use crate::dates::DeadlineContext;
-pub use own::{DEFAULT_LANGUAGE, PlaceholderValue, Placeholders, CustomTemplates};
+pub use custom_templates::{DEFAULT_LANGUAGE, PlaceholderValue, Placeholders, CustomTemplates};
 
 /// Marks where the user must write a reason that the ledger does not record.
 pub const REASON_PLACEHOLDER: &str = "[state the reason]";
@@ -340,7 +340,7 @@ mod tests {
         let drafts = available_drafts(&request_view(overrides), now).into_iter();
         let text = |draft: LetterDraft| {
             // Each draft supplies every placeholder that a custom template may use.
-            let placeholders = own::example_placeholders(draft.letter);
+            let placeholders = custom_templates::example_placeholders(draft.letter);
             assert!(draft.placeholders.keys().eq(placeholders.keys()), "{draft:?}");
             (draft.letter, draft.text)
         };

@@ -18,21 +18,21 @@
 //! connects to a target. It shows a page only to users whom the API server authorizes, and reveals
 //! a data subject only after the access is in the audit log.
 
-pub mod front;
+pub mod http_security;
 pub mod metrics;
 pub mod pages;
 pub mod server;
 pub mod settings;
 pub mod sign_in;
 pub mod state;
-pub mod visitor;
+pub mod user;
 
 mod dates;
-mod deeds;
+mod audit_events;
 mod evidence;
-mod figures;
+mod compliance_metrics;
 mod legacy_text;
 mod letters;
-mod offers;
+mod available_actions;
 mod register;
-mod words;
+mod ui_text;

@@ -3,12 +3,12 @@
 //! The columns are those that 11 CCR 7101 requires and the ICO recommends. They contain no personal
 //! data of data subjects.
 
-use domicile_ledger::figures::{Disposition, RegisterEntry};
+use domicile_ledger::compliance_metrics::{Disposition, RegisterEntry};
 use jiff::Timestamp;
 
 use crate::dates::DeadlineContext;
 use crate::legacy_text::Labels;
-use crate::words;
+use crate::ui_text;
 
 /// The column headings.
 pub const COLUMNS: [&str; 17] = [
@@ -43,7 +43,7 @@ pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
 
 #[must_use]
 pub fn register_row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS.len()] {
-    let laws = request.regimes.iter().map(|id| words::law_title(id));
+    let laws = request.regimes.iter().map(|id| ui_text::law_title(id));
     let laws: Vec<String> = laws.collect();
     let extension = request.extension_reason.as_ref();
     let context = deadline_context(request);

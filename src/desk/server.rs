@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use domicile_rights::gateway::ListenAddresses;
-use domicile_rights::gateway::auth::questions::ReviewScope;
-use domicile_rights::gateway::serve::{ConnectionLimits, ServerPhase, HttpServer};
+use domicile_rights::gateway::auth::review_client::ReviewScope;
+use domicile_rights::gateway::server::{ConnectionLimits, ServerPhase, HttpServer};
 use domicile_rights::gateway::tls;
-use domicile_shared::log_line::set_process_field;
+use domicile_shared::log_format::set_process_field;
 use kube::{Client, Config};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::front::{AllowedHosts, with_security_layer};
+use crate::http_security::{AllowedHosts, with_security_layer};
 use crate::metrics::{self, DeskMetrics, ProbeState};
 use crate::pages;
 use crate::settings::Args;

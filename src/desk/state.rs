@@ -12,7 +12,7 @@ use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::desk::{TaskList, TaskKind};
-use domicile_ledger::instances::{ReadResult, LedgerReader};
+use domicile_ledger::standby_reads::{ReadResult, LedgerReader};
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{Ledger, WorkNotifier};
@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::visitor::Authenticator;
-use crate::words::IdentifierLabels;
+use crate::user::Authenticator;
+use crate::ui_text::IdentifierLabels;
 
 /// A page holds a connection for only a few milliseconds.
 const CONNECTIONS_PER_INSTANCE: usize = 4;

@@ -16,10 +16,10 @@ use tracing::{info, warn};
 use domicile_api::drill_progress::{ClientPhase, Progress, HEARTBEAT_TIMEOUT_SECONDS, Second};
 use domicile_api::names;
 
-use crate::filing::RequestSubmitter;
+use crate::submitter::RequestSubmitter;
 use crate::load::{LoadGenerator, LoadState};
-use crate::search::PrimaryFinder;
-use crate::table;
+use crate::primary_finder::PrimaryFinder;
+use crate::commit_table;
 
 /// How long to keep trying to reach a primary, before the load and after it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -174,7 +174,7 @@ impl DrillClient {
             if let Some(submitter) = &self.submitter {
                 submitter.verify(&session).await?;
             }
-            Ok((table::read_all(&session).await?, session.host.clone()))
+            Ok((commit_table::read_all(&session).await?, session.host.clone()))
         })
         .await?;
         let count = |n| i64::try_from(n).unwrap_or(i64::MAX);
@@ -201,7 +201,7 @@ impl DrillClient {
         }
         let is_empty = with_retries(async || {
             let session = self.finder.try_connect().await?;
-            table::create_if_missing(&session).await
+            commit_table::create_if_missing(&session).await
         });
         if !is_empty.await? {
             bail!(

@@ -12,18 +12,18 @@
 //!
 //! The client uses only the run's own database, and never writes a row twice.
 
-pub mod account;
-pub mod arrivals;
+pub mod commit_stats;
+pub mod arrival_queue;
 pub mod client;
-pub mod filing;
+pub mod submitter;
 pub mod identity;
 pub mod load;
-pub mod numbers;
-pub mod orders;
-pub mod ports;
-pub mod rise;
-pub mod search;
-pub mod table;
+pub mod bitset;
+pub mod controller;
+pub mod routes;
+pub mod ramp_up;
+pub mod primary_finder;
+pub mod commit_table;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -38,14 +38,14 @@ use tracing::info;
 use domicile_api::drill_progress::CONTROL_PORT;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, drills};
 use domicile_shared::http::{serve_pinned_peer, serve_routes};
-use domicile_shared::log_line::set_process_field;
+use domicile_shared::log_format::set_process_field;
 use domicile_shared::postgres::ClientIdentity;
 use domicile_shared::tls::Certificate;
 
 use client::DrillClient;
-use filing::{RequestSubmitter, GatewayEndpoint};
+use submitter::{RequestSubmitter, GatewayEndpoint};
 use identity::RunCertificate;
-use search::PrimaryFinder;
+use primary_finder::PrimaryFinder;
 
 /// The client exits after this time, regardless of its phase.
 const MAX_LIFETIME: Duration = Duration::from_secs(3600);
@@ -137,10 +137,10 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         let listener = TcpListener::bind(address).await;
         listener.with_context(|| format!("failed to listen on {address}"))
     };
-    let status_server = serve_routes(listen(args.http).await?, ports::status_router(&client));
+    let status_server = serve_routes(listen(args.http).await?, routes::status_router(&client));
     let command_server = serve_pinned_peer(
         listen(args.https).await?,
-        ports::command_router(&client),
+        routes::command_router(&client),
         certificate.server_tls_config()?,
         certificate.leaf()?,
     );

@@ -15,11 +15,11 @@ use tracing::info;
 
 use domicile_shared::postgres::{Session, redact_error};
 
-use crate::account::CommitStats;
-use crate::arrivals::{Arrival, ArrivalQueue};
-use crate::rise::{RampDecision, RampUp};
-use crate::search::{MAX_SESSIONS, PrimaryFinder};
-use crate::table::COMMIT_TABLE;
+use crate::commit_stats::CommitStats;
+use crate::arrival_queue::{Arrival, ArrivalQueue};
+use crate::ramp_up::{RampDecision, RampUp};
+use crate::primary_finder::{MAX_SESSIONS, PrimaryFinder};
+use crate::commit_table::COMMIT_TABLE;
 
 /// How long a commit waits for a session, and then again for its response.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::along::{CascadeCheck, ForeignKeyEdge};
+use crate::cascading_deletes::{CascadeCheck, ForeignKeyEdge};
 use crate::cascade_export;
-use crate::kinds::normalize_name;
+use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{
     ForeignKey, TableRule, OnDelete, RuleGraph, columns_to_clear, matches_column,
 };

@@ -1,6 +1,6 @@
 //! Infers which table a key column or an identifier refers to, from its name.
 
-use crate::kinds::normalize_name;
+use crate::polymorphic_columns::normalize_name;
 use domicile_api::table_name;
 
 /// Name suffixes of surrogate keys.

@@ -14,21 +14,21 @@
 //! The PostgreSQL connector is in this crate because restores use it to replay erasures. All other
 //! connectors are in the `connectors` crate, which also explains how to write one.
 
-pub mod along;
+pub mod cascading_deletes;
 pub mod cascade_export;
 pub mod connector;
 pub mod coverage;
 pub mod credentials;
 pub mod enums;
 pub mod export;
-pub mod halving;
+pub mod bisection;
 pub mod joins;
-pub mod kinds;
-pub mod needs;
-pub mod plain;
+pub mod polymorphic_columns;
+pub mod identifiers;
+pub mod export_values;
 pub mod rule_graph;
 pub mod tenants;
-pub mod written;
+pub mod identifier_formats;
 
 mod key_names;
 mod legacy_text;
@@ -36,5 +36,5 @@ mod postgresql;
 
 pub use connector::{SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject};
 pub use export::ExportWriter;
-pub use needs::check_combination_limit;
+pub use identifiers::check_combination_limit;
 pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Effect, Message, FailoverMilestone};
 use super::node::{LocalState, Node};
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::{Election, ElectionPhase, Role};
 use super::types::{Configuration, VoterId, Millis, Term};
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::history::{Era, EraHistory, WalRelation, held_eras, newest_eras, compare_wal};
 use super::message::{WalState, Message, FailoverMilestone};
 use super::node::{DetachReason, Node};
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::{ReceivedVote, Election, ElectionPhase, Role};
 use super::types::{Configuration, Durability, VoterId, Millis, Term};
 

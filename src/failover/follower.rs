@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use super::history::{EraHistory, WalRelation, held_eras, compare_wal};
 use super::message::{Effect, Message};
 use super::node::{DetachReason, LocalState, Node, LastHeartbeat};
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::Role;
 use super::types::{Configuration, VoterId, Lsn, Millis, Term};
 

@@ -37,30 +37,30 @@
 //! - An instance that is `rebuilding` counts toward a majority, but its WAL position is ignored.
 
 mod candidate;
-mod change;
-mod durable;
+mod reconfiguration;
+mod persistent_state;
 mod election;
 mod follower;
 mod history;
-mod levelling;
+mod catch_up;
 mod message;
-mod next_change;
+mod reconfiguration_plan;
 mod node;
-mod patience;
-mod planted;
+mod election_backoff;
+mod mutations;
 mod primary;
 mod promotion;
 mod renewal;
 mod role;
-mod standing_back;
+mod candidacy_holdoff;
 mod step;
-mod stepping_down;
+mod step_down;
 mod timing;
 mod types;
 mod voter;
 mod witness;
 
-pub use durable::PersistentState;
+pub use persistent_state::PersistentState;
 pub use history::{Era, EraHistory, MAX_ERAS, WalRelation, held_eras, newest_eras, compare_wal, last_common_era};
 pub use message::{WalState, Effect, Event, Message, FailoverMilestone, StandbyProgress, DesiredConfiguration};
 pub use node::{LocalState, Node, DesiredMode};

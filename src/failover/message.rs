@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::durable::PersistentState;
+use super::persistent_state::PersistentState;
 use super::history::EraHistory;
 use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
 

@@ -5,12 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::durable::PersistentState;
+use super::persistent_state::PersistentState;
 use super::history::{Era, EraHistory, MAX_ERAS, newest_eras};
 use super::message::{Effect, Message, FailoverMilestone, DesiredConfiguration};
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::{ElectionPhase, Role};
-use super::standing_back::CandidacyHoldoff;
+use super::candidacy_holdoff::CandidacyHoldoff;
 use super::timing::Timing;
 use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
 

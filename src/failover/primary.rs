@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Effect, Message};
 use super::node::Node;
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::{ElectionPhase, PrimaryState, Role};
 use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::history::EraHistory;
 use super::message::{Effect, Message, FailoverMilestone};
 use super::node::{LocalState, Node};
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::{ElectionPhase, PrimaryState, Role};
 use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
 

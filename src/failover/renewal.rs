@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::message::Message;
 use super::node::Node;
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::{TermRenewal, Role};
 use super::types::{Configuration, VoterId, Millis, Term};
 

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::history::{EraHistory, held_eras};
 use super::message::{WalState, Message, FailoverMilestone};
 use super::node::{DetachReason, LocalState, Node};
-use super::planted::Mutation;
+use super::mutations::Mutation;
 use super::role::Role;
 use super::types::{Configuration, VoterId, Lsn, Millis, Term};
 

@@ -16,7 +16,7 @@
 //! several seconds. It happens once per run, after the drill has finished measuring. Creating a
 //! database needs no checkpoint, because the few files of `template0` are copied through the WAL.
 
-pub mod twin;
+pub mod shadow_workflow;
 
 use std::time::{Duration, Instant};
 
@@ -195,7 +195,7 @@ async fn apply_changes(changes: PendingChanges, socket: PostgresSocket) -> anyho
             .and(created.with_context(|| format!("failed to create failover drill database {run}")));
     }
     for shadow in &changes.shadows {
-        let created = twin::ensure(&connection.client, &socket, shadow).await;
+        let created = shadow_workflow::ensure(&connection.client, &socket, shadow).await;
         result = result.and(created.with_context(|| {
             let run = &shadow.workflow;
             format!("failed to prepare failover drill database {run} for privacy requests")
@@ -284,7 +284,7 @@ async fn drop_database(client: &Client, run: &str) -> anyhow::Result<()> {
         info!(run, "dropping the database of a finished failover drill");
         execute(client, &format!("DROP DATABASE {name} WITH (FORCE)")).await?;
     }
-    twin::drop_roles(client, run).await?;
+    shadow_workflow::drop_roles(client, run).await?;
     execute(client, &format!("DROP ROLE {name}")).await
 }
 

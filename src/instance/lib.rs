@@ -25,7 +25,7 @@
 pub mod agent;
 pub mod apiserver;
 pub mod archiving;
-pub mod clusters;
+pub mod multi_cluster;
 pub mod config;
 pub mod declared;
 pub mod drills;

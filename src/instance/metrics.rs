@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use self::usage::UsageMetrics;
-use crate::archiving::orders::ArchiverStatus;
+use crate::archiving::control::ArchiverStatus;
 use crate::postgres::usage::ResourceUsage;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceRole;

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::Ledger;
 use super::error::LedgerError;
 use super::pool::Query;
-use crate::sealing::Keyring;
+use crate::encryption::Keyring;
 
 /// Contacts per transaction.
 const BATCH_SIZE: i32 = 500;

@@ -14,10 +14,10 @@ use tokio_postgres::types::Type;
 use uuid::Uuid;
 
 use super::Ledger;
-use super::acts::{AuditEvent, RequestVersion};
+use super::actions::{AuditEvent, RequestVersion};
 use super::error::LedgerError;
-use super::filing::{decode_error, decode_json, variant_name};
-use super::instances::{ReadResult, LedgerReader, select_with_lsn};
+use super::requests::{decode_error, decode_json, variant_name};
+use super::standby_reads::{ReadResult, LedgerReader, select_with_lsn};
 use super::pool::Query;
 use super::types::{Cursor, RequestView};
 use crate::model::{Channel, PrivacyRequestKind, RequestState};

@@ -13,10 +13,10 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::filing::{decode_error, decode_json};
+use super::requests::{decode_error, decode_json};
 use super::pool::Query;
 use super::types::{ExportArchive, ClaimedStep, StoreChunkResult, Lease, StepId};
-use super::work::{update_batch_size, parse_claimed_step};
+use super::worker::{update_batch_size, parse_claimed_step};
 use crate::model::Evidence;
 
 /// The maximum number of chunks that one query returns.

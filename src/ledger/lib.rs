@@ -40,53 +40,53 @@
 //! - [`roles`], [`mod@migrate`]: roles, database and schema, set up by the primary's instance
 //!   manager
 
-pub mod acts;
+pub mod actions;
 pub mod demand;
 pub mod desk;
-pub mod erased;
+pub mod erasure_journal;
 pub mod error;
 pub mod evidence_labels;
 pub mod export_omissions;
-pub mod extension;
+pub mod deadline_extension;
 pub mod failure;
-pub mod figures;
-pub mod instances;
-pub mod looks;
+pub mod compliance_metrics;
+pub mod standby_reads;
+pub mod data_access;
 pub mod migrate;
 pub mod model;
-pub mod record;
+pub mod audit_log;
 pub mod roles;
-pub mod sealing;
-pub mod spelling;
+pub mod encryption;
+pub mod identifier_variants;
 pub mod types;
-pub mod wake;
+pub mod notify;
 pub mod workflow_file;
 
 mod connect;
 mod contacts;
 mod exports;
-mod filing;
+mod requests;
 mod functions;
-mod patience;
+mod retry;
 mod pool;
-mod taking_in;
-mod work;
+mod submission;
+mod worker;
 
-pub(crate) use filing::variant_name;
+pub(crate) use requests::variant_name;
 
 use std::path::Path;
 use std::sync::Arc;
 
-pub use acts::RequestAction;
+pub use actions::RequestAction;
 pub use error::LedgerError;
 pub use exports::CHUNKS_PER_READ;
-pub use filing::MAX_PAGE_SIZE;
+pub use requests::MAX_PAGE_SIZE;
 pub use migrate::{MigrationOutcome, migrate};
-pub use patience::retry_while_unavailable;
-pub use taking_in::MAX_SUBMISSIONS_PER_BATCH;
+pub use retry::retry_while_unavailable;
+pub use submission::MAX_SUBMISSIONS_PER_BATCH;
 pub use types::*;
-pub use wake::{WorkListener, WorkNotifier};
-pub use work::UPDATE_BATCH_SIZE;
+pub use notify::{WorkListener, WorkNotifier};
+pub use worker::UPDATE_BATCH_SIZE;
 
 use domicile_shared::postgres::StoreDatabase;
 

@@ -13,7 +13,7 @@
 pub mod backup;
 pub mod common;
 pub mod drills;
-pub mod geography;
+pub mod topology;
 mod health;
 pub mod metrics;
 pub mod store;
@@ -38,11 +38,11 @@ use domicile_api::secrets::SecretRef;
 use drills::metrics::DrillMetrics;
 use store::attest::Attestor;
 use store::metrics::StoreMetrics;
-use store::stores::StoreControllerState;
+use store::controller_state::StoreControllerState;
 use workflow::backlog::BacklogCache;
 use workflow::metrics::WorkerMetrics;
-use workflow::scaling::known_workflows::ScalingCache;
-use workflow::workflows::WorkflowControllerState;
+use workflow::scaling::state::ScalingCache;
+use workflow::controller_state::WorkflowControllerState;
 
 /// Command-line options of the operator.
 #[derive(Clone, Debug, clap::Args)]
@@ -128,8 +128,8 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         .context("failed to determine the leader election identity: set --identity or the HOSTNAME environment variable")?;
     let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
     let work = async {
-        let caches = geography::start_watches(&client, &args.cluster, &placement_changed, &references_changed).await?;
-        let references = Arc::new(geography::ReferenceCaches {
+        let caches = topology::start_watches(&client, &args.cluster, &placement_changed, &references_changed).await?;
+        let references = Arc::new(topology::ReferenceCaches {
             stores: caches.stores,
             workflows: caches.workflows,
             namespaces: caches.namespaces,
@@ -196,7 +196,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
             metrics.set_leader();
             store_cache.get_or_init(|| references.stores.clone());
             tokio::join!(
-                geography::run(ctx.clone(), references.clone(), references_changed.clone()),
+                topology::run(ctx.clone(), references.clone(), references_changed.clone()),
                 store::run(stores.clone(), references.clone(), placement_changed.clone()),
                 workflow::run(workflows.clone(), references.clone(), placement_changed.clone()),
                 backup::location::run(locations.clone(), placement_changed.clone()),

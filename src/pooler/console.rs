@@ -14,8 +14,8 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use tracing::{info, warn};
 
 use crate::configuration::SERVER_LIFETIME;
-use crate::instances::PoolerIdentity;
-use crate::way::Route;
+use crate::status_poller::PoolerIdentity;
+use crate::routing::Route;
 
 /// Name of the console's database and user. PgBouncer admits this user without a password from a
 /// process with the same Unix user.

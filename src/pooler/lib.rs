@@ -14,14 +14,14 @@
 
 pub mod configuration;
 pub mod console;
-pub mod door;
-pub mod farewell;
-pub mod instances;
+pub mod proxy;
+pub mod termination_filter;
+pub mod status_poller;
 pub mod login;
 pub mod peers;
-pub mod ports;
+pub mod health;
 pub mod process;
-pub mod way;
+pub mod routing;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -40,7 +40,7 @@ use console::AdminConsole;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, env, paths};
 use domicile_shared::http::serve_routes;
 use domicile_shared::tls::Certificate;
-use instances::{PoolerIdentity, InstanceList};
+use status_poller::{PoolerIdentity, InstanceList};
 use process::PgBouncerBinary;
 
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -126,7 +126,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         socket_dir: args.run_dir.clone(),
         port: args.listen.port(),
     };
-    let (route_tx, route) = watch::channel(way::Route::default());
+    let (route_tx, route) = watch::channel(routing::Route::default());
     let list = InstanceList {
         file: args.app.join("hosts"),
         http_port: args.instances_http,
@@ -141,13 +141,13 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let (set_discovered, discovered) = watch::channel(false);
     let services = async {
         tokio::join!(
-            door::serve(proxy_listener, authenticator, route.clone()),
+            proxy::serve(proxy_listener, authenticator, route.clone()),
             console
                 .clone()
                 .drain_for_switchovers(identity.clone(), route.clone()),
             serve_routes(
                 http,
-                ports::router(console.clone(), route.clone(), discovered, stop.clone())
+                health::router(console.clone(), route.clone(), discovered, stop.clone())
             ),
             reload_on_secret_changes(&args, &console),
             peers::sync_peers(&args.peers, &settings, &console, set_discovered),
@@ -160,7 +160,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     };
     let (mut services, mut poller) = (
         pin!(services),
-        pin!(instances::track_primary(list, identity.clone(), route_tx)),
+        pin!(status_poller::track_primary(list, identity.clone(), route_tx)),
     );
     tokio::select! {
         status = child.wait() => bail!("PgBouncer exited unexpectedly: {}", status?),

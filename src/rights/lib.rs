@@ -10,5 +10,5 @@
 
 pub mod gateway;
 pub mod log_fields;
-pub mod pieces;
+pub mod export_format;
 pub mod worker;

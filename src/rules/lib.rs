@@ -15,7 +15,7 @@
 pub mod deadlines;
 pub mod drill;
 pub mod placement;
-pub mod record;
+pub mod audit_log;
 pub mod residency;
 pub mod scaling;
 pub mod schedule;

@@ -14,14 +14,14 @@
 //!
 //! This crate contains no logic specific to stores or privacy requests.
 
-pub mod authorities;
+pub mod ca_ids;
 pub mod clock;
 pub mod files;
 pub mod html;
 pub mod http;
-pub mod log_line;
+pub mod log_format;
 pub mod postgres;
-pub mod sealing;
+pub mod encryption;
 pub mod telemetry;
 pub mod tls;
-pub mod tls_trouble;
+pub mod tls_error;

@@ -24,7 +24,7 @@ use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::tls_trouble::TlsHandshakeError;
+use crate::tls_error::TlsHandshakeError;
 
 /// The location of a database in a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use crate::log_line::JsonLogFormat;
+use crate::log_format::JsonLogFormat;
 
 /// Installs the global logger. Later calls have no effect.
 pub fn init() {

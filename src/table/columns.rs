@@ -2,10 +2,10 @@
 
 use crate::SpreadsheetError;
 use crate::grid::{Grid, Row, parse_column_letters, column_letters};
-use crate::selection::find_stop_phrase;
+use crate::exclusions::find_stop_phrase;
 use crate::settings::{Ambiguity, WorkflowContext, ImportSettings};
 use crate::suggestions::{column_choices, identifier_columns, list_candidates};
-use crate::words::{ColumnTopic, is_email_identifier, normalize, is_same_identifier, column_topic};
+use crate::column_names::{ColumnTopic, is_email_identifier, normalize, is_same_identifier, column_topic};
 
 /// Longer text is not considered a column name.
 const MAX_NAME_BYTES: usize = 80;

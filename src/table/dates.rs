@@ -10,7 +10,7 @@ use jiff::{Timestamp, ToSpan as _};
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::settings::DateOrder;
-use crate::words::normalize;
+use crate::column_names::normalize;
 
 /// The time at which a request was received, at the precision that the source provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

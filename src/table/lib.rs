@@ -20,24 +20,24 @@ pub mod columns;
 pub mod dates;
 pub mod grid;
 pub mod header;
-pub mod kinds;
-pub mod laws;
-pub mod open;
+pub mod request_types;
+pub mod regimes;
+pub mod file_format;
 pub mod requests;
 pub mod results;
 pub mod rows;
 pub mod samples;
-pub mod selection;
+pub mod exclusions;
 pub mod settings;
-pub mod sheet;
+pub mod csv_export;
 pub mod summary;
-pub mod values;
-pub mod words;
+pub mod identifiers;
+pub mod column_names;
 
 mod formatting;
-mod plain_text;
+mod delimited;
 mod suggestions;
-mod unsettled;
+mod ambiguities;
 mod workbook;
 
 use grid::Grid;
@@ -82,7 +82,7 @@ pub struct ParsedSpreadsheet {
 /// column that a setting names.
 pub fn parse_spreadsheet(bytes: &[u8], settings: &ImportSettings, workflow: &WorkflowContext) -> Result<ParsedSpreadsheet, SpreadsheetError> {
     let is_column_name = |text: &str| columns::is_known_column_name(text, settings, workflow);
-    let opened = open::load_sheet(bytes, settings, &is_column_name)?;
+    let opened = file_format::load_sheet(bytes, settings, &is_column_name)?;
     let (grid, mut ambiguities) = (opened.grid, opened.ambiguities);
     let header = header::find_header_row(&grid, settings, &is_column_name)?;
     if grid

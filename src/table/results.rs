@@ -11,7 +11,7 @@ use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use crate::ParsedSpreadsheet;
 use crate::grid::{Cell, CellKind, Grid, Row};
 use crate::rows::RowDisposition;
-use crate::values::strip_apostrophe;
+use crate::identifiers::strip_apostrophe;
 
 /// The outcome of importing a row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

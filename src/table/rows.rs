@@ -11,13 +11,13 @@ use jiff::tz::TimeZone;
 use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ReceiptTime, ParsedDate};
 use crate::grid::{Grid, Row};
-use crate::kinds::parse_request_types;
-use crate::laws::parse_regimes;
+use crate::request_types::parse_request_types;
+use crate::regimes::parse_regimes;
 use crate::requests::ImportedRequest;
 use crate::settings::{DateOrder, DigitCount, Ambiguity, WorkflowContext, RowAction, ImportSettings};
-use crate::values::{parse_identifier_values, strip_apostrophe};
-use crate::words::{IdentifierFormat, normalize};
-use crate::{results, selection};
+use crate::identifiers::{parse_identifier_values, strip_apostrophe};
+use crate::column_names::{IdentifierFormat, normalize};
+use crate::{results, exclusions};
 
 /// The gateway's limit for a request's message.
 pub const MAX_MESSAGE_CHARS: usize = 4_000;
@@ -138,20 +138,20 @@ impl<'t> RowParser<'t> {
             .and_then(results::original_width)
             .unwrap_or(self.columns.len());
         let excluded =
-            selection::exclude_rows(grid, &candidate_rows, width, self.columns, self.settings, ambiguities);
+            exclusions::exclude_rows(grid, &candidate_rows, width, self.columns, self.settings, ambiguities);
         let (mut dispositions, mut first_by_digest) = (Vec::new(), HashMap::new());
         for row in data_rows {
             let reason = if is_skipped_hidden(row) {
-                Some(selection::HIDDEN_REASON)
+                Some(exclusions::HIDDEN_REASON)
             } else if is_header(row) {
                 Some("repeated header row")
             } else {
                 excluded.get(&row.number).copied()
             };
             if let Some(reason) = reason {
-                let formatting = selection::formatting_reason(grid, row, width, self.settings);
+                let formatting = exclusions::formatting_reason(grid, row, width, self.settings);
                 let disposition = match formatting.unwrap_or(reason) {
-                    selection::POSSIBLE_HEADING_REASON => RowDisposition::Invalid(None, reason.to_owned()),
+                    exclusions::POSSIBLE_HEADING_REASON => RowDisposition::Invalid(None, reason.to_owned()),
                     other => RowDisposition::Skipped(other),
                 };
                 dispositions.push((row.number, disposition));

@@ -9,9 +9,9 @@ use jiff::civil::Date;
 use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ReceiptTime, ParsedDate};
 use crate::grid::{Cell, Row, column_letters};
-use crate::kinds::parse_request_types;
+use crate::request_types::parse_request_types;
 use crate::settings::{SettingChoice, DateOrder};
-use crate::words::{is_email_identifier, normalize};
+use crate::column_names::{is_email_identifier, normalize};
 
 /// The number of rows that are inspected.
 const SAMPLE_ROWS: usize = 200;

@@ -14,7 +14,7 @@ use zip::ZipArchive;
 use crate::SpreadsheetError;
 use crate::formatting::{Cells, Formatting, ods, xls, xlsx};
 use crate::grid::{MAX_CELLS, Cell, CellKind, Grid, column_letters, grid_too_large};
-use crate::open::{LoadedSheet, SAVE_AS_HINT};
+use crate::file_format::{LoadedSheet, SAVE_AS_HINT};
 use crate::settings::{Ambiguity, ImportSettings};
 
 /// The maximum total size of a workbook's uncompressed XML parts.

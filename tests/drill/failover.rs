@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::bed::{DrillClientProcess, start_primary, execute_sql, start_sync_standby};
+use crate::fixture::{DrillClientProcess, start_primary, execute_sql, start_sync_standby};
 use crate::servers::{TestCa, wait_until};
 
 /// The standby comes first in the client's host list, and is later promoted.

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use domicile::api::drill_progress::{ClientPhase, Progress, Second};
 
-use crate::bed::{DrillClientProcess, RUN_NAME, start_primary, execute_sql};
+use crate::fixture::{DrillClientProcess, RUN_NAME, start_primary, execute_sql};
 use crate::postgres_server::connect;
 use crate::servers::{TestCa, domicile_binary, wait_until};
 

@@ -9,7 +9,7 @@
     reason = "tests fail by panicking"
 )]
 
-mod bed;
+mod fixture;
 #[path = "../servers/clusters.rs"]
 #[allow(dead_code, reason = "shared with other programs of tests")]
 mod clusters;
@@ -24,7 +24,7 @@ mod subnet;
 
 mod failover;
 mod load;
-mod orders;
+mod control;
 
 use nix::unistd::User;
 

@@ -1,14 +1,14 @@
 //! Tests the gap that a crash between parallel uploads leaves in the WAL archive.
 
-use domicile::backup::backups::RecoveryTarget;
+use domicile::backup::base_backup::RecoveryTarget;
 use domicile::backup::layout::{key_suffix, parse_segment_name};
-use domicile::operator::backup::store::catalogue::BackupCatalog;
-use domicile::operator::backup::store::contents::{AvailableKeys, BackupInventory, InventoryParams};
+use domicile::operator::backup::store::catalog::BackupCatalog;
+use domicile::operator::backup::store::inventory::{AvailableKeys, BackupInventory, InventoryParams};
 use jiff::Timestamp;
 use nix::sys::stat::Mode;
 
 use crate::backup::{STORE_PREFIX, WAL_SEGMENT_BYTES, archive_gap, wait_for_archive};
-use crate::bed::{Fixture, Node, wait_until};
+use crate::fixture::{Fixture, Node, wait_until};
 use crate::restore::{BackupFixture, current_time_target};
 
 /// Returns the operator's view of the bucket, from which it writes the store's status.

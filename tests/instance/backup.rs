@@ -6,14 +6,14 @@ use std::path::Path;
 use domicile::api::privacy_data_store::InstanceRole;
 use domicile::api::store_backup::{BackupStatus, WantedBackup};
 use domicile::backup::bucket::BackupBucket;
-use domicile::backup::erased::{ErasureJournalEntry, JournalRow, JournalBatch};
+use domicile::backup::erasure_journal::{ErasureJournalEntry, JournalRow, JournalBatch};
 use domicile::backup::layout::{self, WalObject, parse_lsn, parse_segment_name};
-use domicile::backup::log::WalIndex;
-use domicile::shared::sealing::KeyPair;
+use domicile::backup::wal_index::WalIndex;
+use domicile::shared::encryption::KeyPair;
 use tokio::process::Command;
 use uuid::Uuid;
 
-use crate::bed::{Fixture, Node, postgres_bin_dir, psql, wait_until};
+use crate::fixture::{Fixture, Node, postgres_bin_dir, psql, wait_until};
 use crate::minio::Minio;
 use crate::subnet::Subnet;
 
@@ -235,7 +235,7 @@ async fn own_base_backup_is_not_listed_as_replication_client() {
     let target_dir = fixture.dir.path().join("taken");
     let mut pg_basebackup = Command::new(postgres_bin_dir().join("pg_basebackup"))
         .args(["-h", fixture.path(1, "run").to_str().unwrap(), "-U", "postgres"])
-        .args(["-p", &crate::bed::PORT.to_string(), "--max-rate=1M", "-D"])
+        .args(["-p", &crate::fixture::PORT.to_string(), "--max-rate=1M", "-D"])
         .arg(&target_dir)
         .kill_on_drop(true)
         .spawn()

@@ -3,10 +3,10 @@
 
 use serde_json::{Value, json};
 
-use crate::bed::{Fixture, Node, poll_until, captured_logs, wait_until};
-use crate::declared::{wait_for_declared, catalog_versions};
+use crate::fixture::{Fixture, Node, poll_until, captured_logs, wait_until};
+use crate::declared_databases::{wait_for_declared, catalog_versions};
 use crate::psql::psql;
-use crate::rights::conninfo;
+use crate::workflow_access::conninfo;
 
 fn declare(fixture: &Fixture, databases: &Value, roles: &Value) {
     fixture.update_store(|store| {

@@ -9,7 +9,7 @@ use std::process::{Output, Stdio};
 use domicile::operator::store::app_secret::AppSecret;
 use tokio::process::Command;
 
-use crate::bed::*;
+use crate::fixture::*;
 
 /// Each driver's name in the table, and the command that connects with it.
 const DRIVERS: [(&str, &[&str]); 9] = [

@@ -1,126 +1,132 @@
-//! Three instances on a real PostgreSQL that fail over among themselves, without operator and API server.
+//! Tests failover among three instances, which elect a primary without the operator or the API
+//! server. Also provides helpers for other failover tests.
 
 use std::time::{Duration, Instant};
 
 use domicile::api::privacy_data_store::{InstanceRole, failover_reasons};
-use domicile::instance::postgres::kill::Family;
-use domicile::instance::postgres::proc::Proc;
+use domicile::instance::postgres::process_tree::ProcessTree;
+use domicile::instance::postgres::procfs::ProcessId;
 use domicile::instance::postgres::wal;
-use domicile::instance::replication::receiver;
+use domicile::instance::replication::wal_receiver;
 use nix::sys::signal::Signal;
 
-use crate::bed::writer::{Writer, connect};
-use crate::bed::*;
-use crate::bounded;
+use crate::fixture::writer::{Writer, connect};
+use crate::fixture::*;
+use crate::with_timeout;
 
-/// A store of three, all streaming, all voting.
-pub async fn three() -> (Bed, Vec<Option<Node>>) {
-    of(Bed::new(3, "Required")).await
+/// Starts a store of three instances and waits until all of them stream and vote.
+pub async fn start_three_instances() -> (Fixture, Vec<Option<Node>>) {
+    start_instances(Fixture::new(3, "Required")).await
 }
 
-/// The same of this bed.
-pub async fn of(bed: Bed) -> (Bed, Vec<Option<Node>>) {
-    let nodes: Vec<Option<Node>> = (1..=3).map(|n| Some(bed.start(n))).collect();
+/// Like [`start_three_instances`], but with the given fixture.
+pub async fn start_instances(fixture: Fixture) -> (Fixture, Vec<Option<Node>>) {
+    let nodes: Vec<Option<Node>> = (1..=3).map(|n| Some(fixture.start(n))).collect();
     for n in 1..=3 {
-        bed.until_ready(n).await;
+        fixture.wait_for_ready(n).await;
     }
-    settled(&nodes, 2).await;
-    (bed, nodes)
+    wait_for_primary(&nodes, 2).await;
+    (fixture, nodes)
 }
 
-/// Until the primary's rule names at least so many, and nobody else says it is one. Its index.
-pub async fn settled(nodes: &[Option<Node>], members: usize) -> usize {
-    let mut found = Vec::new();
-    let whole = in_time(async || {
-        found.clear();
+/// Waits until exactly one instance is a ready primary, with at least `members` synchronous
+/// standbys applied. Returns its index.
+pub async fn wait_for_primary(nodes: &[Option<Node>], members: usize) -> usize {
+    let mut primaries = Vec::new();
+    let converged = poll_until(async || {
+        primaries.clear();
         for (i, node) in nodes.iter().enumerate() {
             let Some(node) = node else { continue };
             if let Some(status) = node.status().await
                 && status.role == InstanceRole::Primary
                 && status.ready
             {
-                let rule = status.synchronous.clone().unwrap_or_default();
-                found.push((i, rule.members.len(), rule.in_force));
+                let quorum = status.synchronous.clone().unwrap_or_default();
+                primaries.push((i, quorum.members.len(), quorum.in_force));
             }
         }
-        matches!(found[..], [(_, count, true)] if count >= members)
+        matches!(primaries[..], [(_, count, true)] if count >= members)
     })
     .await;
     assert!(
-        whole,
-        "no one primary with {members} in its rule, but (instance, how many, in force): {found:?}"
+        converged,
+        "expected one primary with {members} synchronous standbys, got (index, standbys, applied): {primaries:?}"
     );
-    found[0].0
+    primaries[0].0
 }
 
-fn name(index: usize) -> u32 {
+fn instance_number(index: usize) -> u32 {
     u32::try_from(index).unwrap() + 1
 }
 
-fn at(nodes: &[Option<Node>], index: usize) -> &Node {
+fn node_at(nodes: &[Option<Node>], index: usize) -> &Node {
     nodes[index].as_ref().unwrap()
 }
 
-/// Until the instance is ready again, and all three are in their places. Mostly it is a standby then; where the others took long to
-/// agree, it may have been elected.
-pub async fn back(bed: &Bed, nodes: &[Option<Node>], index: usize) -> usize {
-    // By its own word, of this life.
-    until("it is back", async || {
-        let status = at(nodes, index).status().await;
+/// Waits until the instance is ready again and the primary has two synchronous standbys. Returns
+/// the primary's index.
+///
+/// The instance usually rejoins as a standby, but it may be elected if the others were slow to
+/// agree.
+pub async fn wait_for_rejoin(fixture: &Fixture, nodes: &[Option<Node>], index: usize) -> usize {
+    // Query the instance itself first, because its status entry may date from before the restart.
+    wait_until("the instance is ready again", async || {
+        let status = node_at(nodes, index).status().await;
         status.is_some_and(|s| s.ready)
     })
     .await;
-    bed.until_ready(name(index)).await;
-    settled(nodes, 2).await
+    fixture.wait_for_ready(instance_number(index)).await;
+    wait_for_primary(nodes, 2).await
 }
 
-/// Stops the writer and looks for what it was told.
-pub async fn finish(what: &str, nodes: &[Option<Node>], leader: usize, writer: Writer) -> Duration {
-    writer.finish(what, at(nodes, leader)).await
+/// Stops the writer and asserts that the primary has every acknowledged row. Returns the longest
+/// write outage.
+pub async fn verify_writes(label: &str, nodes: &[Option<Node>], primary: usize, writer: Writer) -> Duration {
+    writer.finish(label, node_at(nodes, primary)).await
 }
 
-pub async fn table(nodes: &[Option<Node>], leader: usize) {
+pub async fn reset_table(nodes: &[Option<Node>], primary: usize) {
     let sql = "DROP TABLE IF EXISTS t; CREATE TABLE t (v bigint)";
-    at(nodes, leader).app_sql(sql).await.unwrap();
+    node_at(nodes, primary).app_sql(sql).await.unwrap();
 }
 
-/// Until the writer has written so many since it began.
-pub async fn until_rows(nodes: &[Option<Node>], leader: usize, count: usize) {
-    until("rows are written", async || {
+/// Waits until the table `t` has at least `count` rows.
+pub async fn wait_for_rows(nodes: &[Option<Node>], primary: usize, count: usize) {
+    wait_until("rows are written", async || {
         let sql = format!("SELECT count(*) >= {count} FROM t");
-        at(nodes, leader).sql_in("app", &sql).await == Ok("t".into())
+        node_at(nodes, primary).sql_in("app", &sql).await == Ok("t".into())
     })
     .await;
 }
 
-pub async fn stop(nodes: Vec<Option<Node>>) {
-    let ends = nodes
+pub async fn stop_all(nodes: Vec<Option<Node>>) {
+    let tasks = nodes
         .into_iter()
         .flatten()
         .map(|n| tokio::spawn(n.stop()))
         .collect::<Vec<_>>();
-    for end in ends {
-        end.await.unwrap();
+    for task in tasks {
+        task.await.unwrap();
     }
 }
 
-/// What PostgreSQL knows of the application's password.
-async fn verifier(node: &Node) -> String {
+/// Returns the SCRAM verifier of the application's password.
+async fn scram_verifier(node: &Node) -> String {
     node.sql("SELECT rolpassword FROM pg_authid WHERE rolname = 'app'")
         .await
         .unwrap()
 }
 
-pub fn family(node: &Node) -> std::collections::BTreeSet<Proc> {
-    let pid = u32::try_from(node.postmaster().unwrap()).unwrap();
-    let all = Family::of(Proc::of(pid).unwrap()).living().unwrap();
-    assert!(all.len() > 4);
-    all
+pub fn postgres_processes(node: &Node) -> std::collections::BTreeSet<ProcessId> {
+    let pid = u32::try_from(node.postmaster_pid().unwrap()).unwrap();
+    let processes = ProcessTree::new(ProcessId::from_pid(pid).unwrap()).live_processes().unwrap();
+    assert!(processes.len() > 4);
+    processes
 }
 
-/// Connects again and again and says nothing. PostgreSQL gives each a process, and a minute to say who it is; those of the
-/// last moment it waits for when it stops.
-async fn come(address: std::net::IpAddr) {
+/// Keeps opening connections that never send a startup packet. PostgreSQL forks a backend for each,
+/// allows it a minute to authenticate, and waits for the most recent ones during shutdown.
+async fn open_silent_connections(address: std::net::IpAddr) {
     let mut held = std::collections::VecDeque::new();
     loop {
         if let Ok(connection) = tokio::net::TcpStream::connect((address, PORT)).await {
@@ -133,109 +139,111 @@ async fn come(address: std::net::IpAddr) {
     }
 }
 
-/// Clients that have gone without a word, in the middle of a transaction: as many as PostgreSQL lets in.
-async fn crowd(node: &Node) -> Vec<tokio_postgres::Client> {
+/// Fills every connection slot with a session that is idle in a transaction.
+async fn exhaust_connections(node: &Node) -> Vec<tokio_postgres::Client> {
     let ca = std::fs::read(node.config.tls.join("ca.crt")).unwrap();
-    let mut all = Vec::new();
-    until("every place is taken", async || {
+    let mut clients = Vec::new();
+    wait_until("all connection slots are in use", async || {
         if let Some(client) = connect(&node.config.instance, node.config.address, &ca).await {
-            let begun = client.batch_execute("BEGIN; INSERT INTO t VALUES (0)");
-            begun.await.unwrap();
-            all.push(client);
+            let transaction = client.batch_execute("BEGIN; INSERT INTO t VALUES (0)");
+            transaction.await.unwrap();
+            clients.push(client);
             return false;
         }
-        let refused = node.app_sql("SELECT 1").await;
-        refused.is_err_and(|e| e.contains("remaining connection slots are reserved"))
+        let result = node.app_sql("SELECT 1").await;
+        result.is_err_and(|e| e.contains("remaining connection slots are reserved"))
     })
     .await;
-    all
+    clients
 }
 
-/// The process that receives a standby's log.
-async fn receiver_of(standby: &Node) -> Proc {
+async fn wal_receiver_process(standby: &Node) -> ProcessId {
     let pid = standby.sql("SELECT pid FROM pg_stat_wal_receiver").await;
-    Proc::of(pid.unwrap().parse().unwrap()).unwrap()
+    ProcessId::from_pid(pid.unwrap().parse().unwrap()).unwrap()
 }
 
-/// Cuts a standby's stream and nothing else: it goes on voting, and doesn't come back by itself.
-async fn cut(node: &Node) {
-    let pid = u32::try_from(node.postmaster().unwrap()).unwrap();
-    let postmaster = Proc::of(pid).unwrap();
-    receiver::cut(&node.config.run, postmaster, Duration::from_secs(10))
+/// Stops only the standby's WAL streaming. The standby keeps voting and does not reconnect on its
+/// own.
+async fn detach_standby(node: &Node) {
+    let pid = u32::try_from(node.postmaster_pid().unwrap()).unwrap();
+    let postmaster = ProcessId::from_pid(pid).unwrap();
+    wal_receiver::detach(&node.config.run_dir, postmaster, Duration::from_secs(10))
         .await
         .unwrap();
 }
 
-/// Whether `node` has a replication slot for that instance which holds the log back.
-async fn keeps_log(node: &Node, index: usize) -> Result<String, String> {
-    let of = format!("WHERE slot_name = 's_{}'", name(index));
+/// Returns `t` if `node` has a replication slot that retains WAL for the instance at `index`.
+async fn slot_retains_wal(node: &Node, index: usize) -> Result<String, String> {
+    let filter = format!("WHERE slot_name = 's_{}'", instance_number(index));
     node.sql(&format!(
-        "SELECT restart_lsn IS NOT NULL FROM pg_replication_slots {of}"
+        "SELECT restart_lsn IS NOT NULL FROM pg_replication_slots {filter}"
     ))
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_instances_are_replaced_and_come_back_as_standbys() {
-    bounded(async {
-        let (bed, mut nodes) = three().await;
-        let leader = settled(&nodes, 2).await;
-        table(&nodes, leader).await;
-        for standby in (0..3).filter(|i| *i != leader) {
-            until("a standby keeps the log for the others, too", async || {
-                keeps_log(at(&nodes, standby), leader).await == Ok("t".into())
+async fn killed_primary_is_replaced_and_rejoins_as_standby() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_three_instances().await;
+        let primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
+        for standby in (0..3).filter(|i| *i != primary) {
+            wait_until("the standby retains WAL for the primary", async || {
+                slot_retains_wal(node_at(&nodes, standby), primary).await == Ok("t".into())
             })
             .await;
         }
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, leader, 50).await;
-        let began = Instant::now();
-        nodes[leader].take().unwrap().kill().await;
-        let next = settled(&nodes, 1).await;
-        println!("served again after {:?}", began.elapsed());
-        assert_ne!(next, leader);
-        assert_eq!(keeps_log(at(&nodes, next), leader).await, Ok("t".into()));
-        nodes[leader] = Some(bed.start(name(leader)));
-        let last = back(&bed, &nodes, leader).await;
-        finish("the primary killed", &nodes, last, writing).await;
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, primary, 50).await;
+        let started = Instant::now();
+        nodes[primary].take().unwrap().kill().await;
+        let next = wait_for_primary(&nodes, 1).await;
+        println!("new primary after {:?}", started.elapsed());
+        assert_ne!(next, primary);
+        assert_eq!(slot_retains_wal(node_at(&nodes, next), primary).await, Ok("t".into()));
+        nodes[primary] = Some(fixture.start(instance_number(primary)));
+        let final_primary = wait_for_rejoin(&fixture, &nodes, primary).await;
+        verify_writes("primary killed", &nodes, final_primary, writer).await;
 
-        // All at once, and the API server isn't there when they are back.
-        table(&nodes, last).await;
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, last, 50).await;
+        // Kill all instances at once, and restart them without the API server.
+        reset_table(&nodes, final_primary).await;
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, final_primary, 50).await;
         let mut taken = nodes.drain(..).map(|n| n.unwrap());
         let (a, b, c) = (taken.next(), taken.next(), taken.next());
         drop(taken);
         tokio::join!(a.unwrap().kill(), b.unwrap().kill(), c.unwrap().kill());
-        let began = Instant::now();
-        nodes = (1..=3).map(|n| Some(bed.start_alone(n))).collect();
-        let leader = settled(&nodes, 2).await;
-        println!("all killed: whole again after {:?}", began.elapsed());
-        finish("all killed", &nodes, leader, writing).await;
-        stop(nodes).await;
+        let started = Instant::now();
+        nodes = (1..=3).map(|n| Some(fixture.start_without_api(n))).collect();
+        let primary = wait_for_primary(&nodes, 2).await;
+        println!("all killed: recovered after {:?}", started.elapsed());
+        verify_writes("all killed", &nodes, primary, writer).await;
+        stop_all(nodes).await;
     })
     .await;
 }
 
-/// Whether a standby goes by a session that was ready: its receiver has no key, and its host is a folder.
-async fn goes_by_a_relay(node: &Node) -> bool {
-    let shown = node.sql("SHOW primary_conninfo").await;
-    shown.is_ok_and(|c| c.contains("/relay/s-"))
-        && !node.config.run.join("upstream/tls.key").exists()
+/// Returns whether the standby streams through the relay: its upstream host is a socket directory,
+/// and its WAL receiver has no TLS key.
+async fn uses_relay(node: &Node) -> bool {
+    let conninfo = node.sql("SHOW primary_conninfo").await;
+    conninfo.is_ok_and(|c| c.contains("/relay/s-"))
+        && !node.config.run_dir.join("upstream/tls.key").exists()
 }
 
-/// The receiver's process, if it streams.
-async fn streams(node: &Node) -> Option<u32> {
+/// Returns the PID of the WAL receiver if it is streaming.
+async fn streaming_receiver_pid(node: &Node) -> Option<u32> {
     let pid = "SELECT pid::text FROM pg_stat_wal_receiver WHERE status = 'streaming'";
     node.sql(pid).await.ok()?.parse().ok()
 }
 
-/// Until whoever doesn't serve has a session ready with each whom it may have to follow next.
-async fn ready(nodes: &[Option<Node>], leader: usize) {
-    for standby in (0..nodes.len()).filter(|i| *i != leader) {
-        let other = format!("s-{}", name(3 - leader - standby));
-        until("a session is ready", async || {
-            let status = at(nodes, standby).status().await;
+/// Waits until each standby has a relay connection open to the other standby, which may become its
+/// next upstream.
+async fn wait_for_relay_connections(nodes: &[Option<Node>], primary: usize) {
+    for standby in (0..nodes.len()).filter(|i| *i != primary) {
+        let other = format!("s-{}", instance_number(3 - primary - standby));
+        wait_until("the relay connection is open", async || {
+            let status = node_at(nodes, standby).status().await;
             status.is_some_and(|s| s.sessions == [other.as_str()])
         })
         .await;
@@ -244,116 +252,119 @@ async fn ready(nodes: &[Option<Node>], leader: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "make soak: four failovers between regions"]
-async fn who_is_far_away_is_followed_by_a_session_that_was_ready() {
-    bounded(async {
-        let (bed, mut nodes) = of(Bed::new(3, "Required").far_apart()).await;
-        let mut leader = settled(&nodes, 2).await;
-        table(&nodes, leader).await;
+async fn follows_distant_primary_over_prepared_relay_connection() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_instances(Fixture::new(3, "Required").multi_region()).await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
         for round in 0..4 {
-            ready(&nodes, leader).await;
+            wait_for_relay_connections(&nodes, primary).await;
             if round == 2 {
-                // A session that has ended is noticed, and another one made ready.
-                let other = (leader + 1) % 3;
+                // A relay connection that closes is detected and replaced.
+                let other = (primary + 1) % 3;
                 nodes[other].take().unwrap().kill().await;
-                nodes[other] = Some(bed.start(name(other)));
-                leader = back(&bed, &nodes, other).await;
-                ready(&nodes, leader).await;
+                nodes[other] = Some(fixture.start(instance_number(other)));
+                primary = wait_for_rejoin(&fixture, &nodes, other).await;
+                wait_for_relay_connections(&nodes, primary).await;
             }
-            let writing = Writer::start(&bed, 3);
-            until_rows(&nodes, leader, 50).await;
-            let old = leader;
+            let writer = Writer::start(&fixture, 3);
+            wait_for_rows(&nodes, primary, 50).await;
+            let old = primary;
             if round == 1 {
-                // One of them lacks something, which it gets before anybody is promoted, by the same session.
-                cut(at(&nodes, (old + 1) % 3)).await;
-                until_rows(&nodes, leader, 150).await;
+                // One standby lags. It catches up over the same connection before any instance is
+                // promoted.
+                detach_standby(node_at(&nodes, (old + 1) % 3)).await;
+                wait_for_rows(&nodes, primary, 150).await;
             }
             if round == 3 {
-                // No session is ready, as after the network was away.
-                for standby in (0..3).filter(|i| *i != leader) {
-                    let ends = "SELECT pg_terminate_backend(pid)::text FROM pg_stat_replication";
-                    at(&nodes, standby).sql(ends).await.unwrap();
+                // No relay connection is open, as after a network outage.
+                for standby in (0..3).filter(|i| *i != primary) {
+                    let terminate_sql = "SELECT pg_terminate_backend(pid)::text FROM pg_stat_replication";
+                    node_at(&nodes, standby).sql(terminate_sql).await.unwrap();
                 }
             }
             nodes[old].take().unwrap().kill().await;
-            leader = settled(&nodes, 1).await;
-            let standby = 3 - old - leader;
-            until("it streams by the session", async || {
-                let status = at(&nodes, standby).status().await;
-                status.is_some_and(|s| s.ready) && goes_by_a_relay(at(&nodes, standby)).await
+            primary = wait_for_primary(&nodes, 1).await;
+            let standby = 3 - old - primary;
+            wait_until("the standby streams through the relay", async || {
+                let status = node_at(&nodes, standby).status().await;
+                status.is_some_and(|s| s.ready) && uses_relay(node_at(&nodes, standby)).await
             })
             .await;
-            let upstream = at(&nodes, standby)
+            let upstream = node_at(&nodes, standby)
                 .status()
                 .await
                 .unwrap()
                 .receiver
                 .unwrap()
                 .upstream;
-            assert_eq!(upstream, format!("s-{}", name(leader)));
-            // A connection that breaks later is made anew, on the timeline that has begun since.
-            let follower = at(&nodes, standby);
-            // For a moment it is between two timelines.
-            until("it streams", async || streams(follower).await.is_some()).await;
-            let before = streams(follower).await.unwrap();
-            let ended = Proc::of(before).unwrap().signal(Signal::SIGTERM);
-            ended.unwrap();
-            until("another receiver streams", async || {
-                streams(follower).await.is_some_and(|pid| pid != before)
+            assert_eq!(upstream, format!("s-{}", instance_number(primary)));
+            // A connection that breaks later is reopened on the new timeline.
+            let follower = node_at(&nodes, standby);
+            // The standby briefly stops streaming while it switches timelines.
+            wait_until("the standby streams", async || streaming_receiver_pid(follower).await.is_some()).await;
+            let before = streaming_receiver_pid(follower).await.unwrap();
+            let result = ProcessId::from_pid(before).unwrap().signal(Signal::SIGTERM);
+            result.unwrap();
+            wait_until("another receiver streams", async || {
+                streaming_receiver_pid(follower).await.is_some_and(|pid| pid != before)
             })
             .await;
-            // Its own log has to be whole from the beginning of the file on: part of it never came from the upstream.
+            // Crash recovery needs the standby's WAL segment to be complete from its start,
+            // although the upstream never sent part of it.
             if round > 0 {
                 nodes[standby].take().unwrap().kill().await;
-                nodes[standby] = Some(bed.start(name(standby)));
+                nodes[standby] = Some(fixture.start(instance_number(standby)));
             }
-            nodes[old] = Some(bed.start(name(old)));
-            back(&bed, &nodes, old).await;
-            leader = back(&bed, &nodes, standby).await;
-            let gap = writing
-                .finish("followed by a session", at(&nodes, leader))
+            nodes[old] = Some(fixture.start(instance_number(old)));
+            wait_for_rejoin(&fixture, &nodes, old).await;
+            primary = wait_for_rejoin(&fixture, &nodes, standby).await;
+            let gap = writer
+                .finish("failover through the relay", node_at(&nodes, primary))
                 .await;
             println!("round {round}: {gap:?}");
-            table(&nodes, leader).await;
+            reset_table(&nodes, primary).await;
         }
-        let used = logged()
+        let relay_uses = captured_logs()
             .matches("streaming through the replication relay")
             .count();
-        assert!(used >= 3, "{used} times");
-        // Begun before the next primary served, unless that went too fast.
-        assert!(logged().contains("following the upstream over the prepared connection"));
-        for amiss in [
+        assert!(relay_uses >= 3, "{relay_uses} times");
+        // The standby starts following before the new primary accepts writes, unless the promotion
+        // was too fast.
+        assert!(captured_logs().contains("following the upstream over the prepared connection"));
+        for unexpected in [
             "the upstream forked from timeline",
             "is incomplete before",
             "already sent to the primary on its behalf",
         ] {
-            assert!(!logged().contains(amiss), "{amiss}");
+            assert!(!captured_logs().contains(unexpected), "{unexpected}");
         }
-        stop(nodes).await;
+        stop_all(nodes).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_whose_postgresql_ends_hangs_or_is_stopped_is_replaced() {
-    bounded(async {
-        let (bed, mut nodes) = three().await;
-        let mut leader = settled(&nodes, 2).await;
-        table(&nodes, leader).await;
-        let known = verifier(at(&nodes, leader)).await;
+async fn replaces_primary_after_crash_graceful_stop_or_hang() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_three_instances().await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
+        let original_verifier = scram_verifier(node_at(&nodes, primary)).await;
 
-        // Its manager lives and tells the others.
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, leader, 50).await;
-        let all = family(at(&nodes, leader));
-        let postmaster = at(&nodes, leader).postmaster();
-        let began = Instant::now();
+        // The postmaster is killed. The instance manager survives and notifies its peers.
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, primary, 50).await;
+        let processes = postgres_processes(node_at(&nodes, primary));
+        let postmaster = node_at(&nodes, primary).postmaster_pid();
+        let started = Instant::now();
         nix::sys::signal::kill(
             nix::unistd::Pid::from_raw(postmaster.unwrap()),
             Signal::SIGKILL,
         )
         .unwrap();
-        let old = leader;
-        until("another serves", async || {
+        let old = primary;
+        wait_until("another instance is primary", async || {
             let mut others = nodes.iter().enumerate().filter(|(i, _)| *i != old);
             let (a, b) = (others.next().unwrap(), others.next().unwrap());
             for (_, node) in [a, b] {
@@ -366,74 +377,76 @@ async fn a_primary_whose_postgresql_ends_hangs_or_is_stopped_is_replaced() {
         })
         .await;
         println!(
-            "postmaster killed: another serves after {:?}",
-            began.elapsed()
+            "postmaster killed: new primary after {:?}",
+            started.elapsed()
         );
         assert!(
-            all.iter().all(|p| !p.alive()),
-            "nothing of the old one is left"
+            processes.iter().all(|p| !p.is_alive()),
+            "a process of the old primary survived"
         );
-        leader = back(&bed, &nodes, old).await;
-        finish("postmaster killed", &nodes, leader, writing).await;
+        primary = wait_for_rejoin(&fixture, &nodes, old).await;
+        verify_writes("postmaster killed", &nodes, primary, writer).await;
 
-        // A graceful stop hands over, also while clients come that say nothing, or a standby stands still that needn't take over.
-        for (silent, still) in [(false, false), (true, false), (false, true)] {
-            table(&nodes, leader).await;
-            let writing = Writer::start(&bed, 3);
-            until_rows(&nodes, leader, 50).await;
-            let began = Instant::now();
-            let address = at(&nodes, leader).config.address;
-            let coming = silent.then(|| tokio::spawn(come(address)));
-            let last = (0..3).rfind(|i| *i != leader).unwrap();
-            let frozen = if still {
-                Some(receiver_of(at(&nodes, last)).await)
+        // A graceful stop performs a switchover, even with silent connections arriving or with a
+        // frozen standby that is not the target.
+        for (silent_clients, freeze_standby) in [(false, false), (true, false), (false, true)] {
+            reset_table(&nodes, primary).await;
+            let writer = Writer::start(&fixture, 3);
+            wait_for_rows(&nodes, primary, 50).await;
+            let started = Instant::now();
+            let address = node_at(&nodes, primary).config.address;
+            let connector = silent_clients.then(|| tokio::spawn(open_silent_connections(address)));
+            let last = (0..3).rfind(|i| *i != primary).unwrap();
+            let frozen = if freeze_standby {
+                Some(wal_receiver_process(node_at(&nodes, last)).await)
             } else {
                 None
             };
             if let Some(frozen) = frozen {
                 frozen.signal(Signal::SIGSTOP).unwrap();
             }
-            nodes[leader].take().unwrap().stop().await;
-            let data = bed.path(name(leader), "volume/data");
-            assert!(wal::stopped(&data), "it ended with all that it had");
+            nodes[primary].take().unwrap().stop().await;
+            let data = fixture.path(instance_number(primary), "volume/data");
+            assert!(wal::is_shut_down_cleanly(&data), "the shutdown was clean");
             if let Some(frozen) = frozen {
                 frozen.signal(Signal::SIGCONT).unwrap();
             }
-            println!("the stop took {:?}", began.elapsed());
-            if let Some(coming) = coming {
-                coming.abort();
+            println!("the stop took {:?}", started.elapsed());
+            if let Some(connector) = connector {
+                connector.abort();
             }
-            let next = settled(&nodes, 1).await;
-            nodes[leader] = Some(bed.start(name(leader)));
-            let next_again = back(&bed, &nodes, leader).await;
-            assert_eq!(next, next_again, "who comes back disturbs nobody");
-            leader = next;
-            // Nobody had to wait until it was dead: if its stop is held up, PostgreSQL is killed, and what follows an election.
-            let why = at(&nodes, leader)
-                .wish
+            let next = wait_for_primary(&nodes, 1).await;
+            nodes[primary] = Some(fixture.start(instance_number(primary)));
+            let primary_after_rejoin = wait_for_rejoin(&fixture, &nodes, primary).await;
+            assert_eq!(next, primary_after_rejoin, "a rejoining instance causes no election");
+            primary = next;
+            // The reason must be a switchover. If the shutdown had stalled, PostgreSQL would have
+            // been killed and an election would have followed.
+            let last_failover = node_at(&nodes, primary)
+                .status_patch
                 .borrow()
                 .clone()
                 .and_then(|w| w.failover);
-            assert_eq!(why.unwrap().reason, failover_reasons::HAND_OVER);
-            let gap = finish("graceful stop", &nodes, leader, writing).await;
-            println!("silent clients: {silent}, a standby stands still: {still}; nothing was acknowledged for {gap:?}");
+            assert_eq!(last_failover.unwrap().reason, failover_reasons::HAND_OVER);
+            let gap = verify_writes("graceful stop", &nodes, primary, writer).await;
+            println!("silent clients: {silent_clients}, frozen standby: {freeze_standby}; nothing was acknowledged for {gap:?}");
         }
 
-        // PostgreSQL stands still while its manager goes on, with a commit under way.
-        table(&nodes, leader).await;
-        let ca = std::fs::read(bed.path(1, "tls/ca.crt")).unwrap();
+        // PostgreSQL is frozen with a commit in flight, while its instance manager keeps running.
+        reset_table(&nodes, primary).await;
+        let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
         let client = connect(
-            &format!("s-{}", name(leader)),
-            at(&nodes, leader).config.address,
+            &format!("s-{}", instance_number(primary)),
+            node_at(&nodes, primary).config.address,
             &ca,
         )
         .await
         .unwrap();
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, leader, 50).await;
-        let all = family(at(&nodes, leader));
-        let began = Instant::now();
-        for process in &all {
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, primary, 50).await;
+        let processes = postgres_processes(node_at(&nodes, primary));
+        let started = Instant::now();
+        for process in &processes {
             process.signal(Signal::SIGSTOP).unwrap();
         }
         let pending = tokio::spawn(async move {
@@ -442,215 +455,220 @@ async fn a_primary_whose_postgresql_ends_hangs_or_is_stopped_is_replaced() {
                 .execute("INSERT INTO t VALUES ($1)", &parameters)
                 .await
         });
-        until("the frozen one is ended", async || {
-            all.iter().all(|p| !p.alive())
+        wait_until("the frozen PostgreSQL is killed", async || {
+            processes.iter().all(|p| !p.is_alive())
         })
         .await;
-        println!("frozen: ended after {:?}", began.elapsed());
-        for process in &all {
+        println!("frozen: killed after {:?}", started.elapsed());
+        for process in &processes {
             let _ = process.signal(Signal::SIGCONT);
         }
-        let old = leader;
-        leader = back(&bed, &nodes, old).await;
-        println!("frozen: whole again after {:?}", began.elapsed());
+        let old = primary;
+        primary = wait_for_rejoin(&fixture, &nodes, old).await;
+        println!("frozen: recovered after {:?}", started.elapsed());
         assert!(
             pending.await.unwrap().is_err(),
-            "nothing is acknowledged any more"
+            "the old primary must not acknowledge the commit"
         );
-        let gap = finish("frozen", &nodes, leader, writing).await;
+        let gap = verify_writes("frozen", &nodes, primary, writer).await;
         assert!(gap < Duration::from_secs(60), "{gap:?}");
         assert_eq!(
-            verifier(at(&nodes, leader)).await,
-            known,
-            "no failover costs clients the keys that they have computed"
+            scram_verifier(node_at(&nodes, primary)).await,
+            original_verifier,
+            "a failover must not invalidate the clients' cached SCRAM keys"
         );
-        stop(nodes).await;
+        stop_all(nodes).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copies_that_are_away_diverged_or_lost_come_back() {
-    bounded(async {
-        let (bed, mut nodes) = three().await;
-        let mut leader = settled(&nodes, 2).await;
-        table(&nodes, leader).await;
+async fn recovers_stopped_diverged_and_wiped_instances() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_three_instances().await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
 
-        // Both standbys: without a majority nobody serves, and with it somebody does.
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, leader, 50).await;
-        let others: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
+        // Kill both standbys. There is no primary until a majority is back.
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, primary, 50).await;
+        let others: Vec<usize> = (0..3).filter(|i| *i != primary).collect();
         for other in &others {
             nodes[*other].take().unwrap().kill().await;
         }
-        until("it doesn't serve alone", async || {
-            let status = at(&nodes, leader).status().await;
+        wait_until("the primary steps down", async || {
+            let status = node_at(&nodes, primary).status().await;
             status.is_some_and(|s| s.role != InstanceRole::Primary)
         })
         .await;
-        // Else pauses would grow each time that the others are away.
-        until("its end isn't a crash", async || {
-            let metrics = at(&nodes, leader).http("/metrics").await;
-            let none = "domicile_instance_postgres_crashes_total 0\n";
-            let again = at(&nodes, leader).sql("SELECT 1").await;
-            metrics.is_some_and(|(_, text)| text.contains(none)) && again == Ok("1".into())
+        // Otherwise the restart backoff would grow every time the majority is lost.
+        wait_until("PostgreSQL is restarted without counting a crash", async || {
+            let metrics = node_at(&nodes, primary).http_get("/metrics").await;
+            let no_crashes = "domicile_instance_postgres_crashes_total 0\n";
+            let result = node_at(&nodes, primary).sql("SELECT 1").await;
+            metrics.is_some_and(|(_, text)| text.contains(no_crashes)) && result == Ok("1".into())
         })
         .await;
         for other in &others {
-            nodes[*other] = Some(bed.start(name(*other)));
+            nodes[*other] = Some(fixture.start(instance_number(*other)));
         }
-        // Whoever of the three it is.
-        leader = settled(&nodes, 2).await;
-        finish("both standbys killed", &nodes, leader, writing).await;
+        // Any of the three may be elected.
+        primary = wait_for_primary(&nodes, 2).await;
+        verify_writes("both standbys killed", &nodes, primary, writer).await;
 
-        // The primary has a commit that nobody else has, cancelled by its client; then it's away for two failovers.
-        table(&nodes, leader).await;
-        let first = leader;
-        // Until the first one after its promotion, PostgreSQL 15 can't be rewound.
-        at(&nodes, first).sql("CHECKPOINT").await.unwrap();
+        // The primary has an unreplicated commit whose wait was canceled, and is then down for two
+        // failovers.
+        reset_table(&nodes, primary).await;
+        let first = primary;
+        // PostgreSQL 15 cannot be rewound before its first checkpoint after promotion.
+        node_at(&nodes, first).sql("CHECKPOINT").await.unwrap();
         for other in (0..3).filter(|i| *i != first) {
-            cut(at(&nodes, other)).await;
+            detach_standby(node_at(&nodes, other)).await;
         }
-        let waiting = commit(at(&nodes, first), "INSERT INTO t VALUES (0)");
-        until_waiting(at(&nodes, first)).await;
+        let waiting = spawn_app_sql(node_at(&nodes, first), "INSERT INTO t VALUES (0)");
+        wait_for_blocked_commits(node_at(&nodes, first), 1).await;
         let cancel = "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-        at(&nodes, first).sql(cancel).await.unwrap();
-        let told = waiting.await.unwrap();
-        let copy = bed.copy(name(first));
+        node_at(&nodes, first).sql(cancel).await.unwrap();
+        let commit_result = waiting.await.unwrap();
+        let pgdata = fixture.pgdata_identity(instance_number(first));
         nodes[first].take().unwrap().kill().await;
-        let second = settled(&nodes, 1).await;
-        let writing = Writer::start(&bed, 3);
-        until_rows(&nodes, second, 50).await;
-        let there = at(&nodes, second).sql_in("app", "SELECT count(*) FROM t WHERE v = 0").await;
-        println!("a cancelled wait: its client was told {told:?}, and the next primary has {there:?} of it");
+        let second = wait_for_primary(&nodes, 1).await;
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, second, 50).await;
+        let row_count = node_at(&nodes, second).sql_in("app", "SELECT count(*) FROM t WHERE v = 0").await;
+        println!("canceled commit: the client got {commit_result:?}, and the new primary's row count is {row_count:?}");
         nodes[second].take().unwrap().kill().await;
-        nodes[second] = Some(bed.start(name(second)));
-        let third = settled(&nodes, 1).await;
-        // A primary that a busy machine holds up would lose its lease, and whoever is being rewound to it would need a new copy.
-        bed.change(|o| o.spec.failover.detection_seconds = 15);
-        nodes[first] = Some(bed.start(name(first)));
-        leader = back(&bed, &nodes, first).await;
-        println!("two failovers: {first}, {second}, {third}, {leader}");
-        assert_eq!(bed.copy(name(first)), copy, "what had diverged was rewound");
-        let fact = bed.path(name(first), "volume/state/rewind.json");
-        // It is ready a moment before it forgets how its copy was made.
-        until("a copy that counts is like any other", async || !fact.exists()).await;
+        nodes[second] = Some(fixture.start(instance_number(second)));
+        let third = wait_for_primary(&nodes, 1).await;
+        // On a loaded machine the primary could lose its lease, and an instance that is rewinding
+        // from it would have to be re-cloned.
+        fixture.update_store(|o| o.spec.failover.detection_seconds = 15);
+        nodes[first] = Some(fixture.start(instance_number(first)));
+        primary = wait_for_rejoin(&fixture, &nodes, first).await;
+        println!("two failovers: {first}, {second}, {third}, {primary}");
+        assert_eq!(fixture.pgdata_identity(instance_number(first)), pgdata, "the diverged instance was rewound, not re-cloned");
+        let rewind_marker = fixture.path(instance_number(first), "volume/state/rewind.json");
+        // The instance becomes ready shortly before it removes the marker.
+        wait_until("the marker is removed after the rewind", async || !rewind_marker.exists()).await;
 
-        // A rewind that ended half way, as its volume says: nothing of that copy is used.
+        // If the marker shows an interrupted rewind, the instance discards its PGDATA.
         nodes[first].take().unwrap().stop().await;
-        std::fs::write(&fact, r#""Begun""#).unwrap();
-        nodes[first] = Some(bed.start(name(first)));
-        leader = back(&bed, &nodes, first).await;
-        assert_ne!(bed.copy(name(first)), copy, "it was made anew");
-        until("so is one made anew", async || !fact.exists()).await;
-        finish("two failovers", &nodes, leader, writing).await;
+        std::fs::write(&rewind_marker, r#""Begun""#).unwrap();
+        nodes[first] = Some(fixture.start(instance_number(first)));
+        primary = wait_for_rejoin(&fixture, &nodes, first).await;
+        assert_ne!(fixture.pgdata_identity(instance_number(first)), pgdata, "the instance was re-cloned");
+        wait_until("the marker is removed after the re-clone", async || !rewind_marker.exists()).await;
+        verify_writes("two failovers", &nodes, primary, writer).await;
 
-        // A standby's copy is lost, and of the primary's is left what PostgreSQL wrote while it was being removed.
-        table(&nodes, leader).await;
-        let writing = Writer::start(&bed, 3);
-        for (victim, remains) in [((leader + 1) % 3, false), (leader, true)] {
-            until_rows(&nodes, leader, 50).await;
+        // Delete a standby's PGDATA, then the primary's. For the primary, leave a WAL file that
+        // PostgreSQL wrote during the deletion.
+        reset_table(&nodes, primary).await;
+        let writer = Writer::start(&fixture, 3);
+        for (victim, leave_wal_file) in [((primary + 1) % 3, false), (primary, true)] {
+            wait_for_rows(&nodes, primary, 50).await;
             nodes[victim].take().unwrap().kill().await;
-            let data = bed.path(name(victim), "volume/data");
+            let data = fixture.path(instance_number(victim), "volume/data");
             std::fs::remove_dir_all(&data).unwrap();
-            if remains {
+            if leave_wal_file {
                 std::fs::create_dir_all(data.join("pg_wal")).unwrap();
                 std::fs::write(data.join("pg_wal/000000010000000000000003"), "rest").unwrap();
             }
-            nodes[victim] = Some(bed.start(name(victim)));
-            let now = back(&bed, &nodes, victim).await;
-            assert!(bed.path(name(victim), "volume/data/PG_VERSION").exists());
-            assert_ne!(now, victim);
-            leader = now;
+            nodes[victim] = Some(fixture.start(instance_number(victim)));
+            let new_primary = wait_for_rejoin(&fixture, &nodes, victim).await;
+            assert!(fixture.path(instance_number(victim), "volume/data/PG_VERSION").exists());
+            assert_ne!(new_primary, victim);
+            primary = new_primary;
         }
-        finish("two copies lost", &nodes, leader, writing).await;
-        stop(nodes).await;
+        verify_writes("two data directories lost", &nodes, primary, writer).await;
+        stop_all(nodes).await;
     })
     .await;
 }
 
-/// A standby that was stopped just when it had begun to follow a new primary: PostgreSQL then reads the new timeline's
-/// file, which holds less than it had replayed, and would never answer again. Made by hand here, since the moment is short.
+/// If a standby stops just after it starts following a new primary, PostgreSQL later reads the new
+/// timeline's segment, which holds less WAL than it had replayed, and never accepts connections.
+/// The window is short, so the test builds this state manually.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_stopped_while_it_went_over_to_a_new_timeline_comes_back() {
-    bounded(async {
-        let (bed, mut nodes) = three().await;
-        let leader = settled(&nodes, 2).await;
-        table(&nodes, leader).await;
-        let standby = (leader + 1) % 3;
+async fn standby_stopped_during_timeline_switch_recovers() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_three_instances().await;
+        let primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
+        let standby = (primary + 1) % 3;
         nodes[standby].take().unwrap().stop().await;
-        nodes[leader].take().unwrap().stop().await;
-        nodes[leader] = Some(bed.start(name(leader)));
-        let next = settled(&nodes, 1).await;
-        assert_ne!(next, leader);
+        nodes[primary].take().unwrap().stop().await;
+        nodes[primary] = Some(fixture.start(instance_number(primary)));
+        let next = wait_for_primary(&nodes, 1).await;
+        assert_ne!(next, primary);
 
-        let wal = |index| bed.path(name(index), "volume/data/pg_wal");
-        let new = at(&nodes, next)
+        let wal_dir = |index| fixture.path(instance_number(index), "volume/data/pg_wal");
+        let new_segment = node_at(&nodes, next)
             .sql("SELECT pg_walfile_name(pg_current_wal_lsn())")
             .await
             .unwrap();
-        let history = format!("{}.history", &new[..8]);
-        std::fs::copy(wal(next).join(&history), wal(standby).join(&history)).unwrap();
-        let timeline = u32::from_str_radix(&new[..8], 16).unwrap();
-        let old = wal(standby).join(format!("{:08X}{}", timeline - 1, &new[8..]));
-        assert!(old.exists(), "the timelines part in {new}");
-        // Three pages of it had come.
-        let mut bytes = std::fs::read(wal(next).join(&new)).unwrap();
+        let history = format!("{}.history", &new_segment[..8]);
+        std::fs::copy(wal_dir(next).join(&history), wal_dir(standby).join(&history)).unwrap();
+        let timeline = u32::from_str_radix(&new_segment[..8], 16).unwrap();
+        let old_segment = wal_dir(standby).join(format!("{:08X}{}", timeline - 1, &new_segment[8..]));
+        assert!(old_segment.exists(), "the timelines fork in {new_segment}");
+        // Only the first three pages had been streamed.
+        let mut bytes = std::fs::read(wal_dir(next).join(&new_segment)).unwrap();
         bytes[3 * 8192..].fill(0);
-        let begun = wal(standby).join(&new);
-        std::fs::write(&begun, bytes).unwrap();
-        std::fs::set_permissions(&begun, old.metadata().unwrap().permissions()).unwrap();
+        let partial_segment = wal_dir(standby).join(&new_segment);
+        std::fs::write(&partial_segment, bytes).unwrap();
+        std::fs::set_permissions(&partial_segment, old_segment.metadata().unwrap().permissions()).unwrap();
 
-        nodes[standby] = Some(bed.start(name(standby)));
-        back(&bed, &nodes, standby).await;
-        assert!(logged().contains("removed partially streamed WAL segments"));
-        stop(nodes).await;
+        nodes[standby] = Some(fixture.start(instance_number(standby)));
+        wait_for_rejoin(&fixture, &nodes, standby).await;
+        assert!(captured_logs().contains("removed partially streamed WAL segments"));
+        stop_all(nodes).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "make soak: every connection is taken while the primary changes three times"]
-async fn abandoned_sessions_in_every_place_hold_nobody_up() {
-    bounded(async {
-        let (bed, mut nodes) = three().await;
-        let mut leader = settled(&nodes, 2).await;
-        table(&nodes, leader).await;
-        let mut abandoned = crowd(at(&nodes, leader)).await;
+#[ignore = "make soak: all connection slots are in use while the primary changes three times"]
+async fn exhausted_connection_slots_do_not_block_failover() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_three_instances().await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
+        let mut abandoned = exhaust_connections(node_at(&nodes, primary)).await;
         println!("{} abandoned sessions", abandoned.len());
 
-        // The rule and the voters change, and a copy is made.
-        let standby = (leader + 1) % 3;
+        // Force a change of the synchronous standbys and voters, and a re-clone.
+        let standby = (primary + 1) % 3;
         nodes[standby].take().unwrap().kill().await;
-        std::fs::remove_dir_all(bed.path(name(standby), "volume/data")).unwrap();
-        nodes[standby] = Some(bed.start(name(standby)));
-        assert_eq!(back(&bed, &nodes, standby).await, leader);
+        std::fs::remove_dir_all(fixture.path(instance_number(standby), "volume/data")).unwrap();
+        nodes[standby] = Some(fixture.start(instance_number(standby)));
+        assert_eq!(wait_for_rejoin(&fixture, &nodes, standby).await, primary);
 
-        // Handed over, killed, and back while the next one is as full.
+        // After a switchover and after a kill, the old primary rejoins while the new one has no
+        // free slots either.
         for graceful in [true, false] {
-            let node = nodes[leader].take().unwrap();
-            let began = Instant::now();
+            let node = nodes[primary].take().unwrap();
+            let started = Instant::now();
             if graceful {
                 node.stop().await;
             } else {
                 node.kill().await;
             }
-            let next = settled(&nodes, 1).await;
+            let next = wait_for_primary(&nodes, 1).await;
             println!(
-                "graceful: {graceful}; another serves after {:?}",
-                began.elapsed()
+                "graceful: {graceful}; new primary after {:?}",
+                started.elapsed()
             );
-            abandoned = crowd(at(&nodes, next)).await;
-            nodes[leader] = Some(bed.start(name(leader)));
-            assert_eq!(back(&bed, &nodes, leader).await, next);
-            leader = next;
+            abandoned = exhaust_connections(node_at(&nodes, next)).await;
+            nodes[primary] = Some(fixture.start(instance_number(primary)));
+            assert_eq!(wait_for_rejoin(&fixture, &nodes, primary).await, next);
+            primary = next;
         }
         drop(abandoned);
-        until("who comes now is let in", async || {
-            at(&nodes, leader).app_sql("SELECT 1").await == Ok("1".into())
+        wait_until("new connections are accepted", async || {
+            node_at(&nodes, primary).app_sql("SELECT 1").await == Ok("1".into())
         })
         .await;
-        stop(nodes).await;
+        stop_all(nodes).await;
     })
     .await;
 }

@@ -1,7 +1,7 @@
 //! Tests `spec.postgres.libraries` with a PostgreSQL installation that has only some of the listed
 //! libraries.
 
-use crate::bed::{Fixture, Node, wait_until};
+use crate::fixture::{Fixture, Node, wait_until};
 
 fn set_libraries(fixture: &Fixture, libraries: &[&str]) {
     let libraries = libraries.iter().map(|l| (*l).to_owned()).collect();

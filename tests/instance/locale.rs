@@ -1,6 +1,6 @@
 //! Tests the locale of new stores.
 
-use crate::bed::Fixture;
+use crate::fixture::Fixture;
 
 #[tokio::test]
 async fn trigram_and_full_text_search_handle_non_ascii_names() {

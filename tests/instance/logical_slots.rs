@@ -2,11 +2,11 @@
 
 use domicile::api::labels::PROMOTE;
 use domicile::api::privacy_data_store::InstanceRole;
-use domicile::instance::postgres::proc::ProcessId;
-use domicile::instance::replication::receiver;
+use domicile::instance::postgres::procfs::ProcessId;
+use domicile::instance::replication::wal_receiver;
 use nix::sys::signal::Signal;
 
-use crate::bed::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
+use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
 use crate::with_timeout;
 use crate::failover::{wait_for_rejoin, start_instances, wait_for_primary, reset_table};
 
@@ -117,7 +117,7 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
     assert_eq!(lost_slots(primary), None);
 
     // The consumer does not receive a change that no standby has.
-    let pid = receiver::find_pid(u32::try_from(standby.postmaster_pid().unwrap()).unwrap()).unwrap();
+    let pid = wal_receiver::find_pid(u32::try_from(standby.postmaster_pid().unwrap()).unwrap()).unwrap();
     let wal_receiver = ProcessId::from_pid(u32::try_from(pid).unwrap()).unwrap();
     wal_receiver.signal(Signal::SIGSTOP).unwrap();
     let unreplicated = "SET synchronous_commit = local; INSERT INTO t VALUES (3)";

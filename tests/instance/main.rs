@@ -9,7 +9,7 @@
     reason = "tests fail by panicking"
 )]
 
-mod bed;
+mod fixture;
 #[path = "../servers/log.rs"]
 mod log;
 #[path = "../servers/minio.rs"]
@@ -30,39 +30,39 @@ mod volume;
 
 mod archive_gap;
 mod backup;
-mod blocked;
-mod buckets;
-mod clusters;
-mod declared;
+mod cli_blocked;
+mod backup_controllers;
+mod multi_cluster;
+mod declared_databases;
 mod declared_roles;
-mod drill_twin;
-mod drills;
+mod shadow_workflow;
+mod drill_databases;
 mod drivers;
 mod failover;
-mod hand_over;
+mod switchover;
 mod libraries;
 mod locale;
-mod log_size;
+mod wal_size;
 mod logical_slots;
-mod measures;
-mod pooler;
+mod benchmarks;
+mod pooler_failover;
 mod pooler_sessions;
-mod postgres;
+mod single_instance;
 mod released;
 mod replication;
-mod report;
+mod cli_report;
 mod residue;
 mod restore;
 mod restore_chain;
-mod restore_order;
+mod restore_request;
 mod restore_rules;
-mod rights;
+mod workflow_access;
 mod row_security;
-mod slow;
-mod standstill;
+mod cli_slow;
+mod freeze;
 mod temp_files;
 mod tenants;
-mod usage;
+mod usage_metrics;
 mod watchdog;
 mod witness;
 
@@ -75,7 +75,7 @@ use tracing::level_filters::LevelFilter;
 /// `user`.
 fn prepare(user: Option<&User>) {
     // Debug logging would distort the benchmarks.
-    if !measures::open_results_file() {
+    if !benchmarks::open_results_file() {
         log::init(LevelFilter::DEBUG);
     }
     if let Some(user) = user {

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
-use crate::bed::pooled::Pooler;
-use crate::bed::writer::tls_connector;
-use crate::bed::*;
+use crate::fixture::pooler::Pooler;
+use crate::fixture::writer::tls_connector;
+use crate::fixture::*;
 use crate::with_timeout;
 
 /// The distribution's PgBouncer: 1.18, the oldest supported version, on Debian 12.

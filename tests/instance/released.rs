@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use domicile::failover::Message;
 use domicile::instance::agent::witness::{WitnessEvent, WitnessClient};
-use domicile::instance::clusters::bucket_witness::BucketWitness;
+use domicile::instance::multi_cluster::bucket_witness::BucketWitness;
 
 use crate::backup::STORE_PREFIX;
-use crate::bed::wait_until;
+use crate::fixture::wait_until;
 use crate::minio::Minio;
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;
@@ -42,7 +42,7 @@ async fn bucket_witness_from_19dc5ed_keeps_its_promise() {
         .unwrap();
     let secret = temp_dir();
     minio.write_backup_secret(STORE_PREFIX, "", secret.path());
-    let api_server = Arc::new(crate::bed::witness::FakeWitness::default());
+    let api_server = Arc::new(crate::fixture::witness::FakeWitness::default());
     let storage = BucketWitness::start(secret.path().to_owned(), "s-101", api_server);
     let mut witness = WitnessClient::start("s-101/b".to_owned(), Arc::new(storage));
 

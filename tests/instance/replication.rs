@@ -1,41 +1,42 @@
-//! Two instances on a real PostgreSQL: streaming, the synchronous rule, and cutting.
+//! Tests streaming replication: synchronous standbys, detaching a standby from its upstream, and
+//! unauthorized replication clients.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
 use domicile::instance::postgres::conninfo::Upstream;
-use domicile::instance::postgres::{data_directory, proc};
-use domicile::instance::replication::receiver;
+use domicile::instance::postgres::{data_directory, procfs};
+use domicile::instance::replication::wal_receiver;
 use domicile::shared::tls;
 
-use crate::bed::*;
-use crate::bounded;
+use crate::fixture::*;
+use crate::with_timeout;
 
-/// Whoever watches a store must not be told that its primary is down because a standby comes.
+/// Monitoring must not see the primary as down because a standby joins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_is_ready_all_the_while_its_rule_changes() {
-    bounded(async {
-        let bed = Bed::new(3, "Required").only_first();
-        // Three instances in one process hold each other up, which would end the lease.
-        bed.change(|o| o.spec.failover.detection_seconds = 15);
-        let primary = bed.start(1);
-        bed.until_ready(1).await;
-        let changes = async {
-            let (second, third) = (bed.start(2), bed.start(3));
-            bed.until_members(&primary, &[2, 3]).await;
+async fn primary_stays_ready_while_sync_standbys_change() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required").with_fixed_primary();
+        // Three instances in one process slow each other down, which could expire a short lease.
+        fixture.update_store(|o| o.spec.failover.detection_seconds = 15);
+        let primary = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        let add_standbys = async {
+            let (second, third) = (fixture.start(2), fixture.start(3));
+            fixture.wait_for_sync_standbys(&primary, &[2, 3]).await;
             [third, second]
         };
-        let watched = async {
+        let watch_readiness = async {
             loop {
-                let status = primary.status().await.expect("it answers");
+                let status = primary.status().await.expect("the primary responds");
                 assert!(status.ready, "{status:?}");
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         let standbys = tokio::select! {
-            standbys = changes => standbys,
-            () = watched => unreachable!("it watches until the changes are done"),
+            standbys = add_standbys => standbys,
+            () = watch_readiness => unreachable!("the readiness loop never returns"),
         };
         for standby in standbys {
             standby.stop().await;
@@ -45,99 +46,102 @@ async fn a_primary_is_ready_all_the_while_its_rule_changes() {
     .await;
 }
 
-/// A primary and a standby whose acknowledgement counts.
-async fn pair() -> (Bed, Node, Node) {
-    let bed = Bed::new(2, "Required").only_first();
-    let primary = bed.start(1);
-    let standby = bed.start(2);
-    bed.until_ready(1).await;
-    bed.until_ready(2).await;
-    bed.until_members(&primary, &[2]).await;
-    (bed, primary, standby)
+/// Starts a primary and one synchronous standby.
+async fn start_pair() -> (Fixture, Node, Node) {
+    let fixture = Fixture::new(2, "Required").with_fixed_primary();
+    let primary = fixture.start(1);
+    let standby = fixture.start(2);
+    fixture.wait_for_ready(1).await;
+    fixture.wait_for_ready(2).await;
+    fixture.wait_for_sync_standbys(&primary, &[2]).await;
+    (fixture, primary, standby)
 }
 
-/// Cuts a standby's stream and nothing else: it goes on voting, and doesn't come back by itself.
-async fn cut(standby: &Node) -> Duration {
-    cut_within(standby, Duration::from_secs(10)).await.unwrap()
+/// Stops only the standby's WAL streaming. The standby keeps voting and does not reconnect on its
+/// own.
+async fn detach(standby: &Node) -> Duration {
+    detach_within(standby, Duration::from_secs(10)).await.unwrap()
 }
 
-async fn cut_within(standby: &Node, limit: Duration) -> anyhow::Result<Duration> {
-    let pid = u32::try_from(standby.postmaster().unwrap()).unwrap();
-    let postmaster = proc::Proc::of(pid).unwrap();
-    receiver::cut(&standby.config.run, postmaster, limit).await
+async fn detach_within(standby: &Node, timeout: Duration) -> anyhow::Result<Duration> {
+    let pid = u32::try_from(standby.postmaster_pid().unwrap()).unwrap();
+    let postmaster = procfs::ProcessId::from_pid(pid).unwrap();
+    wal_receiver::detach(&standby.config.run_dir, postmaster, timeout).await
 }
 
-/// Takes [`cut`] back.
-fn follow(bed: &Bed, standby: &Node, instance: u32) {
+/// Reverts [`detach`].
+fn reattach(fixture: &Fixture, standby: &Node, instance: u32) {
     let certificate = tls::Certificate::read(&standby.config.tls)
         .unwrap()
         .unwrap();
     let upstream = Upstream {
         name: "s-1".into(),
-        address: bed.address(1),
+        address: fixture.address(1),
         port: PORT,
     };
-    let (voter, name) = (bed.voter(instance), format!("s-{instance}"));
-    let run = &standby.config.run;
-    let major = data_directory::major(&standby.config.volume.join("data"));
-    receiver::follow(run, &certificate, &upstream, &voter, &name, 6, major).unwrap();
-    let pid = nix::unistd::Pid::from_raw(standby.postmaster().unwrap());
+    let (voter, name) = (fixture.voter_id(instance), format!("s-{instance}"));
+    let run_dir = &standby.config.run_dir;
+    let major = data_directory::major_version(&standby.config.volume.join("data"));
+    wal_receiver::set_upstream(run_dir, &certificate, &upstream, &voter, &name, 6, major).unwrap();
+    let pid = nix::unistd::Pid::from_raw(standby.postmaster_pid().unwrap());
     nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGHUP).unwrap();
 }
 
-/// With the key of an instance a thief gets as far as PostgreSQL, and no further.
+/// A client with a stolen instance key can authenticate to PostgreSQL, but the instance manager
+/// then terminates it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_replicates_with_a_stolen_key_is_cut_off_and_told_of() {
-    bounded(async {
-        let (bed, primary, standby) = pair().await;
-        let wal = bed.path(2, "stolen");
-        std::fs::create_dir(&wal).unwrap();
+async fn terminates_and_reports_replication_client_with_stolen_key() {
+    with_timeout(async {
+        let (fixture, primary, standby) = start_pair().await;
+        let wal_dir = fixture.path(2, "stolen");
+        std::fs::create_dir(&wal_dir).unwrap();
         let tls = |file: &str| standby.config.tls.join(file).display().to_string();
-        // PostgreSQL's clients refuse a key that others may read.
-        let key = bed.path(2, "stolen.key");
+        // libpq rejects a key file that other users can read.
+        let key = fixture.path(2, "stolen.key");
         std::fs::copy(tls("tls.key"), &key).unwrap();
         let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
         std::fs::set_permissions(&key, private).unwrap();
-        // The log, or files by SQL, as an instance reads them that rewinds its copy.
-        let thefts = [
+        // The client either streams WAL or opens a SQL session, through which `pg_rewind` reads
+        // files.
+        let cases = [
             (&primary, 1, "pg_receivewal", 1),
             (&primary, 1, "psql", 2),
             (&standby, 2, "pg_receivewal", 1),
         ];
-        for (victim, host, program, count) in thefts {
-            // Its own name in the certificate is the other's.
+        for (server, host, binary, count) in cases {
+            // The client always presents the certificate of s-2, whichever instance it connects to.
             let (stolen, name) = (tls("tls.crt"), format!("s-{host}"));
             let conninfo = format!(
                 "host={name} hostaddr={} port={PORT} user=domicile_replication dbname=postgres sslmode=verify-full sslrootcert={} sslcert={stolen} sslkey={}",
-                bed.address(host),
+                fixture.address(host),
                 tls("ca.crt"),
                 key.display(),
             );
-            let begin = std::time::Instant::now();
-            let mut thief = tokio::process::Command::new(bin().join(program));
-            thief.args(["--dbname", &conninfo]);
-            match program {
-                "psql" => thief.args(["--command", "SELECT pg_sleep(60)"]),
-                _ => thief.args(["--no-loop", "--directory"]).arg(&wal),
+            let started = std::time::Instant::now();
+            let mut client = tokio::process::Command::new(postgres_bin_dir().join(binary));
+            client.args(["--dbname", &conninfo]);
+            match binary {
+                "psql" => client.args(["--command", "SELECT pg_sleep(60)"]),
+                _ => client.args(["--no-loop", "--directory"]).arg(&wal_dir),
             };
-            let thief = thief.output().await.unwrap();
-            let said = String::from_utf8_lossy(&thief.stderr).into_owned();
+            let client = client.output().await.unwrap();
+            let stderr = String::from_utf8_lossy(&client.stderr).into_owned();
             assert!(
-                said.contains("terminating connection due to administrator command"),
-                "{said}"
+                stderr.contains("terminating connection due to administrator command"),
+                "{stderr}"
             );
-            println!("{name} cut it off after {:.1} s", begin.elapsed().as_secs_f64());
-            let told = |instance| bed.entry(instance).strangers;
-            let words = format!("with the certificate of s-2 and application_name \"{program}\"");
-            until("it is told", async || {
-                told(u32::from(host)).iter().any(|told| told.contains(&words))
+            println!("{name} terminated the client after {:.1} s", started.elapsed().as_secs_f64());
+            let reported = |instance| fixture.instance_status(instance).strangers;
+            let expected = format!("with the certificate of s-2 and application_name \"{binary}\"");
+            wait_until("the client is reported", async || {
+                reported(u32::from(host)).iter().any(|reported| reported.contains(&expected))
             })
             .await;
-            let (_, metrics) = victim.http("/metrics").await.unwrap();
-            let counted = format!("domicile_instance_strangers_cut_total {count}");
-            assert!(metrics.contains(&counted), "{metrics}");
+            let (_, metrics) = server.http_get("/metrics").await.unwrap();
+            let expected_metric = format!("domicile_instance_strangers_cut_total {count}");
+            assert!(metrics.contains(&expected_metric), "{metrics}");
         }
-        // The store's own goes on.
+        // The store's own replication is unaffected.
         primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
         standby.stop().await;
         primary.stop().await;
@@ -145,28 +149,28 @@ async fn whoever_replicates_with_a_stolen_key_is_cut_off_and_told_of() {
     .await;
 }
 
-/// A driver that tries every host of the application's URI would take it for the primary; and its log has an era that
-/// nobody voted for.
+/// A driver that tries every host in the application's URI would mistake such a standby for the
+/// primary, and its WAL would have an era without an election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_promoted_by_hand_is_stopped_and_rewound() {
-    bounded(async {
-        let (bed, primary, standby) = pair().await;
-        let (before, copy) = (standby.postmaster(), bed.copy(2));
+async fn manually_promoted_standby_is_stopped_and_rewound() {
+    with_timeout(async {
+        let (fixture, primary, standby) = start_pair().await;
+        let (before, pgdata) = (standby.postmaster_pid(), fixture.pgdata_identity(2));
         let _ = standby.sql("SELECT pg_promote(wait => false)").await;
-        until("it is stopped", async || standby.postmaster() != before).await;
+        wait_until("the standby is stopped", async || standby.postmaster_pid() != before).await;
         assert_eq!(
             primary.app_sql("SELECT pg_is_in_recovery()").await,
             Ok("f".into())
         );
-        until("it is rewound", async || {
-            standby.postmaster().is_some_and(|p| Some(p) != before)
+        wait_until("the standby is restarted", async || {
+            standby.postmaster_pid().is_some_and(|p| Some(p) != before)
         })
         .await;
-        bed.until_ready(2).await;
-        assert_eq!(bed.copy(2), copy, "the same copy");
-        // One of them is enough, and that isn't the primary.
+        fixture.wait_for_ready(2).await;
+        assert_eq!(fixture.pgdata_identity(2), pgdata, "the standby was not re-cloned");
+        // This commit needs an acknowledgment from the rewound standby.
         primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
-        until("the standby has it", async || {
+        wait_until("the standby has the table", async || {
             standby.app_sql("SELECT count(*) FROM t").await == Ok("0".into())
         })
         .await;
@@ -177,44 +181,45 @@ async fn a_standby_promoted_by_hand_is_stopped_and_rewound() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_commit_waits_until_the_standby_has_it() {
-    bounded(async {
-        let bed = Bed::new(3, "Required").only_first();
-        let primary = bed.start(1);
-        bed.until_ready(1).await;
-        // Before any standby is there, and from the first moment on.
+async fn commit_waits_for_synchronous_standby() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required").with_fixed_primary();
+        let primary = fixture.start(1);
+        fixture.wait_for_ready(1).await;
+        // Commits wait from the very start, before any standby exists.
         assert_eq!(
             primary.app_sql("SHOW synchronous_standby_names").await,
             Ok("ANY 1 (\"-\")".into())
         );
-        let first = commit(&primary, "CREATE TABLE t (v int)");
-        until_waiting(&primary).await;
-        let told = || (bed.entry(1).durable, bed.entry(1).commits_wait);
-        until("it says so", async || told() == (Some(false), Some(true))).await;
+        let first = spawn_app_sql(&primary, "CREATE TABLE t (v int)");
+        wait_for_blocked_commits(&primary, 1).await;
+        let durability = || (fixture.instance_status(1).durable, fixture.instance_status(1).commits_wait);
+        wait_until("the primary reports waiting commits", async || durability() == (Some(false), Some(true))).await;
         assert!(!first.is_finished());
 
-        // As an interrupted clone leaves it.
-        std::fs::create_dir_all(bed.path(2, "volume/data.new/pg_wal")).unwrap();
-        let standby = bed.start(2);
-        bed.until_ready(2).await;
+        // Simulate the leftovers of an interrupted clone.
+        std::fs::create_dir_all(fixture.path(2, "volume/data.new/pg_wal")).unwrap();
+        let standby = fixture.start(2);
+        fixture.wait_for_ready(2).await;
         first.await.unwrap().unwrap();
-        bed.until_members(&primary, &[2]).await;
-        until("the commit is durable", async || told() == (Some(true), None)).await;
-        assert!(!bed.path(2, "volume/data.new").exists());
-        assert_eq!(bed.entry(2).system_identifier, bed.entry(1).system_identifier);
-        assert_ne!(bed.entry(2).id, bed.entry(1).id);
+        fixture.wait_for_sync_standbys(&primary, &[2]).await;
+        wait_until("the commit is durable", async || durability() == (Some(true), None)).await;
+        assert!(!fixture.path(2, "volume/data.new").exists());
+        assert_eq!(fixture.instance_status(2).system_identifier, fixture.instance_status(1).system_identifier);
+        assert_ne!(fixture.instance_status(2).id, fixture.instance_status(1).id);
         assert_eq!(
             primary.sql("SELECT string_agg(slot_name || active, ' ') FROM pg_replication_slots WHERE active").await,
             Ok("s_2true".into())
         );
-        // Under the name of its volume: another volume's acknowledgement is another's.
+        // The application name includes the volume's ID, so an acknowledgment from another volume
+        // does not count as this standby's.
         assert_eq!(
             primary.sql("SELECT application_name || ' ' || state || ' ' || sync_state FROM pg_stat_replication").await,
-            Ok(format!("{} streaming quorum", bed.voter(2)))
+            Ok(format!("{} streaming quorum", fixture.voter_id(2)))
         );
         assert_eq!(
             primary.app_sql("SHOW synchronous_standby_names").await,
-            Ok(format!("ANY 1 (\"{}\")", bed.voter(2)))
+            Ok(format!("ANY 1 (\"{}\")", fixture.voter_id(2)))
         );
         assert_eq!(standby.app_sql("SELECT pg_is_in_recovery()").await, Ok("t".into()));
         let status = primary.status().await.unwrap();
@@ -222,62 +227,59 @@ async fn a_commit_waits_until_the_standby_has_it() {
         assert_eq!(status.replication[0].name, "s-2");
         let status = standby.status().await.unwrap();
         assert_eq!(status.receiver.unwrap().upstream, "s-1");
-        until("the standby is an endpoint for reads", async || {
-            let wish = primary.wish.borrow().clone().unwrap();
-            wish.read_only.unwrap().addresses.contains(&bed.address(2))
-                && wish.read_write.unwrap().addresses.contains(&bed.address(1))
+        wait_until("the standby is an endpoint for reads", async || {
+            let patch = primary.status_patch.borrow().clone().unwrap();
+            patch.read_only.unwrap().addresses.contains(&fixture.address(2))
+                && patch.read_write.unwrap().addresses.contains(&fixture.address(1))
         })
         .await;
 
-        // A third one, so that two are a majority; it votes, but streams no more.
-        let third = bed.start(3);
-        bed.until_members(&primary, &[2, 3]).await;
-        cut(&third).await;
-        // The standby is away: commits wait, and the primary says so.
+        // Add a third instance that votes but does not stream, so that the primary keeps its
+        // majority without the standby.
+        let third = fixture.start(3);
+        fixture.wait_for_sync_standbys(&primary, &[2, 3]).await;
+        detach(&third).await;
+        // While the standby is down, commits wait and the primary reports it.
         standby.stop().await;
-        let second = commit(&primary, "INSERT INTO t VALUES (1)");
-        until_waiting(&primary).await;
-        until("it isn't durable", async || told() == (Some(false), Some(true))).await;
+        let second = spawn_app_sql(&primary, "INSERT INTO t VALUES (1)");
+        wait_for_blocked_commits(&primary, 1).await;
+        wait_until("the primary reports waiting commits", async || durability() == (Some(false), Some(true))).await;
         assert!(!second.is_finished());
-        let standby = bed.start(2);
+        let standby = fixture.start(2);
         second.await.unwrap().unwrap();
-        bed.until_ready(2).await;
-        // The commit waited for the standby to flush the WAL, not to replay it.
-        until("the standby has replayed the row", async || {
-            standby.app_sql("SELECT v FROM t").await == Ok("1".into())
-        })
-        .await;
+        fixture.wait_for_ready(2).await;
+        assert_eq!(standby.app_sql("SELECT v FROM t").await, Ok("1".into()));
 
-        // Without the API server, after a crash of the whole standby.
+        // Kill the standby and restart it without the API server.
         standby.kill().await;
-        let last = commit(&primary, "INSERT INTO t VALUES (2)");
-        until_waiting(&primary).await;
-        let alone = bed.start_alone(2);
-        alone.until_answers("/readyz", 200).await;
+        let last = spawn_app_sql(&primary, "INSERT INTO t VALUES (2)");
+        wait_for_blocked_commits(&primary, 1).await;
+        let restarted = fixture.start_without_api(2);
+        restarted.wait_for_http_status("/readyz", 200).await;
         last.await.unwrap().unwrap();
         third.stop().await;
-        alone.stop().await;
+        restarted.stop().await;
         primary.stop().await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_receiver_acknowledges_nothing_more() {
-    bounded(async {
-        let (bed, primary, standby) = pair().await;
+async fn detached_standby_acknowledges_nothing() {
+    with_timeout(async {
+        let (fixture, primary, standby) = start_pair().await;
         primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
-        let run = standby.config.run.clone();
-        let postmaster = u32::try_from(standby.postmaster().unwrap()).unwrap();
+        let run_dir = standby.config.run_dir.clone();
+        let postmaster = u32::try_from(standby.postmaster_pid().unwrap()).unwrap();
         let mut longest = Duration::ZERO;
         for round in 0..12u32 {
-            until("a receiver is there", async || {
-                receiver::process(postmaster).is_some()
+            wait_until("a WAL receiver is running", async || {
+                wal_receiver::find_pid(postmaster).is_some()
             })
             .await;
-            // At different moments of its life: just forked, connecting, streaming.
+            // Detach the receiver in different states: just forked, connecting, and streaming.
             if round % 3 != 0 {
-                until("it streams", async || {
+                wait_until("the standby streams", async || {
                     primary
                         .sql("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")
                         .await
@@ -285,23 +287,23 @@ async fn a_cut_receiver_acknowledges_nothing_more() {
                 })
                 .await;
             }
-            let victim = receiver::process(postmaster);
-            longest = longest.max(cut(&standby).await);
-            if let Some(victim) = victim {
-                let title = std::fs::read(format!("/proc/{victim}/cmdline")).unwrap_or_default();
+            let receiver_pid = wal_receiver::find_pid(postmaster);
+            longest = longest.max(detach(&standby).await);
+            if let Some(receiver_pid) = receiver_pid {
+                let title = std::fs::read(format!("/proc/{receiver_pid}/cmdline")).unwrap_or_default();
                 assert!(!String::from_utf8_lossy(&title).contains("walreceiver"));
             }
-            assert!(!run.join("upstream/tls.key").exists());
-            // Nothing acknowledges: it waits, and goes on waiting.
-            let write = commit(&primary, &format!("INSERT INTO t VALUES ({round})"));
-            until_waiting(&primary).await;
-            assert_eq!(receiver::process(postmaster), None, "none came back");
+            assert!(!run_dir.join("upstream/tls.key").exists());
+            // No standby acknowledges the commit, so it keeps waiting.
+            let write = spawn_app_sql(&primary, &format!("INSERT INTO t VALUES ({round})"));
+            wait_for_blocked_commits(&primary, 1).await;
+            assert_eq!(wal_receiver::find_pid(postmaster), None, "no new WAL receiver was started");
             assert!(!write.is_finished());
 
-            follow(&bed, &standby, 2);
+            reattach(&fixture, &standby, 2);
             write.await.unwrap().unwrap();
         }
-        println!("the longest cut took {} ms", longest.as_millis());
+        println!("the slowest detach took {} ms", longest.as_millis());
         assert!(longest < Duration::from_secs(2));
         standby.stop().await;
         primary.stop().await;
@@ -309,43 +311,45 @@ async fn a_cut_receiver_acknowledges_nothing_more() {
     .await;
 }
 
-/// Over 80 ms there and back, clients that were just connecting made each cut, and so each failover, 0.2 s longer; one
-/// that connects and says nothing would have had PostgreSQL stopped.
+/// A detach must not wait for backends that are still authenticating. At a round-trip time of 80 ms
+/// they would add 0.2 s to every failover, and a client that never sends a startup packet would get
+/// PostgreSQL stopped.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_have_said_nothing_yet_keep_no_cut_waiting() {
-    bounded(async {
-        let (bed, primary, standby) = pair().await;
-        let postmaster = standby.postmaster().unwrap();
+async fn unauthenticated_connections_do_not_delay_detach() {
+    with_timeout(async {
+        let (fixture, primary, standby) = start_pair().await;
+        let postmaster = standby.postmaster_pid().unwrap();
         let mut silent = Vec::new();
         for _ in 0..3 {
-            let connection = tokio::net::TcpStream::connect((bed.address(2), PORT)).await;
+            let connection = tokio::net::TcpStream::connect((fixture.address(2), PORT)).await;
             silent.push(connection.unwrap());
         }
-        until("each has a process", async || {
-            unnamed(postmaster).len() >= silent.len()
+        wait_until("each connection has a backend", async || {
+            untitled_children(postmaster).len() >= silent.len()
         })
         .await;
         let pid = u32::try_from(postmaster).unwrap();
-        assert!(receiver::process(pid).is_some());
-        cut_within(&standby, Duration::from_secs(2)).await.unwrap();
-        assert_eq!(receiver::process(pid), None);
+        assert!(wal_receiver::find_pid(pid).is_some());
+        detach_within(&standby, Duration::from_secs(2)).await.unwrap();
+        assert_eq!(wal_receiver::find_pid(pid), None);
         drop(silent);
-        until("their processes end", async || {
-            unnamed(postmaster).is_empty()
+        wait_until("the backends exit", async || {
+            untitled_children(postmaster).is_empty()
         })
         .await;
 
-        // The same of one that comes as the manager does.
-        let socket = standby.config.run.join(format!(".s.PGSQL.{PORT}"));
+        // Repeat this over the Unix socket, which the instance manager uses.
+        let socket = standby.config.run_dir.join(format!(".s.PGSQL.{PORT}"));
         let silent = tokio::net::UnixStream::connect(socket).await.unwrap();
-        // The manager's own are without a name for a moment, too.
-        let mut before = unnamed(postmaster);
-        until("it has a process", async || {
-            let now = unnamed(postmaster);
-            !std::mem::replace(&mut before, now.clone()).is_disjoint(&now)
+        // The manager's own backends are briefly untitled too, so wait for one that is untitled in
+        // two polls in a row.
+        let mut before = untitled_children(postmaster);
+        wait_until("the connection has a backend", async || {
+            let current = untitled_children(postmaster);
+            !std::mem::replace(&mut before, current.clone()).is_disjoint(&current)
         })
         .await;
-        cut_within(&standby, Duration::from_secs(2)).await.unwrap();
+        detach_within(&standby, Duration::from_secs(2)).await.unwrap();
         drop(silent);
         standby.stop().await;
         primary.stop().await;
@@ -353,30 +357,30 @@ async fn clients_that_have_said_nothing_yet_keep_no_cut_waiting() {
     .await;
 }
 
-/// The processes of a postmaster that are named as it is.
-fn unnamed(postmaster: i32) -> BTreeSet<i32> {
-    let own = proc::title(postmaster).unwrap();
-    let all = proc::all().unwrap().into_iter();
-    all.filter(|(_, stat)| stat.parent == postmaster)
+/// Returns the postmaster's children that still have its process title.
+fn untitled_children(postmaster: i32) -> BTreeSet<i32> {
+    let postmaster_title = procfs::title(postmaster).unwrap();
+    let processes = procfs::list_processes().unwrap().into_iter();
+    processes.filter(|(_, stat)| stat.parent == postmaster)
         .map(|(process, _)| process.pid)
-        .filter(|pid| proc::title(*pid).is_some_and(|title| title == own))
+        .filter(|pid| procfs::title(*pid).is_some_and(|title| title == postmaster_title))
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_receiver_is_not_reported_as_cut() {
-    bounded(async {
-        let (_bed, primary, standby) = pair().await;
-        let postmaster = u32::try_from(standby.postmaster().unwrap()).unwrap();
-        let receiver = nix::unistd::Pid::from_raw(receiver::process(postmaster).unwrap());
+async fn detach_fails_while_wal_receiver_is_frozen() {
+    with_timeout(async {
+        let (_fixture, primary, standby) = start_pair().await;
+        let postmaster = u32::try_from(standby.postmaster_pid().unwrap()).unwrap();
+        let receiver = nix::unistd::Pid::from_raw(wal_receiver::find_pid(postmaster).unwrap());
         nix::sys::signal::kill(receiver, nix::sys::signal::Signal::SIGSTOP).unwrap();
-        let early = cut_within(&standby, Duration::from_millis(300)).await;
+        let result = detach_within(&standby, Duration::from_millis(300)).await;
         assert!(
-            early.is_err(),
-            "a process that is there may still have an answer to send"
+            result.is_err(),
+            "a live WAL receiver could still send an acknowledgment"
         );
         nix::sys::signal::kill(receiver, nix::sys::signal::Signal::SIGCONT).unwrap();
-        cut(&standby).await;
+        detach(&standby).await;
         standby.stop().await;
         primary.stop().await;
     })
@@ -384,66 +388,63 @@ async fn a_frozen_receiver_is_not_reported_as_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_moved_is_followed_and_a_stranded_standby_cloned_anew() {
-    bounded(async {
-        let bed = Bed::new(3, "Required").only_first();
-        let primary = bed.start(1);
-        let standby = bed.start(2);
-        bed.until_members(&primary, &[2]).await;
+async fn standby_follows_moved_primary_and_reclones_if_wal_is_gone() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required").with_fixed_primary();
+        let primary = fixture.start(1);
+        let standby = fixture.start(2);
+        fixture.wait_for_sync_standbys(&primary, &[2]).await;
         primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
-        let before = standby.postmaster();
+        let before = standby.postmaster_pid();
         primary.stop().await;
-        let primary = bed.start_at(1, 101);
-        until("the standby streams from the new address", async || {
-            // It may stream already while the other waits to be elected again.
+        let primary = fixture.start_at(1, 101);
+        wait_until("the standby streams from the new address", async || {
+            // The standby may already stream while the restarted primary is still waiting to be
+            // re-elected.
             let sql = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND NOT pg_is_in_recovery()";
             primary.sql(sql).await == Ok("1".into())
         })
         .await;
         primary.app_sql("INSERT INTO t VALUES (1)").await.unwrap();
         assert_eq!(
-            standby.postmaster(),
+            standby.postmaster_pid(),
             before,
-            "by a reload, not by a restart"
+            "the standby was reloaded, not restarted"
         );
-        bed.until_ready(2).await;
+        fixture.wait_for_ready(2).await;
 
-        // The WAL that the standby needs vanishes while it's away; a third one keeps the majority.
-        let third = bed.start(3);
-        bed.until_members(&primary, &[2, 3]).await;
+        // Remove the WAL that the standby needs while it is down. A third instance keeps the
+        // majority.
+        let third = fixture.start(3);
+        fixture.wait_for_sync_standbys(&primary, &[2, 3]).await;
         standby.stop().await;
-        until("the WAL sender has released the slot", async || {
-            let active = "SELECT active FROM pg_replication_slots WHERE slot_name = 's_2'";
-            primary.sql(active).await.as_deref() == Ok("f")
-        })
-        .await;
         primary
             .sql("SELECT pg_drop_replication_slot('s_2')")
             .await
             .unwrap();
         primary.app_sql("INSERT INTO t VALUES (2)").await.unwrap();
-        let mut keep = String::new();
+        let mut current_segment = String::new();
         for _ in 0..3 {
             primary.sql("SELECT pg_switch_wal()").await.unwrap();
             primary.sql("CHECKPOINT").await.unwrap();
-            keep = primary
+            current_segment = primary
                 .sql("SELECT pg_walfile_name(pg_current_wal_lsn())")
                 .await
                 .unwrap();
         }
-        let wal = primary.config.volume.join("data/pg_wal");
-        remove_before(&wal, &keep);
-        let identity = bed.entry(2).id;
-        let standby = bed.start(2);
-        until("it is copied anew", async || {
-            let text = standby.http("/metrics").await.map(|(_, text)| text);
+        let wal_dir = primary.config.volume.join("data/pg_wal");
+        remove_segments_before(&wal_dir, &current_segment);
+        let identity = fixture.instance_status(2).id;
+        let standby = fixture.start(2);
+        wait_until("the standby is re-cloned", async || {
+            let text = standby.http_get("/metrics").await.map(|(_, text)| text);
             text.is_some_and(|t| t.contains("work_duration_seconds{work=\"clone\"}"))
         })
         .await;
-        bed.until_ready(2).await;
-        assert_eq!(bed.entry(2).id, identity, "the same volume");
-        assert!(!bed.path(2, "volume/data.new").exists());
-        until("the standby has all rows", async || {
+        fixture.wait_for_ready(2).await;
+        assert_eq!(fixture.instance_status(2).id, identity, "the same volume");
+        assert!(!fixture.path(2, "volume/data.new").exists());
+        wait_until("the standby has all rows", async || {
             standby.app_sql("SELECT count(*) FROM t").await == Ok("2".into())
         })
         .await;
@@ -454,9 +455,9 @@ async fn a_primary_that_moved_is_followed_and_a_stranded_standby_cloned_anew() {
     .await;
 }
 
-/// Removes the WAL segments that precede one.
-fn remove_before(wal: &Path, segment: &str) {
-    for entry in std::fs::read_dir(wal).unwrap().flatten() {
+/// Removes the WAL segments that precede `segment`.
+fn remove_segments_before(wal_dir: &Path, segment: &str) {
+    for entry in std::fs::read_dir(wal_dir).unwrap().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.len() == 24 && name.as_str() < segment {
             std::fs::remove_file(entry.path()).unwrap();
@@ -465,33 +466,33 @@ fn remove_before(wal: &Path, segment: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn preferred_goes_on_alone_and_comes_back() {
-    bounded(async {
-        let bed = Bed::new(2, "Preferred").only_first();
-        let primary = bed.start(1);
-        bed.until_ready(1).await;
+async fn preferred_durability_falls_back_to_async_and_recovers() {
+    with_timeout(async {
+        let fixture = Fixture::new(2, "Preferred").with_fixed_primary();
+        let primary = fixture.start(1);
+        fixture.wait_for_ready(1).await;
         primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
-        let standby = bed.start(2);
-        let rule = "SHOW synchronous_standby_names";
-        bed.until_members(&primary, &[2]).await;
-        let both = Ok(format!("ANY 1 (\"{}\")", bed.voter(2)));
-        assert_eq!(primary.app_sql(rule).await, both);
-        until("it is durable", async || bed.entry(1).durable == Some(true)).await;
-        // It votes, but has no stream any more.
-        cut(&standby).await;
+        let standby = fixture.start(2);
+        let standby_names_sql = "SHOW synchronous_standby_names";
+        fixture.wait_for_sync_standbys(&primary, &[2]).await;
+        let with_standby = Ok(format!("ANY 1 (\"{}\")", fixture.voter_id(2)));
+        assert_eq!(primary.app_sql(standby_names_sql).await, with_standby);
+        wait_until("the primary reports durable commits", async || fixture.instance_status(1).durable == Some(true)).await;
+        // The standby keeps voting but no longer streams.
+        detach(&standby).await;
         primary.app_sql("INSERT INTO t VALUES (1)").await.unwrap();
-        until("it isn't durable", async || {
-            bed.entry(1).durable == Some(false)
+        wait_until("the primary reports non-durable commits", async || {
+            fixture.instance_status(1).durable == Some(false)
         })
         .await;
-        assert_eq!(primary.app_sql(rule).await, Ok(String::new()));
-        until("nothing waits for it", async || {
-            bed.entry(1).commits_wait.is_none()
+        assert_eq!(primary.app_sql(standby_names_sql).await, Ok(String::new()));
+        wait_until("no commit waits", async || {
+            fixture.instance_status(1).commits_wait.is_none()
         })
         .await;
-        follow(&bed, &standby, 2);
-        until("the standby counts again", async || {
-            primary.app_sql(rule).await == both
+        reattach(&fixture, &standby, 2);
+        wait_until("the standby is synchronous again", async || {
+            primary.app_sql(standby_names_sql).await == with_standby
         })
         .await;
         standby.stop().await;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
 
-use crate::bed::{Fixture, Node, psql, wait_until};
-use crate::rights::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
+use crate::fixture::{Fixture, Node, psql, wait_until};
+use crate::workflow_access::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
 
 /// The string to search for. Every value of an erased data subject contains it.
 const CANARY: &str = "Kanarkey";

@@ -6,24 +6,24 @@ mod released;
 use std::collections::BTreeMap;
 
 use domicile::api::store_backup::RestoreRecord;
-use domicile::backup::backups::{BaseBackup, RecoveryTarget};
+use domicile::backup::base_backup::{BaseBackup, RecoveryTarget};
 use domicile::backup::bucket::BackupBucket;
-use domicile::backup::erased::{JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE};
+use domicile::backup::erasure_journal::{JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE};
 use domicile::backup::layout::{BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_journal_number, parse_lineage_term, parse_lsn};
-use domicile::backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
-use domicile::backup::place::{SUSPENDED_FILE, SuspendedBackups};
+use domicile::backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile::backup::mounted_secret::{SUSPENDED_FILE, SuspendedBackups};
 use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject};
 use domicile::ledger::model::Identifiers;
-use domicile::operator::backup::store::beside;
-use domicile::shared::sealing::KeyPair;
+use domicile::operator::backup::store::source_journal;
+use domicile::shared::encryption::KeyPair;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use tokio::process::Command;
 
 use crate::backup::{STORE_PREFIX, request_backup, wait_for_archive};
-use crate::bed::{Fixture, Node, PASSWORD, PORT, postgres_bin_dir, domicile_binary, wait_until};
+use crate::fixture::{Fixture, Node, PASSWORD, PORT, postgres_bin_dir, domicile_binary, wait_until};
 use crate::minio::Minio;
-use crate::rights::{request_access, table_access, consumers_access};
+use crate::workflow_access::{request_access, table_access, consumers_access};
 use crate::subnet::Subnet;
 
 const BACKUP_ID: &str = "20260102T030405Z";
@@ -449,7 +449,7 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
         ),
         ..Secret::default()
     };
-    let (rows, total) = beside::query_journal(&app).await.unwrap();
+    let (rows, total) = source_journal::query_journal(&app).await.unwrap();
     assert_eq!((rows.rows.len(), total), (1, 1));
     backups.unarchived_erasures = Some(rows);
     let (_restored, restored, record) = backups.restore_and_start(recovery_target, &[]).await;

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use domicile::backup::backups::RecoveryTarget;
+use domicile::backup::base_backup::RecoveryTarget;
 use domicile::backup::layout::parse_lsn;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::backup::wait_for_archive;
-use crate::bed::{Fixture, Node};
+use crate::fixture::{Fixture, Node};
 use crate::restore::{BackupFixture, erase, current_time_target};
-use crate::rights::{request_access, table_access, consumers_access};
+use crate::workflow_access::{request_access, table_access, consumers_access};
 
 /// The data subjects that the application can read.
 type Subjects = BTreeSet<String>;
@@ -116,7 +116,7 @@ async fn run_restore_chain(rounds: u32) {
     let (mut model, mut next_id) = (StoreModel::new(Subjects::new()), 0);
     for round in 1..=rounds {
         request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
-        crate::bed::wait_until("the erasure journal exists", async || {
+        crate::fixture::wait_until("the erasure journal exists", async || {
             node.sql_in("app", "SELECT count(*) FROM domicile.erased")
                 .await
                 .is_ok()

@@ -2,9 +2,9 @@
 //! contradict a foreign key.
 
 use crate::backup::wait_for_archive;
-use crate::bed::{Fixture, wait_until};
+use crate::fixture::{Fixture, wait_until};
 use crate::restore::{BackupFixture, erase_with_rules, current_time_target};
-use crate::rights::{request_access, table_access, consumers_access};
+use crate::workflow_access::{request_access, table_access, consumers_access};
 
 #[tokio::test]
 async fn restore_skips_and_reports_wrong_rule_and_replays_others() {

@@ -2,7 +2,7 @@
 
 use domicile::instance::postgres::volume::Volume as InstanceVolume;
 
-use crate::bed::Fixture;
+use crate::fixture::Fixture;
 use crate::volume::TmpfsVolume;
 
 #[tokio::test]

@@ -3,8 +3,8 @@
 
 use domicile::api::names::rights::{Role, role};
 
-use crate::bed::{Fixture, psql, wait_until};
-use crate::rights::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
+use crate::fixture::{Fixture, psql, wait_until};
+use crate::workflow_access::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
 
 #[tokio::test]
 async fn new_tenant_schema_is_granted_and_cleaned() {

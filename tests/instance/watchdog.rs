@@ -5,14 +5,14 @@ use std::io::Read as _;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use domicile::instance::postgres::kill::{ProcessTree, stop_immediately};
-use domicile::instance::postgres::proc::{self, ProcessId};
+use domicile::instance::postgres::process_tree::{ProcessTree, stop_immediately};
+use domicile::instance::postgres::procfs::{self, ProcessId};
 use domicile::instance::postgres::reaper::ChildRegistry;
 use domicile::instance::postgres::watchdog::{Watchdog, WatchdogEvent, process};
 use domicile::shared::clock::boottime_ms;
 use nix::sys::signal::Signal;
 
-use crate::bed::*;
+use crate::fixture::*;
 use crate::with_timeout;
 use crate::servers::temp_dir;
 
@@ -294,7 +294,7 @@ fn postgres_processes(node: &Node) -> (ProcessId, BTreeSet<ProcessId>) {
 /// test.
 fn processes_in_pgdata(node: &Node, excluded: &BTreeSet<ProcessId>) -> Vec<ProcessId> {
     let data = node.config.volume.join("data");
-    proc::list_processes()
+    procfs::list_processes()
         .unwrap()
         .into_iter()
         .filter(|(p, stat)| {

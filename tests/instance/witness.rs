@@ -1,263 +1,269 @@
-//! Two instances on a real PostgreSQL and a witness in memory: whoever is left goes on with its vote.
+//! Tests a store of two instances with an in-memory witness, whose vote gives the surviving
+//! instance a majority.
 
 use std::time::{Duration, Instant};
 
 use domicile::api::privacy_data_store::InstanceRole;
 
-use crate::bed::writer::Writer;
-use crate::bed::*;
-use crate::bounded;
+use crate::fixture::writer::Writer;
+use crate::fixture::*;
+use crate::with_timeout;
 
-/// Long enough for everything that would happen to happen: twice the detection time.
-const LONG: Duration = Duration::from_secs(6);
+/// Twice the detection time, which is long enough for a failover to happen if one were going to.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(6);
 
 type Nodes = [Option<Node>; 2];
 
-fn number(index: usize) -> u32 {
+fn instance_number(index: usize) -> u32 {
     u32::try_from(index).unwrap() + 1
 }
 
-fn at(nodes: &Nodes, index: usize) -> &Node {
+fn node_at(nodes: &Nodes, index: usize) -> &Node {
     nodes[index].as_ref().unwrap()
 }
 
-/// Two instances and the witness, all voting, one of them primary.
-async fn two(durability: &str) -> (Bed, Nodes, usize) {
-    let bed = Bed::new(2, durability);
-    bed.witness.make("u");
-    let nodes = [Some(bed.start(1)), Some(bed.start(2))];
+/// Starts two instances and the witness, and waits until all three vote. Also returns the primary's
+/// index.
+async fn start_with_witness(durability: &str) -> (Fixture, Nodes, usize) {
+    let fixture = Fixture::new(2, durability);
+    fixture.witness.create("u");
+    let nodes = [Some(fixture.start(1)), Some(fixture.start(2))];
     for n in 1..=2 {
-        bed.until_ready(n).await;
+        fixture.wait_for_ready(n).await;
     }
-    let leader = whole(&nodes, "witness/u").await;
+    let primary = wait_for_full_quorum(&nodes, "witness/u").await;
     let sql = "CREATE TABLE t (v bigint)";
-    at(&nodes, leader).app_sql(sql).await.unwrap();
-    (bed, nodes, leader)
+    node_at(&nodes, primary).app_sql(sql).await.unwrap();
+    (fixture, nodes, primary)
 }
 
-/// Whether this instance serves, with so many standbys in a rule that is in force.
-async fn leads(node: &Node, members: usize) -> bool {
+/// Returns whether the instance is primary with exactly `members` synchronous standbys applied.
+async fn is_primary_with(node: &Node, members: usize) -> bool {
     node.status().await.is_some_and(|s| {
-        let rule = s.synchronous.unwrap_or_default();
-        s.role == InstanceRole::Primary && rule.in_force && rule.members.len() == members
+        let quorum = s.synchronous.unwrap_or_default();
+        s.role == InstanceRole::Primary && quorum.in_force && quorum.members.len() == members
     })
 }
 
-/// Until both vote with this witness, and the other is in the rule.
-async fn whole(nodes: &Nodes, witness: &str) -> usize {
-    let mut leader = 0;
-    until("both and the witness vote", async || {
+/// Waits until both instances and this witness are voters and the standby is synchronous. Returns
+/// the primary's index.
+async fn wait_for_full_quorum(nodes: &Nodes, witness: &str) -> usize {
+    let mut primary = 0;
+    wait_until("both instances and the witness vote", async || {
         for (i, node) in nodes.iter().enumerate() {
             let Some(node) = node else { continue };
-            let agreed = node
-                .wish
+            let configuration = node
+                .status_patch
                 .borrow()
                 .as_ref()
                 .and_then(|w| w.configuration.clone());
-            if let Some(agreed) = agreed
-                && agreed.voters.len() == 3
-                && agreed.witness.as_deref() == Some(witness)
-                && leads(node, 1).await
+            if let Some(configuration) = configuration
+                && configuration.voters.len() == 3
+                && configuration.witness.as_deref() == Some(witness)
+                && is_primary_with(node, 1).await
             {
-                leader = i;
+                primary = i;
                 return true;
             }
         }
         false
     })
     .await;
-    leader
+    primary
 }
 
-/// Nothing is written to the witness while everybody answers. (The configuration was, once.)
-async fn quiet(bed: &Bed) {
-    let mut last = (Instant::now(), bed.witness.count().1);
-    until("nothing more is written to the witness", async || {
-        let now = bed.witness.count().1;
-        if now != last.1 {
-            last = (Instant::now(), now);
+/// Waits until the witness has had no writes for two seconds. While both instances respond, only
+/// configuration changes are written to it.
+async fn wait_for_idle_witness(fixture: &Fixture) {
+    let mut last_change = (Instant::now(), fixture.witness.request_counts().1);
+    wait_until("nothing more is written to the witness", async || {
+        let writes = fixture.witness.request_counts().1;
+        if writes != last_change.1 {
+            last_change = (Instant::now(), writes);
         }
-        last.0.elapsed() >= Duration::from_secs(2)
+        last_change.0.elapsed() >= Duration::from_secs(2)
     })
     .await;
 }
 
-/// Stops the writer; every acknowledged row is there, and the table empty for the next.
-async fn finish(what: &str, node: &Node, writer: Writer) {
-    writer.finish(what, node).await;
+/// Stops the writer, asserts that every acknowledged row exists, and empties the table.
+async fn verify_writes(label: &str, node: &Node, writer: Writer) {
+    writer.finish(label, node).await;
     node.app_sql("TRUNCATE t").await.unwrap();
 }
 
-async fn until_rows(node: &Node) {
-    until("rows are written", async || {
+async fn wait_for_rows(node: &Node) {
+    wait_until("rows are written", async || {
         let sql = "SELECT count(*) >= 10 FROM t";
         node.sql_in("app", sql).await == Ok("t".into())
     })
     .await;
 }
 
-async fn until_says(node: &Node, part: &str) -> String {
-    let mut said = String::new();
-    until(&format!("it says {part}"), async || {
-        said = node
+async fn wait_for_message(node: &Node, expected: &str) -> String {
+    let mut message = String::new();
+    wait_until(&format!("the status message contains {expected}"), async || {
+        message = node
             .status()
             .await
             .and_then(|s| s.message)
             .unwrap_or_default();
-        said.contains(part)
+        message.contains(expected)
     })
     .await;
-    said
+    message
 }
 
-async fn stop(nodes: Nodes) {
+async fn stop_all(nodes: Nodes) {
     for node in nodes.into_iter().flatten() {
         node.stop().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_is_left_of_two_goes_on_with_the_witness() {
-    bounded(async {
-        let (bed, mut nodes, first) = two("Required").await;
-        quiet(&bed).await;
+async fn surviving_instance_keeps_majority_with_witness() {
+    with_timeout(async {
+        let (fixture, mut nodes, first) = start_with_witness("Required").await;
+        wait_for_idle_witness(&fixture).await;
 
-        let writing = Writer::start(&bed, 2);
-        until_rows(at(&nodes, first)).await;
-        let began = Instant::now();
+        let writer = Writer::start(&fixture, 2);
+        wait_for_rows(node_at(&nodes, first)).await;
+        let started = Instant::now();
         nodes[first].take().unwrap().kill().await;
         let second = 1 - first;
-        until("the other serves", async || {
-            leads(at(&nodes, second), 0).await
+        wait_until("the standby is promoted", async || {
+            is_primary_with(node_at(&nodes, second), 0).await
         })
         .await;
-        println!("served again after {:?}", began.elapsed());
-        assert!(began.elapsed() < Duration::from_secs(10));
-        // Nobody else has what it would acknowledge now.
-        until_waiting(at(&nodes, second)).await;
-        until_says(
-            at(&nodes, second),
+        println!("new primary after {:?}", started.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(10));
+        // No standby is left to acknowledge commits, so they block.
+        wait_for_blocked_commits(node_at(&nodes, second), 1).await;
+        wait_for_message(
+            node_at(&nodes, second),
             "writes are blocked: too few synchronous standbys are streaming (0 of 1 required)",
         )
         .await;
         assert!(
-            at(&nodes, second)
+            node_at(&nodes, second)
                 .app_sql("SELECT count(*) FROM t")
                 .await
                 .is_ok()
         );
-        nodes[first] = Some(bed.start(number(first)));
-        assert_eq!(whole(&nodes, "witness/u").await, second);
-        bed.until_ready(number(first)).await;
-        until_rows(at(&nodes, second)).await;
-        finish("the primary killed", at(&nodes, second), writing).await;
-        quiet(&bed).await;
+        nodes[first] = Some(fixture.start(instance_number(first)));
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, second);
+        fixture.wait_for_ready(instance_number(first)).await;
+        wait_for_rows(node_at(&nodes, second)).await;
+        verify_writes("primary killed", node_at(&nodes, second), writer).await;
+        wait_for_idle_witness(&fixture).await;
 
-        // Without its standby it goes on, and writes to the witness for as long.
-        let term = bed.witness.register().unwrap().promised;
+        // Without its standby, the primary keeps its role and sends heartbeats to the witness until
+        // the standby returns.
+        let term = fixture.witness.register().unwrap().promised;
         nodes[first].take().unwrap().kill().await;
-        let before = bed.witness.count().1;
-        let since = Instant::now();
-        until("it has served for long alone", async || {
-            assert!(leads(at(&nodes, second), 1).await, "it went on serving");
-            since.elapsed() >= LONG
+        let before = fixture.witness.request_counts().1;
+        let observed_since = Instant::now();
+        wait_until("the observation period is over", async || {
+            assert!(is_primary_with(node_at(&nodes, second), 1).await, "the primary keeps its role");
+            observed_since.elapsed() >= OBSERVATION_PERIOD
         })
         .await;
-        let beats = bed.witness.count().1 - before;
-        println!("{beats} heartbeats in {LONG:?}");
-        assert!(beats >= 8, "{beats}");
-        nodes[first] = Some(bed.start(number(first)));
-        bed.until_ready(number(first)).await;
-        assert_eq!(whole(&nodes, "witness/u").await, second);
-        quiet(&bed).await;
-        assert_eq!(bed.witness.register().unwrap().promised, term);
+        let heartbeats = fixture.witness.request_counts().1 - before;
+        println!("{heartbeats} heartbeats in {OBSERVATION_PERIOD:?}");
+        assert!(heartbeats >= 8, "{heartbeats}");
+        nodes[first] = Some(fixture.start(instance_number(first)));
+        fixture.wait_for_ready(instance_number(first)).await;
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, second);
+        wait_for_idle_witness(&fixture).await;
+        assert_eq!(fixture.witness.register().unwrap().promised, term);
 
-        // Made anew, it's another voter in the place of the first.
-        bed.witness.make("v");
-        assert_eq!(whole(&nodes, "witness/v").await, second);
-        quiet(&bed).await;
-        stop(nodes).await;
+        // A recreated witness is a new voter that replaces the old one.
+        fixture.witness.create("v");
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/v").await, second);
+        wait_for_idle_witness(&fixture).await;
+        stop_all(nodes).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn under_preferred_whoever_is_left_takes_writes_alone() {
-    bounded(async {
-        let (bed, mut nodes, first) = two("Preferred").await;
-        let writing = Writer::start(&bed, 2);
-        until_rows(at(&nodes, first)).await;
-        let began = Instant::now();
+async fn survivor_accepts_writes_alone_with_preferred_durability() {
+    with_timeout(async {
+        let (fixture, mut nodes, first) = start_with_witness("Preferred").await;
+        let writer = Writer::start(&fixture, 2);
+        wait_for_rows(node_at(&nodes, first)).await;
+        let started = Instant::now();
         nodes[first].take().unwrap().kill().await;
         let second = 1 - first;
-        until("the other serves", async || {
-            leads(at(&nodes, second), 0).await
+        wait_until("the standby is promoted", async || {
+            is_primary_with(node_at(&nodes, second), 0).await
         })
         .await;
         let sql = "INSERT INTO t VALUES (-1)";
-        until("it takes writes", async || {
-            at(&nodes, second).app_sql(sql).await.is_ok()
+        wait_until("the new primary accepts writes", async || {
+            node_at(&nodes, second).app_sql(sql).await.is_ok()
         })
         .await;
-        println!("took writes again after {:?}", began.elapsed());
-        nodes[first] = Some(bed.start(number(first)));
-        assert_eq!(whole(&nodes, "witness/u").await, second);
-        finish("under Preferred", at(&nodes, second), writing).await;
-        stop(nodes).await;
+        println!("accepted writes again after {:?}", started.elapsed());
+        nodes[first] = Some(fixture.start(instance_number(first)));
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, second);
+        verify_writes("under Preferred", node_at(&nodes, second), writer).await;
+        stop_all(nodes).await;
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_the_api_server_two_go_on_and_one_does_not() {
-    bounded(async {
-        let (bed, mut nodes, first) = two("Required").await;
-        quiet(&bed).await;
-        let writing = Writer::start(&bed, 2);
-        until_rows(at(&nodes, first)).await;
-        bed.witness.away(true);
-        bed.deaf(true);
-        let term = at(&nodes, first).status().await.unwrap().term;
-        let since = Instant::now();
-        until("both have gone on for long", async || {
-            assert!(leads(at(&nodes, first), 1).await, "it went on serving");
-            since.elapsed() >= LONG
+async fn api_server_outage_is_survived_by_two_instances_but_not_one() {
+    with_timeout(async {
+        let (fixture, mut nodes, first) = start_with_witness("Required").await;
+        wait_for_idle_witness(&fixture).await;
+        let writer = Writer::start(&fixture, 2);
+        wait_for_rows(node_at(&nodes, first)).await;
+        fixture.witness.set_unavailable(true);
+        fixture.block_api_writes(true);
+        let term = node_at(&nodes, first).status().await.unwrap().term;
+        let observed_since = Instant::now();
+        wait_until("the observation period is over", async || {
+            assert!(is_primary_with(node_at(&nodes, first), 1).await, "the primary keeps its role");
+            observed_since.elapsed() >= OBSERVATION_PERIOD
         })
         .await;
-        assert_eq!(at(&nodes, first).status().await.unwrap().term, term);
+        assert_eq!(node_at(&nodes, first).status().await.unwrap().term, term);
 
-        // Its standby is gone, too: there is no majority, and it says so.
+        // With the standby down too, there is no majority, and the instance reports that.
         let second = 1 - first;
         nodes[second].take().unwrap().kill().await;
-        let said = until_says(at(&nodes, first), "the witness is unavailable").await;
-        println!("{said}");
-        assert!(said.contains("there is no primary: "), "{said}");
-        assert!(said.contains("connection refused"), "{said}");
-        assert!(!leads(at(&nodes, first), 1).await);
+        let message = wait_for_message(node_at(&nodes, first), "the witness is unavailable").await;
+        println!("{message}");
+        assert!(message.contains("there is no primary: "), "{message}");
+        assert!(message.contains("connection refused"), "{message}");
+        assert!(!is_primary_with(node_at(&nodes, first), 1).await);
 
-        // Back: it takes over from itself.
-        bed.witness.away(false);
-        bed.deaf(false);
-        until("it serves again", async || {
-            leads(at(&nodes, first), 0).await || leads(at(&nodes, first), 1).await
+        // Once the witness is back, the same instance is re-elected.
+        fixture.witness.set_unavailable(false);
+        fixture.block_api_writes(false);
+        wait_until("the instance is primary again", async || {
+            is_primary_with(node_at(&nodes, first), 0).await || is_primary_with(node_at(&nodes, first), 1).await
         })
         .await;
-        nodes[second] = Some(bed.start(number(second)));
-        assert_eq!(whole(&nodes, "witness/u").await, first);
-        bed.until_ready(number(second)).await;
-        finish("the API server away", at(&nodes, first), writing).await;
+        nodes[second] = Some(fixture.start(instance_number(second)));
+        assert_eq!(wait_for_full_quorum(&nodes, "witness/u").await, first);
+        fixture.wait_for_ready(instance_number(second)).await;
+        verify_writes("API server outage", node_at(&nodes, first), writer).await;
 
-        // The primary is gone while the API server is away: the standby says why it can't take over.
-        quiet(&bed).await;
-        bed.witness.away(true);
+        // The primary dies during an API server outage. The standby reports why it cannot be
+        // promoted.
+        wait_for_idle_witness(&fixture).await;
+        fixture.witness.set_unavailable(true);
         nodes[first].take().unwrap().kill().await;
-        until_says(at(&nodes, second), "the witness is unavailable").await;
-        bed.witness.away(false);
-        until("the other serves", async || {
-            leads(at(&nodes, second), 0).await
+        wait_for_message(node_at(&nodes, second), "the witness is unavailable").await;
+        fixture.witness.set_unavailable(false);
+        wait_until("the standby is promoted", async || {
+            is_primary_with(node_at(&nodes, second), 0).await
         })
         .await;
-        stop(nodes).await;
+        stop_all(nodes).await;
     })
     .await;
 }

@@ -14,4 +14,4 @@ mod packaging;
 mod public_names;
 mod signed_files;
 mod site;
-mod tool;
+mod cli;

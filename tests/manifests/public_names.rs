@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use domicile::failover::Message;
-use domicile::instance::clusters::word::ClusterReport;
+use domicile::instance::multi_cluster::report::ClusterReport;
 use regex::Regex;
 use serde_json::Value;
 

@@ -29,7 +29,7 @@ mod connectors;
 mod desk;
 mod gateway;
 mod ledger;
-mod measures;
+mod benchmarks;
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ use tracing::level_filters::LevelFilter;
 /// Sets up the test process before it drops root privileges to `user`.
 fn init_test_process(user: Option<&User>) {
     // Benchmarks log only errors, so that logging does not distort their results.
-    let is_benchmark = measures::prepare();
+    let is_benchmark = benchmarks::prepare();
     log::init(if is_benchmark {
         LevelFilter::ERROR
     } else {

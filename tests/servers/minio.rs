@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use domicile::backup::bucket::BackupBucket;
-use domicile::backup::place::{BackupDestination, BucketCredentials};
+use domicile::backup::mounted_secret::{BackupDestination, BucketCredentials};
 use domicile::buckets::S3Request;
 use domicile::ledger::workflow_file::ObjectStore;
 use nix::sys::signal::{Signal, kill};

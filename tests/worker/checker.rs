@@ -13,8 +13,8 @@ use uuid::Uuid;
 
 use domicile::api::names::rights::database;
 
-use crate::bed::{WorkerFixture, WORKFLOW};
-use crate::people::TestSubject;
+use crate::fixture::{WorkerFixture, WORKFLOW};
+use crate::subjects::TestSubject;
 
 /// Records every update of a step, from any connection.
 const STEP_HISTORY_SQL: &str = "

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::seq::IndexedRandom as _;
 
-use crate::bed::WorkerFixture;
+use crate::fixture::WorkerFixture;
 use crate::relay::Relay;
 
 /// A fault to inject. Each lasts for [`Fault::duration`] and is then reverted. A `usize` is the

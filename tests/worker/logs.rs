@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::bed::{WorkerFixture, WORKFLOW, cache_target, redis_target, shop_target};
+use crate::fixture::{WorkerFixture, WORKFLOW, cache_target, redis_target, shop_target};
 use crate::client::{Client as Desk, post};
-use crate::copies::{submit_access_request as ask_for_copy, wait_for_export};
-use crate::people::{TestSubject, submit_to_gateway, seed_data};
+use crate::exports::{submit_access_request as ask_for_copy, wait_for_export};
+use crate::subjects::{TestSubject, submit_to_gateway, seed_data};
 use crate::servers::wait_until;
 use crate::{CPU_LOCK, wait_for_requests_to_end, first_request_id};
 

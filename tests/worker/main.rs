@@ -25,13 +25,13 @@ mod servers;
 #[path = "../servers/volume.rs"]
 mod volume;
 
-mod bed;
-mod changes;
+mod fixture;
+mod config_changes;
 mod checker;
-mod copies;
+mod exports;
 mod faults;
 mod logs;
-mod people;
+mod subjects;
 mod relay;
 mod scaling;
 
@@ -45,9 +45,9 @@ use rand::rngs::StdRng;
 use tokio::sync::RwLock;
 use uuid::Uuid;
 
-use bed::{WorkerFixture, cache_target, redis_target, shop_target, shop_and_cache_targets};
+use fixture::{WorkerFixture, cache_target, redis_target, shop_target, shop_and_cache_targets};
 use checker::count_subject_data;
-use people::{TestSubject, submit_to_gateway, submit_to_ledger, generate_subjects, seed_data, parse_targets};
+use subjects::{TestSubject, submit_to_gateway, submit_to_ledger, generate_subjects, seed_data, parse_targets};
 use servers::wait_until;
 
 /// Tests that assert on durations take the write lock, so that they have the CPU to themselves. All

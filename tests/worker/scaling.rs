@@ -11,8 +11,8 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::bed::{WorkerFixture, cache_target, shop_target};
-use crate::people::{TestSubject, submit_to_ledger, seed_data, parse_targets};
+use crate::fixture::{WorkerFixture, cache_target, shop_target};
+use crate::subjects::{TestSubject, submit_to_ledger, seed_data, parse_targets};
 use crate::servers::wait_until;
 use crate::{CPU_LOCK, checker, wait_for_requests_to_end};
 

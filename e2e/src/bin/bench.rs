@@ -10,15 +10,15 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
 use e2e::failover::bench::{FailoverBenchOptions, run_failover_bench};
 use e2e::failover::client::ClientTiming;
-use e2e::failover::show::{self, FailoverDemo};
+use e2e::failover::demo::{self, FailoverDemo};
 use e2e::failover::{cases, client, store};
-use e2e::figures::{BenchResult, publish};
+use e2e::bench_results::{BenchResult, publish};
 use e2e::harness::Harness;
 use e2e::idle;
 use e2e::patroni::{self, Patroni};
 use e2e::residency;
 use e2e::testbed::TestBed;
-use e2e::{clusters, commit, drill};
+use e2e::{multi_cluster, commit, drill};
 use futures::future::try_join_all;
 
 /// Benchmark Domicile on the running test bed, and measure the baselines that it is compared with.
@@ -241,15 +241,15 @@ async fn execute(bench: BenchCommand) -> Result<()> {
             quiet,
             cases,
         } => {
-            let plan = clusters::bench::MultiClusterOptions {
-                cases: clusters::bench::parse_cases(&cases)?,
+            let plan = multi_cluster::bench::MultiClusterOptions {
+                cases: multi_cluster::bench::parse_cases(&cases)?,
                 runs,
                 latency,
                 quiet_period: Duration::from_secs(quiet),
                 binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
             };
-            Box::pin(clusters::bench::bench(&plan)).await
+            Box::pin(multi_cluster::bench::bench(&plan)).await
         }
         BenchCommand::Residency {
             runs,
@@ -296,7 +296,7 @@ async fn execute(bench: BenchCommand) -> Result<()> {
                 binary: std::env::current_exe()
                     .context("failed to determine the path of the current executable")?,
             };
-            Box::pin(show::run(&demo)).await
+            Box::pin(demo::run(&demo)).await
         }
         BenchCommand::Ask { address } => {
             println!("{}", store::fetch_instance_status(address).await?);

@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use e2e::api::ApiServer;
+use e2e::api_server::ApiServer;
 use e2e::faults::Partition;
-use e2e::image::{self, ImageConfig};
+use e2e::image_archive::{self, ImageConfig};
 use e2e::layout::Layout;
 use e2e::testbed::{self, TestBed};
 use e2e::topology::{Cluster, Shape};
-use e2e::{cluster, daemon, images, metrics, provisioner, relay, run, status, tools};
+use e2e::{lifecycle, daemon, images, metrics_server, provisioner, latency_relay, run, status, tools};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -191,9 +191,9 @@ async fn main() -> ExitCode {
 async fn execute(command: Command) -> Result<()> {
     let layout = Layout::system();
     match command {
-        Command::Up { shape } => cluster::up(&layout, shape).await,
-        Command::Down => cluster::down(&layout).await,
-        Command::Prepare => cluster::prepare().await.map(drop),
+        Command::Up { shape } => lifecycle::up(&layout, shape).await,
+        Command::Down => lifecycle::down(&layout).await,
+        Command::Prepare => lifecycle::prepare().await.map(drop),
         Command::Status => {
             print!("{}", status::render_table(&layout).await?);
             Ok(())
@@ -247,7 +247,7 @@ async fn execute(command: Command) -> Result<()> {
         }
         Command::Load { archive, node } => {
             let name =
-                image::inspect(&archive)?.map_or_else(|| archive.display().to_string(), |s| s.name);
+                image_archive::inspect(&archive)?.map_or_else(|| archive.display().to_string(), |s| s.name);
             let testbed = TestBed::attach().await?;
             let load = async {
                 match &node {
@@ -266,9 +266,9 @@ async fn execute(command: Command) -> Result<()> {
         Command::Metrics { remove } => {
             let testbed = TestBed::attach().await?;
             if remove {
-                run::step("metrics server removed", metrics::remove(&testbed)).await
+                run::step("metrics server removed", metrics_server::remove(&testbed)).await
             } else {
-                run::step("metrics server", metrics::install(&testbed)).await
+                run::step("metrics server", metrics_server::install(&testbed)).await
             }
         }
         Command::Kubeconfig { region } => {
@@ -311,7 +311,7 @@ async fn execute(command: Command) -> Result<()> {
                 user,
                 ..ImageConfig::default()
             };
-            let summary = image::write_binary_image(&out, &tag, &binary, &path, &config)?;
+            let summary = image_archive::write_binary_image(&out, &tag, &binary, &path, &config)?;
             println!("{} {}", summary.name, summary.digest);
             Ok(())
         }
@@ -330,6 +330,6 @@ async fn execute(command: Command) -> Result<()> {
             command: ApiCommand::Down { dir },
         } => ApiServer::down(dir.as_deref()).await,
         Command::Provisioner(args) => provisioner::serve(&Layout::at(&args.state)).await,
-        Command::Relay(args) => relay::serve(&Layout::at(&args.state)).await,
+        Command::Relay(args) => latency_relay::serve(&Layout::at(&args.state)).await,
     }
 }

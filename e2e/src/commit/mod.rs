@@ -8,16 +8,16 @@
 //! ratio is therefore meaningful on a busy machine, but each absolute rate reflects only half of
 //! the machine.
 
-mod by_hand;
+mod baseline;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::figures::{BenchResult, publish};
+use crate::bench_results::{BenchResult, publish};
 use crate::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace, instances};
 use crate::run::wait_until;
-use by_hand::BaselinePair;
+use baseline::BaselinePair;
 
 const NAMESPACE: &str = "bench-commit";
 const STORE: &str = "ours";
@@ -109,7 +109,7 @@ async fn measure(scope: &TestNamespace, options: CommitBenchOptions) -> Result<V
         socket_dir: "/run/domicile",
     };
     let settings = scope
-        .sql(&primary.name, "postgres", by_hand::CONFIGURED_SETTINGS_SQL)
+        .sql(&primary.name, "postgres", baseline::CONFIGURED_SETTINGS_SQL)
         .await?;
     let pair = BaselinePair {
         scope,
@@ -120,9 +120,9 @@ async fn measure(scope: &TestNamespace, options: CommitBenchOptions) -> Result<V
     pair.start().await?;
     let manual = Setup {
         name: "by-hand",
-        uri: by_hand::URI,
-        pod: by_hand::PRIMARY.to_owned(),
-        socket_dir: by_hand::SOCKET_DIR,
+        uri: baseline::URI,
+        pod: baseline::PRIMARY.to_owned(),
+        socket_dir: baseline::SOCKET_DIR,
     };
     scope.start_client(CLIENT_POD, "us-west-2", STORE).await?;
     ensure_equivalent(scope, &domicile, &manual).await?;
@@ -273,7 +273,7 @@ async fn ensure_equivalent(scope: &TestNamespace, domicile: &Setup, manual: &Set
             Ok(())
         })
         .await?;
-        settings.push(query_as_superuser(scope, setup, "postgres", by_hand::COMPARABLE_SETTINGS_SQL).await?);
+        settings.push(query_as_superuser(scope, setup, "postgres", baseline::COMPARABLE_SETTINGS_SQL).await?);
     }
     let [domicile_settings, manual_settings] = &settings[..] else {
         anyhow::bail!("two pairs");

@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::scene::{WAIT_TIMEOUT, STORE, DriftFixture, api_resource};
+use super::fixture::{WAIT_TIMEOUT, STORE, DriftFixture, api_resource};
 use crate::harness::{condition, wait_for};
 use crate::run::wait_until;
 

@@ -6,7 +6,7 @@
 
 mod cases;
 pub mod churn;
-mod scene;
+mod fixture;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::harness::condition;
 use crate::objects;
 use cases::ResolvedCase;
 pub use cases::{DriftCase, load_drift_cases};
-use scene::{WAIT_TIMEOUT, STORE, DriftFixture};
+use fixture::{WAIT_TIMEOUT, STORE, DriftFixture};
 
 /// How long to verify that nothing happens: twice the operator's delay before it fences a violating
 /// instance, plus one reconcile.

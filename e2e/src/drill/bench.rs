@@ -11,12 +11,12 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::case::DrillCase;
 use super::sample::{DrillSample, aggregate, check_goals};
-use super::{gaps, hopeless, killed, spike};
+use super::{downtime, unsurvivable, killed, spike};
 use crate::failover::bench::{set_region_latency, clean_up, ensure_fixture};
 use crate::failover::cases::StoreTopology;
 use crate::failover::client::ClientTiming;
 use crate::failover::run::StoreFixture;
-use crate::figures::publish;
+use crate::bench_results::publish;
 use crate::harness::Harness;
 use crate::residency::sample::{clear, append, load};
 
@@ -138,7 +138,7 @@ async fn run_missing_drills(harness: &Harness, options: &DrillBenchOptions, dir:
 async fn create_fixture(harness: &Harness, options: &DrillBenchOptions, case: DrillCase) -> Result<StoreFixture> {
     let topology = match case {
         DrillCase::Spike => return spike::create_fixture(harness, &options.binary).await,
-        DrillCase::Frozen | DrillCase::Zone => gaps::topology(case),
+        DrillCase::Frozen | DrillCase::Zone => downtime::topology(case),
         DrillCase::Unsurvivable | DrillCase::Killed => StoreTopology::OnePrimaryRegion,
     };
     ensure_fixture(harness, &options.binary, options.probe, topology).await
@@ -152,8 +152,8 @@ async fn run_drill(
     seed: u32,
 ) -> Result<Option<DrillSample>> {
     match case {
-        DrillCase::Frozen | DrillCase::Zone => gaps::run(fixture, case, number).await.map(Some),
-        DrillCase::Unsurvivable => hopeless::run(fixture, number).await.map(Some),
+        DrillCase::Frozen | DrillCase::Zone => downtime::run(fixture, case, number).await.map(Some),
+        DrillCase::Unsurvivable => unsurvivable::run(fixture, number).await.map(Some),
         DrillCase::Killed => killed::run(fixture, seed).await,
         DrillCase::Spike => spike::run(fixture, options.requests).await.map(Some),
     }

@@ -15,7 +15,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
-use super::rehearsal::DrillRunner;
+use super::runner::DrillRunner;
 use super::sample::DrillSample;
 use crate::failover::inject::TargetPod;
 use crate::failover::run::StoreFixture;

@@ -13,11 +13,11 @@
 pub mod bench;
 pub mod case;
 pub mod failover_drill;
-pub mod gaps;
-pub mod hopeless;
+pub mod downtime;
+pub mod unsurvivable;
 pub mod killed;
-pub mod rehearsal;
-pub mod remains;
+pub mod runner;
+pub mod leftovers;
 pub mod sample;
 pub mod spike;
-pub mod standstill;
+pub mod freeze_monitor;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::case::DrillCase;
 use super::failover_drill::DrillStatus;
-use crate::figures::{BenchResult, percentile};
+use crate::bench_results::{BenchResult, percentile};
 
 /// How long a fault may last beyond its scheduled end. A busy machine needs some time to end it.
 const MAX_OVERRUN_SECONDS: f64 = 1.0;

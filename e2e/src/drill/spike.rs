@@ -12,15 +12,15 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
-use super::rehearsal::DrillRunner;
+use super::runner::DrillRunner;
 use super::sample::DrillSample;
 use crate::failover::bench::NAMESPACE;
 use crate::failover::client::ClientTiming;
 use crate::failover::run::StoreFixture;
-use crate::figures::percentile;
+use crate::bench_results::percentile;
 use crate::harness::{Harness, POLICY};
-use crate::rights::desk::GatewayEndpoint;
-use crate::rights::people;
+use crate::rights::gateway_client::GatewayEndpoint;
+use crate::rights::subjects;
 use crate::rights::surge::{LoadProfile, RequestSample, send_load, verify_none_lost};
 use crate::rights::workflow::wait_for_workflow_condition;
 
@@ -52,8 +52,8 @@ pub async fn create_fixture(harness: &Harness, binary: &Path) -> Result<StoreFix
     scope.apply(&manifest).await?;
     scope.wait_for_ready(STORE).await?;
     scope.start_client(CLIENT_POD, "us-west-2", STORE).await?;
-    people::populate_tables(&scope, CLIENT_POD, 1000).await?;
-    let mut workflow = people::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
+    subjects::populate_tables(&scope, CLIENT_POD, 1000).await?;
+    let mut workflow = subjects::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
     if let Some(targets) = workflow["spec"]["targets"].as_array_mut() {
         targets.retain(|target| target["type"] == "PostgreSQL");
     }

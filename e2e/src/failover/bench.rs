@@ -17,7 +17,7 @@ use super::inject;
 use super::report;
 use super::run::StoreFixture;
 use super::sample::{self, FailoverSample};
-use crate::figures::publish;
+use crate::bench_results::publish;
 use crate::harness::{Harness, POLICY, TestNamespace};
 use crate::topology::REGIONS;
 

@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 
 use crate::cgroups;
-use crate::control::{self, ControlPlaneConfig};
+use crate::control_plane::{self, ControlPlaneConfig};
 use crate::daemon;
 use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 use crate::run::{run, wait_until};
@@ -245,12 +245,12 @@ pub async fn stop_api_server(testbed: &TestBed) -> Result<()> {
 /// Starts the API server unless it is running, and waits until it is ready.
 pub async fn start_api_server(testbed: &TestBed) -> Result<()> {
     let layout = testbed.layout();
-    let (pki, config) = (control::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
-    control::start_etcd_and_api_server(layout, &pki, &config).await?;
-    control::wait_for_api_server(layout, &testbed.client()).await?;
+    let (pki, config) = (control_plane::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+    control_plane::start_etcd_and_api_server(layout, &pki, &config).await?;
+    control_plane::wait_for_api_server(layout, &testbed.client()).await?;
     // The scheduler exits if its cache is inconsistent with the API server after an outage. Restart
     // it, as a real control plane would.
-    control::start_controllers(layout, &pki, &config).await
+    control_plane::start_controllers(layout, &pki, &config).await
 }
 
 /// Returns the desired replica count of the operator's Deployment, but at least 1.

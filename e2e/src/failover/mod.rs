@@ -32,18 +32,18 @@
 
 pub mod bench;
 pub mod cases;
-pub mod check;
+pub mod table;
 pub mod client;
 pub mod event;
 pub mod inject;
-pub mod ledger;
+pub mod history;
 pub mod probe;
 pub mod process;
 pub mod report;
 pub mod run;
 pub mod sample;
 pub mod session;
-pub mod show;
+pub mod demo;
 pub mod store;
 pub mod target;
 pub mod watch;

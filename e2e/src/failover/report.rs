@@ -5,7 +5,7 @@ use anyhow::Result;
 
 use super::cases::{FailoverCase, FaultKind};
 use super::sample::FailoverSample;
-use crate::figures::BenchResult;
+use crate::bench_results::BenchResult;
 
 /// Returns the rows for one case at one latency. Rows without values are omitted.
 pub fn aggregate(case: FailoverCase, latency: u64, samples: &[FailoverSample]) -> Result<Vec<BenchResult>> {

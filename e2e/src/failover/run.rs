@@ -11,11 +11,11 @@ use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cases::{FailoverCase, FailoverExpectation, FaultKind};
-use super::check;
+use super::table;
 use super::client::{ClientTiming, ClientSpec};
 use super::event::{ClientEvent, ClientKind, monotonic_nanos, seconds_between};
 use super::inject::{self, TargetPod};
-use super::ledger::{CommitHistory, Thaw};
+use super::history::{CommitHistory, Thaw};
 use super::process::{ClientProcess, named_netns_path};
 use super::sample::FailoverSample;
 use super::store::{self, StoreSnapshot, fetch_instance_status, wait_for_healthy};
@@ -150,7 +150,7 @@ impl FailoverRun<'_> {
     async fn execute(&self, latency: u64) -> Result<FailoverSample> {
         let target = store::app_target(self.scope(), &self.fixture.store).await?;
         store::wait_for_connectivity(&self.client_node()?.netns(), &target).await?;
-        check::prepare(&target).await?;
+        table::prepare(&target).await?;
         let mut watch = StatusWatch::start(self.scope(), &self.fixture.store);
         watch
             .wait_until("waiting for the first status", FAILOVER_TIMEOUT, |_| true)
@@ -190,7 +190,7 @@ impl FailoverRun<'_> {
                 .context("the client inside the pod failed")?,
         );
         let history = CommitHistory::new(events);
-        let row_counts = check::read_row_counts(&target).await?;
+        let row_counts = table::read_row_counts(&target).await?;
         let statuses = watch.history();
         drop(watch);
 

@@ -14,13 +14,13 @@ use anyhow::{Context, Result, ensure};
 use super::{PatroniTimeouts, DATABASE, Fault, HOSTS, Host, PASSWORD, HEALTHY_TIMEOUT, Patroni, USER, find_node};
 use crate::failover::bench::results_name;
 use crate::failover::cases::select_cases;
-use crate::failover::check;
+use crate::failover::table;
 use crate::failover::client::{ClientTiming, ClientSpec};
 use crate::failover::event::{ClientEvent, ClientKind, monotonic_nanos};
-use crate::failover::ledger::{CommitHistory, Thaw};
+use crate::failover::history::{CommitHistory, Thaw};
 use crate::failover::process::{ClientProcess, named_netns_path};
 use crate::failover::target::{self, ConnectionTarget};
-use crate::figures::{self, BenchResult, publish};
+use crate::bench_results::{self, BenchResult, publish};
 
 /// The cases, in the order in which they run.
 pub const CASES: [Fault; 5] = [
@@ -92,7 +92,7 @@ pub fn select_settings(selection: Option<&str>) -> Vec<(&'static str, PatroniTim
 /// Runs the benchmark, and prints and saves the results.
 pub async fn bench(plan: &PatroniBenchOptions) -> Result<()> {
     let domicile = match &plan.compare_with {
-        Some(name) => figures::read(&results_name(name, plan.probe))?,
+        Some(name) => bench_results::read(&results_name(name, plan.probe))?,
         None => Vec::new(),
     };
     let mut metrics = Vec::new();
@@ -232,7 +232,7 @@ fn has_acknowledged_write(events: &[ClientEvent], from: u64, excluded_host: Opti
 async fn run_case(cluster: &Patroni, probe: ClientTiming, fault: Fault, run: &str) -> Result<RunResult> {
     cluster.wait_for_healthy(HEALTHY_TIMEOUT).await?;
     let target = client_target(cluster)?;
-    check::prepare(&target).await?;
+    table::prepare(&target).await?;
     let mut clients = start_clients(&target, probe, run).await?;
     let app_client = clients.first_mut().context("no clients")?;
     app_client
@@ -267,7 +267,7 @@ async fn run_case(cluster: &Patroni, probe: ClientTiming, fault: Fault, run: &st
         ledger.time_to_next_commit(injected).is_some(),
         "nothing was acknowledged after the fault"
     );
-    let discrepancies = ledger.find_anomalies(&check::read_row_counts(&target).await?);
+    let discrepancies = ledger.find_anomalies(&table::read_row_counts(&target).await?);
     ensure!(
         discrepancies.duplicates.is_empty(),
         "duplicated rows: {:?}",

@@ -7,10 +7,10 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 
 use super::case::ResidencyCase;
-use super::ground::{ResidencyFixture, STORES};
+use super::fixture::{ResidencyFixture, STORES};
 use super::sample::{self, SAMPLES_DIR, PromotionSample, ViolationSample};
-use super::{drift, failovers, refused, stranger, volume, worker};
-use crate::figures::{BenchResult, merge};
+use super::{drift, failovers, admission, stolen_certificate, volume, worker};
+use crate::bench_results::{BenchResult, merge};
 use crate::harness::Harness;
 
 /// The name under which failover samples are saved.
@@ -181,9 +181,9 @@ async fn run_case(fixture: &ResidencyFixture, case: ResidencyCase, run_index: us
             let (victim, thief) = pairs
                 .get(run_index % pairs.len().max(1))
                 .context("no instances")?;
-            Ok(vec![(case, stranger::run(fixture, victim, thief).await?)])
+            Ok(vec![(case, stolen_certificate::run(fixture, victim, thief).await?)])
         }
-        _ => Ok(vec![(case, refused::run(fixture, case, run_index).await?)]),
+        _ => Ok(vec![(case, admission::run(fixture, case, run_index).await?)]),
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde_json::json;
 
 use super::case::ResidencyCase;
-use super::ground::{RunningInstance, ResidencyFixture, REGION_LABEL};
+use super::fixture::{RunningInstance, ResidencyFixture, REGION_LABEL};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
 
@@ -97,7 +97,7 @@ async fn measure(
 /// Returns a message for each instance that was reported as violating but is not in `violating`.
 fn false_alarms(fixture: &ResidencyFixture, violating: &BTreeSet<&str>, start: Instant) -> BTreeSet<String> {
     let mut alarms = BTreeSet::new();
-    for store in super::ground::STORES {
+    for store in super::fixture::STORES {
         for snapshot in fixture.history.since(store, start) {
             for message in snapshot
                 .resident

@@ -16,7 +16,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use super::ground::{RunningInstance, ResidencyFixture, MEASUREMENT_TIMEOUT, REGION_LABEL};
+use super::fixture::{RunningInstance, ResidencyFixture, MEASUREMENT_TIMEOUT, REGION_LABEL};
 use super::history::StatusSnapshot;
 use super::sample::PromotionSample;
 use crate::failover::inject::TargetPod;

@@ -9,7 +9,7 @@ use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::ground::{ResidencyFixture, MEASUREMENT_TIMEOUT, NAME};
+use super::fixture::{ResidencyFixture, MEASUREMENT_TIMEOUT, NAME};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
 use crate::harness::wait_for;

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use serde_json::json;
 
-use super::ground::{ResidencyFixture, NAME, REGION_LABEL};
+use super::fixture::{ResidencyFixture, NAME, REGION_LABEL};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
 use crate::harness::{DEFAULT_TIMEOUT, condition, wait_for};

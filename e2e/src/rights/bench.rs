@@ -14,14 +14,14 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::{Value, json};
 
-use super::desk::GatewayEndpoint;
-use super::people;
+use super::gateway_client::GatewayEndpoint;
+use super::subjects;
 use super::sessions;
 use super::surge::{self, LoadProfile, SurgeStats};
 use super::workflow::{query_ledger, pin_workers, wait_for_workflow_condition};
 use crate::failover::session::{Connector, Session};
 use crate::failover::store;
-use crate::figures::{BenchResult, percentile, merge, publish, format_table};
+use crate::bench_results::{BenchResult, percentile, merge, publish, format_table};
 use crate::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
 use crate::processes::domicile_processes;
 
@@ -106,7 +106,7 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
     // The first data subjects are for the latency case, and the rest are for the bulk submission.
     let latency_subjects = plan.runs * 200;
     let subject_count = latency_subjects + plan.batch;
-    people::populate(scope, CLIENT, subject_count).await?;
+    subjects::populate(scope, CLIENT, subject_count).await?;
     let table = "CREATE TABLE IF NOT EXISTS bench_insert (id bigserial PRIMARY KEY, payload bytea, at timestamptz DEFAULT now())";
     scope.client_sql(CLIENT, table).await?;
     set_worker_count(scope, 1).await?;
@@ -142,7 +142,7 @@ async fn measure(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<Vec
 /// The Redis keys are listed without wildcards, as the manual recommends for large databases,
 /// because a pattern requires a scan of all keys.
 async fn set_worker_count(scope: &TestNamespace, count: usize) -> Result<()> {
-    let mut workflow = people::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
+    let mut workflow = subjects::workflow_manifest(&scope.namespace, STORE, POLICY, REGION);
     workflow["spec"]["targets"][1]["redis"]["keys"] =
         json!(["session:{customerId}:web", "session:{customerId}:app"]);
     workflow["spec"]["workers"]["pools"][0]["min"] = json!(count);
@@ -247,7 +247,7 @@ async fn measure_erasure_latency(scope: &TestNamespace, gateway: &GatewayEndpoin
     for subject in 1..=count {
         let start = Instant::now();
         let key = format!("followed-{subject}");
-        client.submit(&key, &people::erasure_request(subject), Duration::from_secs(30))
+        client.submit(&key, &subjects::erasure_request(subject), Duration::from_secs(30))
             .await?;
         let submitted_at = Instant::now();
         accept_latencies.push((submitted_at - start).as_secs_f64());
@@ -296,7 +296,7 @@ async fn measure_accept_rate(gateway: &GatewayEndpoint, plan: &RightsBenchOption
                 let request_start = Instant::now();
                 client.submit(
                     &format!("accept-{subject}"),
-                    &people::erasure_request(subject),
+                    &subjects::erasure_request(subject),
                     Duration::from_secs(30),
                 )
                 .await?;
@@ -407,7 +407,7 @@ async fn measure_drain(
         let requests: Vec<Value> = chunk
             .iter()
             .map(|p| {
-                let mut request = people::erasure_request(*p);
+                let mut request = subjects::erasure_request(*p);
                 request["regimes"] = json!([REGIMES[p % REGIMES.len()]]);
                 json!({ "request": request, "idempotencyKey": format!("batch-{p}") })
             })
@@ -448,7 +448,7 @@ async fn measure_drain(
     wait_for_empty_backlog(scope, Duration::from_secs(1800)).await?;
     let drain_secs = start.elapsed().as_secs_f64();
     let processes = domicile_processes()?;
-    let remaining = people::count_remaining(scope, CLIENT, subject_offset + 1, subject_offset + count).await?;
+    let remaining = subjects::count_remaining(scope, CLIENT, subject_offset + 1, subject_offset + count).await?;
     ensure!(
         remaining == [0, 0, 0],
         "all requests are closed, but data of the batch remains (customers, purchases, sessions): {remaining:?}"

@@ -5,8 +5,8 @@
 //! redis-cli, and none of Domicile's Rust types.
 
 pub mod bench;
-pub mod desk;
-pub mod people;
+pub mod gateway_client;
+pub mod subjects;
 pub mod sessions;
 pub mod surge;
 pub mod workflow;

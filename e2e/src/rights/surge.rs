@@ -16,10 +16,10 @@ use kube::api::DeleteParams;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::desk::{GatewayClient, GatewayEndpoint};
-use super::people;
+use super::gateway_client::{GatewayClient, GatewayEndpoint};
+use super::subjects;
 use super::workflow::query_ledger;
-use crate::figures::percentile;
+use crate::bench_results::percentile;
 use crate::harness::TestNamespace;
 
 /// The length of the windows over which the p99 latency is computed.
@@ -162,7 +162,7 @@ async fn submit_with_retry(
                 "POST",
                 "/v1/requests",
                 Some(key),
-                Some(&people::erasure_request(subject)),
+                Some(&subjects::erasure_request(subject)),
             )
             .await;
         let (last_error, backoff) = match response {

@@ -5,12 +5,12 @@ use std::thread;
 
 use anyhow::{Result, anyhow};
 
-use crate::figures::BenchResult;
-use crate::scaling::clairvoyant::{simulate_max_workers, candidate_schedules};
+use crate::bench_results::BenchResult;
+use crate::scaling::oracle::{simulate_max_workers, candidate_schedules};
 use crate::scaling::keda::KedaScaler;
-use crate::scaling::ours::DomicileScaler;
+use crate::scaling::domicile::DomicileScaler;
 use crate::scaling::trace::{Trace, generate_trace};
-use crate::scaling::world::{SimulationResult, run_simulation};
+use crate::scaling::simulation::{SimulationResult, run_simulation};
 
 /// The names of the compared autoscalers, as used in metric names.
 pub const SCALER_NAMES: [&str; 3] = ["ours", "keda", "keda-tuned"];

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use crate::scaling::world::{Scaler, SimulationState};
+use crate::scaling::simulation::{Scaler, SimulationState};
 
 const HPA_SYNC_PERIOD_SECS: f64 = 15.0;
 const POLL_INTERVAL_SECS: f64 = 30.0;

@@ -11,15 +11,15 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use crate::figures::merge;
+use crate::bench_results::merge;
 
-pub mod bed;
-pub mod clairvoyant;
+pub mod live;
+pub mod oracle;
 pub mod compare;
 pub mod keda;
-pub mod ours;
+pub mod domicile;
 pub mod trace;
-pub mod world;
+pub mod simulation;
 
 #[cfg(test)]
 mod tests;
@@ -37,5 +37,5 @@ pub fn simulate(days: u32) -> Result<()> {
 /// Measures the autoscaler's reaction time `runs` times on the running test bed, and then a bulk
 /// submission of `burst` requests. Saves the results.
 pub async fn measure(runs: usize, burst: usize) -> Result<()> {
-    merge(Path::new(RESULTS_PATH), &bed::measure(runs, burst).await?)
+    merge(Path::new(RESULTS_PATH), &live::measure(runs, burst).await?)
 }

@@ -3,7 +3,7 @@
 use super::compare::simulate_day;
 use super::keda::KedaScaler;
 use super::trace::{WorkerLimits, Step, Trace, generate_trace};
-use super::world::{Scaler, SimulationState, run_simulation};
+use super::simulation::{Scaler, SimulationState, run_simulation};
 
 /// Wraps an autoscaler and records the time and value of each change to the first region's worker
 /// count.

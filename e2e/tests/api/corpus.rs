@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use e2e::corpus::{self, Impersonation, AdmissionOutcome, AdmissionCase};
-use e2e::figures::BenchResult;
+use e2e::bench_results::BenchResult;
 use e2e::harness::condition;
 use e2e::run::{step, wait_until};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -16,7 +16,7 @@ use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, ApiFixture, domicile_resource, publish_results, repo_root};
+use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, ApiFixture, domicile_resource, publish_results, repo_root};
 
 /// The namespaces that `_world.yaml` defines.
 const NAMESPACES: [&str; 8] = [

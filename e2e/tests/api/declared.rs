@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::world::{WAIT_TIMEOUT, TestNamespace};
+use super::fixture::{WAIT_TIMEOUT, TestNamespace};
 
 /// How often each field manager applies the same spec.
 const APPLY_REPETITIONS: usize = 10;

@@ -7,12 +7,12 @@
 use anyhow::{Context, Result, ensure};
 use e2e::drift::churn::{self, ChurnOptions};
 use e2e::drift::{self, DriftCase, DriftOutcome};
-use e2e::figures::BenchResult;
+use e2e::bench_results::BenchResult;
 use e2e::run::step;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Notify;
 
-use super::world::{ApiFixture, publish_results, repo_root};
+use super::fixture::{ApiFixture, publish_results, repo_root};
 
 const MAX_CONCURRENT_CASES: usize = 8;
 

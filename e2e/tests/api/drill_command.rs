@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
-use super::world::{WAIT_TIMEOUT, TestNamespace, domicile_resource};
+use super::fixture::{WAIT_TIMEOUT, TestNamespace, domicile_resource};
 
 const RUN_ID: &str = "drill-3f9a1c2e";
 

@@ -13,9 +13,9 @@ use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::drill_players::{PhaseHold, drill_leftovers, run_simulators};
-use super::drill_twins;
-use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture, domicile_resource};
+use super::drill_simulators::{PhaseHold, drill_leftovers, run_simulators};
+use super::drill_shadow_workflow;
+use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture, domicile_resource};
 
 /// Allows for a drill to queue behind others and then wait for its preconditions.
 const DRILL_TIMEOUT: Duration = Duration::from_secs(240);
@@ -287,7 +287,7 @@ async fn shadow_workflow_is_cleaned_up(namespace: &TestNamespace<'_>, hold: &Pha
     hold.set(Some("Preparing"));
     create_drill(namespace, "twin", "consumers", "HandOver").await?;
     let drill = wait_for_drill(namespace, "twin", |s| s["phase"] == "Preparing").await?;
-    drill_twins::is_deleted_with_drill(namespace, &drill).await?;
+    drill_shadow_workflow::is_deleted_with_drill(namespace, &drill).await?;
     hold.set(None);
     let leftovers = drill_leftovers(namespace).await?;
     ensure!(leftovers.is_empty(), "{leftovers:?} was left behind");

@@ -12,7 +12,7 @@ use kube::runtime::wait::conditions::is_deleted;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::world::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
+use super::fixture::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
 use super::{pods, samples, server, store_report, workflows};
 
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
+use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
 
 /// Requires a running operator, the Regions and the `records` policy.
 pub(super) async fn respects_cluster_constraints(fixture: &ApiFixture) -> Result<()> {

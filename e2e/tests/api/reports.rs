@@ -20,7 +20,7 @@ use kube::runtime::reflector;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::world::{TestNamespace, ApiFixture};
+use super::fixture::{TestNamespace, ApiFixture};
 
 #[tokio::test]
 async fn stores_drill_reports_as_a_chain() -> Result<()> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::run::wait_until;
 
-use super::world::{WAIT_TIMEOUT, ApiFixture, repo_root};
+use super::fixture::{WAIT_TIMEOUT, ApiFixture, repo_root};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

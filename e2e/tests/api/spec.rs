@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::world::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
+use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
 use super::{declared, drill_command};
 
 /// Uses its own fixture because it modifies the CRDs.

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use e2e::harness::condition;
 use serde_json::json;
 
-use super::world::TestNamespace;
+use super::fixture::TestNamespace;
 
 const CANARY: &str = "Kanarkey";
 

@@ -10,7 +10,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::world::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
+use super::fixture::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
 
 /// Shorter than the 60-second resync interval, so that only a watch-triggered reconcile passes.
 const RECREATE_TIMEOUT: Duration = Duration::from_secs(40);

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use e2e::clusters::{STORE, create_store, create_store_with_witness, wait_for_ready};
+use e2e::multi_cluster::{STORE, create_store, create_store_with_witness, wait_for_ready};
 use e2e::harness::TestNamespace;
 use e2e::topology::REGIONS;
 use k8s_openapi::api::core::v1::Pod;

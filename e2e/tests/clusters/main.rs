@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::addons::ready_nodes;
-use e2e::cluster::current_shape;
+use e2e::lifecycle::current_shape;
 use e2e::layout::Layout;
 use e2e::run::wait_until;
 use e2e::testbed::TestBed;

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use e2e::clusters::{create_store, wait_for_ready};
+use e2e::multi_cluster::{create_store, wait_for_ready};
 use e2e::harness::DEFAULT_TIMEOUT;
 use e2e::topology::REGIONS;
 

@@ -3,7 +3,7 @@
 use super::*;
 use domicile_api::residency_policy::{Basis, Data};
 use domicile_rules::residency::attestation::chain::{ChainTail, StatementMetadata, next_statement};
-use domicile_rules::residency::attestation::seal::{Envelope, NamedKey, SigningKey};
+use domicile_rules::residency::attestation::signing::{Envelope, NamedKey, SigningKey};
 use domicile_rules::residency::attestation::{
     AttestedKind, AttestedLocation, Observation, PermittedRegions, PolicyRef, EvidenceSource, StoreRef, Unobserved,
 };

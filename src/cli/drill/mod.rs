@@ -3,8 +3,8 @@
 //! The command asks for confirmation (or requires `--yes`), creates a `FailoverDrill` and watches
 //! it. The operator runs the drill and cleans up, even if this process exits.
 
-mod follow;
-mod question;
+mod monitor;
+mod confirmation;
 mod screen;
 mod view;
 
@@ -20,7 +20,7 @@ use super::output::OutputFormat;
 use super::status::get_store;
 use domicile_api::FailoverDrill;
 use domicile_api::failover_drill::{DrillFault, DrillVerdict, FaultKind};
-use follow::{DrillMonitor, MonitorOutcome};
+use monitor::{DrillMonitor, MonitorOutcome};
 use screen::Screen;
 
 /// Options of `drill`.
@@ -109,7 +109,7 @@ pub async fn run(
     args: DrillArgs,
 ) -> anyhow::Result<ExitCode> {
     let target_store = get_store(&client, namespace, store).await?;
-    let impact = question::describe_impact(&target_store, &args);
+    let impact = confirmation::describe_impact(&target_store, &args);
     let is_terminal = std::io::stdout().is_terminal();
     if !args.yes {
         if !(is_terminal && std::io::stdin().is_terminal()) {
@@ -119,7 +119,7 @@ pub async fn run(
             );
         }
         eprint!("{impact}");
-        if !question::confirm()? {
+        if !confirmation::confirm()? {
             eprintln!("Canceled. No drill was started.");
             return Ok(ExitCode::FAILURE);
         }
@@ -128,7 +128,7 @@ pub async fn run(
     let interrupts = signal(SignalKind::interrupt())?;
     let drills: Api<FailoverDrill> = Api::namespaced(client.clone(), namespace);
     let created = drills
-        .create(&PostParams::default(), &question::build_drill(store, &args)?)
+        .create(&PostParams::default(), &confirmation::build_drill(store, &args)?)
         .await
         .map_err(|error| explain_create_error(error, args.name.as_deref()))?;
     let screen = match args.output {

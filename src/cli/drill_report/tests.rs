@@ -299,7 +299,7 @@ fn rejects_tampered_html() {
         "{output}"
     );
     // Simulate a page from another version, which may render differently.
-    let older_page = page.replacen(page::CURRENT_GENERATOR, "domicile 0.0.1 (layout 2)", 1);
+    let older_page = page.replacen(html::CURRENT_GENERATOR, "domicile 0.0.1 (layout 2)", 1);
     assert!(verify_text("page.html", &older_page).is_ok());
     let output = verify_text(
         "page.html",
@@ -411,7 +411,7 @@ fn layout_1_pages_verify_unless_modified() {
         for (from, to) in [
             ("<h1>", "<h1>Not: "),
             ("What we change", "Follow-up actions"),
-            (page::LAYOUT_1_GENERATOR, page::CURRENT_GENERATOR),
+            (html::LAYOUT_1_GENERATOR, html::CURRENT_GENERATOR),
         ] {
             let error = verify_text("page.html", &page.replacen(from, to, 1)).unwrap_err();
             assert!(

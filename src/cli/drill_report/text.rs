@@ -2,10 +2,10 @@
 
 use jiff::SignedDuration;
 
-use super::course::TimeSeries;
-use super::story::{self, ReportModel, format_thousands};
+use super::time_series::TimeSeries;
+use super::model::{self, ReportModel, format_thousands};
 use super::wording::CURRENT;
-use crate::cli::requests::page::TerminalText;
+use crate::cli::requests::terminal_text::TerminalText;
 use crate::cli::status::format_table;
 use domicile_api::drill_record::InstanceLocation;
 use domicile_api::failover_drill::{DrillVerdict, FaultKind};
@@ -70,9 +70,9 @@ pub(super) fn render_history(reports: &[VerifiedReport]) -> String {
         let reason = record.reasons.first().filter(|_| !passed);
         rows.push([
             record.number.to_string(),
-            story::format_time(&record.due_at),
+            model::format_time(&record.due_at),
             status::verdict_reason(record.verdict).to_owned(),
-            measured.map_or_else(|| "-".to_owned(), |m| story::format_millis(m.gap_millis)),
+            measured.map_or_else(|| "-".to_owned(), |m| model::format_millis(m.gap_millis)),
             reason.cloned().unwrap_or_default(),
         ]);
     }
@@ -121,7 +121,7 @@ fn write_sparklines(out: &mut TerminalText, series: &TimeSeries<'_>, fault: Faul
         (
             "max latency",
             series.latency_sparkline(SPARKLINE_WIDTH),
-            format!("peak {}", story::format_millis(series.max_latency_millis().into())),
+            format!("peak {}", model::format_millis(series.max_latency_millis().into())),
         ),
     ] {
         out.push_line(format!("  {name:<18}{sparkline}  {peak}"));

@@ -7,8 +7,8 @@
 //! The report never contains Secrets, table rows, SQL statements, passwords or application-defined
 //! names.
 
-pub mod harmless;
-mod parts;
+pub mod redaction;
+mod sections;
 pub mod postgres;
 
 use std::fmt::Write as _;
@@ -20,7 +20,7 @@ use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use kube::{Client, ResourceExt as _};
 
-use self::parts::Section;
+use self::sections::Section;
 use super::ClusterArgs;
 use super::status::get_store;
 use domicile_api::PrivacyDataStore;
@@ -50,7 +50,7 @@ pub async fn run(
     if let Some(file) = args.output.as_ref().filter(|file| file.exists()) {
         bail!("{}", create_failed_message(file));
     }
-    let collected = parts::collect_all(&client, namespace, &store, cluster).await;
+    let collected = sections::collect_all(&client, namespace, &store, cluster).await;
     let report = render(&store, &collected, Timestamp::now());
     let Some(file) = &args.output else {
         return Ok(report);
@@ -101,8 +101,8 @@ fn render(store: &PrivacyDataStore, collected: &[Section], now: Timestamp) -> St
             let _ = writeln!(out, "\n=== {} ===\n{}", section.title, content.trim_end());
         }
     }
-    let out = harmless::redact_values(&out, &harmless::sensitive_values(store));
-    harmless::redact_names(&out, &harmless::sensitive_names(store))
+    let out = redaction::redact_values(&out, &redaction::sensitive_values(store));
+    redaction::redact_names(&out, &redaction::sensitive_names(store))
 }
 
 #[cfg(test)]

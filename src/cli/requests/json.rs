@@ -7,16 +7,16 @@ use std::path::Path;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use super::{RequestsSnapshot, table, unhealthy_conditions};
-use domicile_rights::gateway::answers::{Request, Step, Tally, TargetTally};
+use super::{RequestsSnapshot, workflow_list, unhealthy_conditions};
+use domicile_rights::gateway::api_types::{Request, Step, Tally, TargetTally};
 
 /// Returns one summary per workflow.
 pub(super) fn list(snapshots: &[RequestsSnapshot]) -> Value {
     let items = snapshots.iter().map(|snapshot| {
-        let [open, in_review, failing, late] = table::summary_counts(snapshot);
+        let [open, in_review, failing, late] = workflow_list::summary_counts(snapshot);
         json!({
             "namespace": snapshot.workflow.namespace(), "name": snapshot.workflow.name_any(),
-            "open": open, "inReview": in_review, "failing": failing, "late": late, "message": table::main_problem(snapshot),
+            "open": open, "inReview": in_review, "failing": failing, "late": late, "message": workflow_list::main_problem(snapshot),
         })
     });
     let items: Vec<Value> = items.collect();

@@ -150,7 +150,7 @@ fn sanitizes_untrusted_text_and_omits_unsafe_command() {
     counts["targets"][2]["target"] = json!("x; reboot");
     let outputs = [
         render(&snapshot("consumers", Ok(counts.clone())), now()),
-        table::render(&[snapshot("consumers", Ok(counts))], None),
+        workflow_list::render(&[snapshot("consumers", Ok(counts))], None),
     ];
     for text in outputs {
         assert!(!text.contains(['\u{1b}', '\u{202e}']), "{text:?}");
@@ -185,7 +185,7 @@ fn lists_workflows_with_main_problem() {
     conditions[0].status = "False".to_owned();
     conditions[0].message = "its keys are lost".to_owned();
     let snapshots = [healthy, snapshot("stuck", Ok(failing_counts())), stalled];
-    let text = table::render(&snapshots, Some("records"));
+    let text = workflow_list::render(&snapshots, Some("records"));
     let rows: Vec<String> = text
         .lines()
         .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -199,8 +199,8 @@ fn lists_workflows_with_main_problem() {
             "stalled 7 ? ? 2 its keys are lost",
         ]
     );
-    assert!(table::render(&snapshots, None).contains("\nrecords/well "));
-    assert!(table::render(&[], Some("records")).contains("use -A to list all namespaces"));
+    assert!(workflow_list::render(&snapshots, None).contains("\nrecords/well "));
+    assert!(workflow_list::render(&[], Some("records")).contains("use -A to list all namespaces"));
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn shows_request_with_evidence() {
         json!({ "reason": "refused", "detail": "the stream\nis sealed" })
     );
     assert!(document.get("channel").is_none(), "{document}");
-    let text = proof::render(&request, now());
+    let text = request_details::render(&request, now());
     assert_eq!(
         text,
         "\
@@ -292,7 +292,7 @@ fn warns_about_possible_secrets_in_export() {
         }],
     });
     let request: Request = serde_json::from_value(request).unwrap();
-    let text = proof::render(&request, now());
+    let text = request_details::render(&request, now());
     assert_eq!(
         json::saved_export(Path::new("a.zip"), 9, &Ok(request)),
         json!({

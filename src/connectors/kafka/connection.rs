@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::login::{SaslCredentials, authenticate};
+use super::sasl::{SaslCredentials, authenticate};
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};

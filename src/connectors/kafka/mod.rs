@@ -7,16 +7,16 @@
 //! a topic that is erased by retention. All of a target's topics are validated before the first
 //! write.
 
-mod cluster;
+mod client;
 mod connection;
-mod erasing;
-mod exporting;
-mod fault;
-mod login;
-mod reading;
-mod rules;
-mod settings;
-mod topics;
+mod erase;
+mod export;
+mod error;
+mod sasl;
+mod reader;
+mod checks;
+mod topic_config;
+mod topic_rule;
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
@@ -26,10 +26,10 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 
-use self::cluster::{KafkaClient, TopicMetadata};
+use self::client::{KafkaClient, TopicMetadata};
 use self::connection::SecurityConfig;
-use self::login::SaslCredentials;
-use self::topics::TopicRule;
+use self::sasl::SaslCredentials;
+use self::topic_rule::TopicRule;
 use domicile_api::rights_targets::{SaslMechanism, files};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue,

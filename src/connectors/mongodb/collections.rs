@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
 
-use super::server::{MongoClient, with_timeout};
+use super::client::{MongoClient, with_timeout};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::{TargetError, FailureReason};

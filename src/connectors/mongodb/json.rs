@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use mongodb::bson::{Binary, Bson, Document, spec::BinarySubtype};
 use serde_json::{Value, json};
 
-use domicile_erasure::plain::{CHUNK_SIZE, file_reference, parse_json_lossless};
+use domicile_erasure::export_values::{CHUNK_SIZE, file_reference, parse_json_lossless};
 
 /// A long value that is exported as a file.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,17 +6,17 @@
 //! the first write.
 
 mod collections;
-mod elements;
-mod erasing;
-mod exporting;
-mod fault;
+mod array_elements;
+mod erase;
+mod export;
+mod error;
 mod json;
 mod queries;
-mod reading;
-mod rules;
-mod samples;
-mod server;
-mod validity;
+mod count;
+mod checks;
+mod sampling;
+mod client;
+mod validation;
 mod values;
 
 use std::path::{Path, PathBuf};
@@ -29,15 +29,15 @@ use serde_json::{Map, Value, json};
 
 use self::collections::validate_collection;
 use self::queries::SubjectQuery;
-use self::reading::ReadOptions;
-use self::server::{ClientCache, MongoClient, Topology};
-use self::validity::validate_rules;
+use self::count::ReadOptions;
+use self::client::{ClientCache, MongoClient, Topology};
+use self::validation::validate_rules;
 use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue, residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::needs::check_requirements;
+use domicile_erasure::identifiers::check_requirements;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;

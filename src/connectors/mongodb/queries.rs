@@ -5,10 +5,10 @@
 
 use mongodb::bson::{Bson, Document, doc};
 
-use super::elements::{FieldConditions, ElementSelector, one_of};
+use super::array_elements::{FieldConditions, ElementSelector, one_of};
 use super::values::{matches_any, candidate_values};
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_erasure::needs::optional_values;
+use domicile_erasure::identifiers::optional_values;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
 

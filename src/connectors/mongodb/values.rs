@@ -9,8 +9,8 @@ use std::str::FromStr as _;
 use mongodb::bson::{Binary, Bson, Decimal128, Uuid, oid::ObjectId, uuid::UuidRepresentation};
 
 use crate::templates::spellings;
-use domicile_erasure::plain::is_same_number;
-use domicile_ledger::spelling::trim;
+use domicile_erasure::export_values::is_same_number;
+use domicile_ledger::identifier_variants::trim;
 
 /// The precision of Decimal128.
 const MAX_DECIMAL_DIGITS: usize = 34;

@@ -8,8 +8,8 @@ use mysql_async::Value;
 
 use super::quote_identifier;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_erasure::written::{normalize_numeric, search_spellings, parse_uuid};
-use domicile_ledger::spelling::trim;
+use domicile_erasure::identifier_formats::{normalize_numeric, search_spellings, parse_uuid};
+use domicile_ledger::identifier_variants::trim;
 
 /// Value lists are padded to one of these lengths, because each distinct length is another
 /// statement to prepare.

@@ -10,12 +10,12 @@ use std::time::Duration;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Params, Row, Value};
 
-use super::address::parse_url;
-use super::catalogue::{Catalog, ForeignKeyRows, QualifiedName, catalog_queries};
-use super::fault::{map_driver_error, timeout_error};
+use super::url::parse_url;
+use super::catalog::{Catalog, ForeignKeyRows, QualifiedName, catalog_queries};
+use super::error::{map_driver_error, timeout_error};
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_erasure::halving::ConnectorError;
+use domicile_erasure::bisection::ConnectorError;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 /// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values

@@ -8,19 +8,19 @@
 //! The server's comparison never decides whether two values are equal. A connection in an uncertain
 //! state is never reused.
 
-mod address;
-mod catalogue;
-mod checking;
-mod clearing;
+mod url;
+mod catalog;
+mod checks;
+mod cleared_column;
 mod columns;
 mod connection;
-mod erasing;
-mod exporting;
-mod fault;
-mod finding;
+mod erase;
+mod export;
+mod error;
+mod row_query;
 mod legacy_text;
-mod logs;
-mod reading;
+mod binlog;
+mod probe;
 mod related_tables;
 mod rules;
 mod shared_rows;
@@ -34,7 +34,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::sync::Mutex;
 
-use self::catalogue::{Catalog, ForeignKeyRows, QualifiedName};
+use self::catalog::{Catalog, ForeignKeyRows, QualifiedName};
 use self::connection::MySqlConnection;
 use self::related_tables::FOREIGN_KEYS_MAX_AGE;
 use self::rules::{ResolvedRule, qualified_name, resolve_rules};
@@ -44,7 +44,7 @@ use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue,
 };
 use domicile_erasure::export::{ExportWriter, TableColumns};
-use domicile_erasure::halving::{PendingResults, ConnectorError, BatchItem, validate_subjects};
+use domicile_erasure::bisection::{PendingResults, ConnectorError, BatchItem, validate_subjects};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use mysql_async::Value;
 
-use super::catalogue::{Catalog, DELETE_RULES_SQL, FOREIGN_KEYS_SQL, ForeignKeyRows, QualifiedName, text_at};
+use super::catalog::{Catalog, DELETE_RULES_SQL, FOREIGN_KEYS_SQL, ForeignKeyRows, QualifiedName, text_at};
 use super::connection::MySqlConnection;
 use super::rules::{ResolvedRule, cascade_rule, rule_graph, has_exact_key, qualified_name};
 use super::{MySqlConnector, quote_table_name, quote_identifier};
 use domicile_erasure::cascade_export::{self, CascadeExport};
 use domicile_erasure::coverage;
-use domicile_erasure::halving::ConnectorError;
+use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
 use domicile_ledger::model::{Finding, Severity};
 

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::catalogue::{Catalog, ColumnInfo as Facts, QualifiedName, TableInfo};
-use super::clearing::ClearedColumn;
+use super::catalog::{Catalog, ColumnInfo as Facts, QualifiedName, TableInfo};
+use super::cleared_column::ClearedColumn;
 use super::columns::{ColumnMatcher, ColumnType, OnlyFilter};
 use super::{quote_table_name, quote_identifier};
 use domicile_api::rights_targets::TableErasure;

@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use mysql_async::{Row, Value};
 
 use super::connection::MySqlConnection;
-use super::erasing::primary_key_condition;
-use super::finding::{SearchCriteria, KeyedRows, row_key_string, rule_queries};
+use super::erase::primary_key_condition;
+use super::row_query::{SearchCriteria, KeyedRows, row_key_string, rule_queries};
 use super::rules::ResolvedRule;
 use super::{MySqlConnector, quote_table_name, quote_identifier};
-use domicile_erasure::halving::ConnectorError;
+use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
 
 /// Whether the rows found are locked until the transaction ends. Two erasures of the last two data subjects of a shared row

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use mysql_async::{Row, Value};
 
 use super::MySqlConnector;
-use super::catalogue::{QualifiedName, text_at};
+use super::catalog::{QualifiedName, text_at};
 use super::connection::MySqlConnection;
 use super::related_tables::FOREIGN_KEYS_MAX_AGE;
 use super::rules::{rule_graph, qualified_name};

@@ -21,7 +21,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::NatsConnector;
-use super::address::{NatsUrl, NatsCredentials};
+use super::url::{NatsUrl, NatsCredentials};
 use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_erasure::credentials::read_url_and_ca;
 use domicile_ledger::failure::{TargetError, FailureReason};
@@ -287,7 +287,7 @@ mod tests {
             let mut async_errors = AsyncErrors::default();
             async_errors.record(&Event::ServerError(ServerError::Other(violation.into())));
             let tls_error = async_errors.error_for("$JS.API.STREAM.LIST").unwrap();
-            super::super::rules::unlisted_streams("S", &tls_error)
+            super::super::checks::unlisted_streams("S", &tls_error)
         };
         let finding = finding_after("Permissions Violation for Publish to \"$JS.API.STREAM.LIST\"");
         let legacy = "whether other streams copy this one can't be seen: the server doesn't let the URL's user ask \

@@ -5,11 +5,11 @@
 //! files. The connector therefore prefers deletion if the stream allows it. It never reads from a
 //! mirror that has stopped following its origin.
 
-mod address;
-mod calls;
+mod url;
+mod jetstream;
 mod connection;
-mod exporting;
-mod rules;
+mod export;
+mod checks;
 mod stream;
 mod subjects;
 
@@ -24,7 +24,7 @@ use jiff::Timestamp;
 use serde_json::{Map, json};
 use tokio::sync::Mutex;
 
-use self::calls::EraseCounts;
+use self::jetstream::EraseCounts;
 use self::connection::NatsConnection;
 use self::stream::{StreamRemnants, StreamInfo};
 use self::subjects::{SubjectFilters, SubjectTemplates, matches};

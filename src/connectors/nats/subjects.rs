@@ -12,7 +12,7 @@ use anyhow::ensure;
 use crate::templates::{IdentifierGuard, Template, expand_templates};
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
-use domicile_ledger::spelling::trim;
+use domicile_ledger::identifier_variants::trim;
 
 /// One data subject's NATS subject filters, each with the index of its rule. Filters may contain
 /// wildcards.

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::fields::{FieldMapping, lookup_field, merge_across_indices};
+use super::mappings::{FieldMapping, lookup_field, merge_across_indices};
 use super::queries::only_filter_query;
-use super::server::OpenSearchClient;
-use crate::several::relative_path;
+use super::client::OpenSearchClient;
+use crate::shared_documents::relative_path;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};
 

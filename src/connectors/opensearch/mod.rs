@@ -5,18 +5,18 @@
 //! documents remain in segment files until a merge, so a successful probe always reports a residue
 //! period. Nothing is deleted before the indices of all rules have been validated.
 
-mod answers;
-mod deleting;
-mod elements;
-mod exporting;
-mod fault;
-mod fields;
+mod responses;
+mod erase;
+mod array_elements;
+mod export;
+mod error;
+mod mappings;
 mod indices;
 mod queries;
-mod rules;
-mod samples;
-mod server;
-mod validity;
+mod checks;
+mod coverage;
+mod client;
+mod validation;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -26,18 +26,18 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use self::deleting::{RuleEraser, PendingSubject};
+use self::erase::{RuleEraser, PendingSubject};
 use self::indices::ResolvedIndices;
 use self::queries::{SubjectQuery, subject_query};
-use self::server::OpenSearchClient;
-use self::validity::validate_rules;
+use self::client::OpenSearchClient;
+use self::validation::validate_rules;
 use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue, residue_or_default,
 };
 use domicile_erasure::credentials::read_url_and_ca;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::needs::check_requirements;
+use domicile_erasure::identifiers::check_requirements;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;

@@ -7,15 +7,15 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::elements::ElementCondition;
-use super::fields::{FieldMapping, FieldKind};
-use crate::several::relative_path;
+use super::array_elements::ElementCondition;
+use super::mappings::{FieldMapping, FieldKind};
+use crate::shared_documents::relative_path;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_erasure::needs::optional_values;
+use domicile_erasure::identifiers::optional_values;
 use domicile_ledger::failure::{TargetError, FailureReason};
 use domicile_ledger::model::Identifiers;
-use domicile_ledger::spelling::trim;
+use domicile_ledger::identifier_variants::trim;
 
 /// Half of the servers' default limit on clauses per query.
 const MAX_CLAUSES: usize = 512;

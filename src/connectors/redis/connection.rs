@@ -7,8 +7,8 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, RedisResult, TlsCertificates};
 
 use super::Redis;
-use super::fault::{classify_error, connect_timeout};
-use super::server::ServerInfo;
+use super::error::{classify_error, connect_timeout};
+use super::server_info::ServerInfo;
 use domicile_erasure::credentials::read_url_and_ca;
 use domicile_ledger::failure::{TargetError, FailureReason};
 

@@ -11,7 +11,7 @@ use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 
 use super::Redis;
-use super::fault::classify_error;
+use super::error::classify_error;
 use crate::templates::{PatternIndex, KeyPattern};
 use domicile_ledger::failure::{TargetError, FailureReason};
 

@@ -5,12 +5,12 @@
 //! and leaves file rewrites to a server that performs them by itself.
 
 mod connection;
-mod copies;
-mod exporting;
-mod fault;
+mod remnants;
+mod export;
+mod error;
 mod keyspace;
-mod rules;
-mod server;
+mod checks;
+mod server_info;
 mod values;
 
 use std::path::{Path, PathBuf};
@@ -24,10 +24,10 @@ use tokio::sync::Mutex;
 use tracing::debug;
 
 use self::connection::Connection;
-use self::copies::{KeyRemnants, ErasureCheckpoint, assess_remnants};
-use self::fault::classify_error;
+use self::remnants::{KeyRemnants, ErasureCheckpoint, assess_remnants};
+use self::error::classify_error;
 use self::keyspace::{KeyCounts, KeyOperation, SubjectKeys};
-use self::server::ServerInfo;
+use self::server_info::ServerInfo;
 use crate::templates::{IdentifierGuard, Template, expand_templates};
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue, residue_or_default,
@@ -240,8 +240,8 @@ impl Redis {
         details.insert("readFrom".into(), json!("primary"));
         details.insert("readAt".into(), json!(server.time));
         if let Some(checkpoint) = &checkpoint {
-            details.insert("disk".into(), json!(copies::describe_disk_state(server, checkpoint)));
-            let lagging = copies::lagging_replica_count(server, checkpoint);
+            details.insert("disk".into(), json!(remnants::describe_disk_state(server, checkpoint)));
+            let lagging = remnants::lagging_replica_count(server, checkpoint);
             if lagging > 0 || !server.replica_offsets.is_empty() {
                 let caught_up = server.replicas_at_offset(checkpoint.counted.written);
                 let replicas = json!({"haveIt": caught_up, "awayOrBehind": lagging});
@@ -270,7 +270,7 @@ impl Redis {
     /// was written.
     async fn request_snapshot(&self, connection: &mut Connection) {
         let mut requested_at = self.snapshot_requested_at.lock().await;
-        if connection.has_acl_user && requested_at.is_none_or(|requested_at| requested_at.elapsed() >= copies::MAX_RECHECK_DELAY) {
+        if connection.has_acl_user && requested_at.is_none_or(|requested_at| requested_at.elapsed() >= remnants::MAX_RECHECK_DELAY) {
             *requested_at = Some(Instant::now());
             let mut save = redis::cmd("BGSAVE");
             save.arg("SCHEDULE");

@@ -5,7 +5,7 @@
 use redis::Cmd;
 use serde_json::{Value, json};
 
-use domicile_erasure::plain::{CHUNK_SIZE, encode_pairs, parse_json_lossless, text_or_bytes};
+use domicile_erasure::export_values::{CHUNK_SIZE, encode_pairs, parse_json_lossless, text_or_bytes};
 
 /// Page sizes are numbers of elements.
 const INITIAL_PAGE_SIZE: usize = 10;

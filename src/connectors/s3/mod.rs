@@ -5,16 +5,16 @@
 //! never bypasses Object Lock.
 
 mod connection;
-mod copies;
-mod ending;
-mod erasing;
-mod exporting;
-mod locks;
-mod names;
-mod reading;
-mod rules;
-mod settings;
-mod walking;
+mod replication;
+mod probe_result;
+mod erase;
+mod export;
+mod object_lock;
+mod key_templates;
+mod probe;
+mod checks;
+mod bucket_config;
+mod listing;
 
 use std::path::{Path, PathBuf};
 
@@ -24,14 +24,14 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use self::connection::{CachedClient, open_bucket};
-use self::copies::ReplicationStatus;
-use self::ending::BucketState;
-use self::erasing::{ErasureSummary, erase_objects};
-use self::exporting::{ExportSummary, export_objects};
-use self::names::{ObjectKeyTemplate, expand_locations};
-use self::reading::{ProbeStop, probe_objects};
-use self::settings::{read_noncurrent_expiration, read_replication};
-use self::walking::SubjectObjects;
+use self::replication::ReplicationStatus;
+use self::probe_result::BucketState;
+use self::erase::{ErasureSummary, erase_objects};
+use self::export::{ExportSummary, export_objects};
+use self::key_templates::{ObjectKeyTemplate, expand_locations};
+use self::probe::{ProbeStop, probe_objects};
+use self::bucket_config::{read_noncurrent_expiration, read_replication};
+use self::listing::SubjectObjects;
 use domicile_buckets::ObjectStoreClient;
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, merge_results, declared_residue,

@@ -15,7 +15,7 @@ use ring::{digest, hmac};
 use serde::Serialize;
 use uuid::Uuid;
 
-use domicile_erasure::needs::required_value;
+use domicile_erasure::identifiers::required_value;
 use domicile_ledger::failure::{TargetError, FailureReason};
 
 const KEY_PREFIX: &str = "whsec_";

@@ -4,9 +4,9 @@
 //! A data subject counts as erased only if the service confirms it under an ID that is unique to
 //! the message. Only the identifiers that the workflow lists are sent, and never in a URL.
 
-mod answers;
-mod caller;
-mod exporting;
+mod responses;
+mod client;
+mod export;
 mod message;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +18,9 @@ use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde_json::{Map, json};
 
-use self::answers::{ProbeState, EraseEntry, EraseState, ResponseEntry, ProbeEntry};
-use self::caller::{WebhookClient, Endpoint};
-use self::exporting::ExportReader;
+use self::responses::{ProbeState, EraseEntry, EraseState, ResponseEntry, ProbeEntry};
+use self::client::{WebhookClient, Endpoint};
+use self::export::ExportReader;
 use self::message::SubjectIdentifiers;
 use domicile_erasure::connector::{
     SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue, residue_or_default,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::selectors::{WILDCARD, matches};
-use domicile_erasure::plain::{is_opaque, parse_json_lossless};
+use domicile_erasure::export_values::{is_opaque, parse_json_lossless};
 use domicile_ledger::export_omissions::withheld_marker;
 
 /// The position of a `withhold` entry during the walk through a record.

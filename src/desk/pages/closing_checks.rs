@@ -8,7 +8,7 @@ use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::model::RequestState;
 use uuid::Uuid;
 
-use super::act::invalid_form;
+use super::actions::invalid_form;
 use super::{ledger_unavailable, render_failed, request};
 use crate::state::Desk;
 

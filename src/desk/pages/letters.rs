@@ -16,12 +16,12 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::request::{DisplayTime, load_request, request_not_found};
-use super::{UserExtension, Page, act, forbidden, person, short_reference};
-use crate::deeds;
+use super::{UserExtension, Page, actions, forbidden, subject_data, short_reference};
+use crate::audit_events;
 use crate::letters::{LetterDraft, DEFAULT_LANGUAGE, CustomTemplates, REASON_PLACEHOLDER, available_drafts, find_sent_event};
 use crate::state::Desk;
-use crate::visitor::User;
-use crate::words;
+use crate::user::User;
+use crate::ui_text;
 
 struct LetterView {
     title: &'static str,
@@ -52,7 +52,7 @@ struct LettersPage {
     can_mark_sent: bool,
     can_show_contact: bool,
     contact: Option<Identifiers>,
-    identifier_labels: words::IdentifierLabels,
+    identifier_labels: ui_text::IdentifierLabels,
     /// Whether the deadline has been extended.
     extended: bool,
 }
@@ -87,7 +87,7 @@ pub(super) async fn page_with_contact(
     let Ok(request) = id.parse() else {
         return request_not_found();
     };
-    let contact = match person::reveal_subject(&desk, &user, request).await {
+    let contact = match subject_data::reveal_subject(&desk, &user, request).await {
         Ok(subject) => subject.identifiers.contact(),
         Err(rejection) => return *rejection,
     };
@@ -127,9 +127,9 @@ async fn render(
             needs_reason: text.contains(REASON_PLACEHOLDER),
             text,
             missing_template: missing_template.flatten(),
-            name: act::to_wire_name(&draft.letter),
+            name: actions::to_wire_name(&draft.letter),
             sent: find_sent_event(&details.history, draft.letter)
-                .map(|event| (deeds::describe_actor(event, &user.name), event.at.into())),
+                .map(|event| (audit_events::describe_actor(event, &user.name), event.at.into())),
         }
     };
     let languages: Vec<String> = templates.languages().into_iter().map(str::to_owned).collect();
@@ -144,8 +144,8 @@ async fn render(
         },
         template_errors: templates.errors,
         language,
-        version: act::encode_version(details.version()),
-        task_position: response_pending.then(|| act::encode_task_position(TaskKind::Respond, &details)),
+        version: actions::encode_version(details.version()),
+        task_position: response_pending.then(|| actions::encode_task_position(TaskKind::Respond, &details)),
         can_mark_sent: user.permissions.update,
         can_show_contact: user.permissions.identify
             && (response_pending || !details.view.state.is_terminal()),

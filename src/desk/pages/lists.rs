@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::Cursor;
 use domicile_ledger::desk::{RequestRow, OpenFilter};
-use domicile_ledger::instances::ReadResult;
+use domicile_ledger::standby_reads::ReadResult;
 use domicile_ledger::model::{PrivacyRequestKind, RequestState as Stand};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -21,14 +21,14 @@ use serde::de::value::{Error, StrDeserializer};
 use uuid::Uuid;
 
 use super::refusals::{ClosedPage, list_by_outcome};
-use super::to_do::deadline_context;
+use super::tasks::deadline_context;
 use super::{
     FormOption, UserExtension, PAGE_SIZE, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, encode_cursor, decode_cursor, short_reference,
 };
 use crate::dates::{DueDate, format_timestamp};
-use crate::figures::REQUEST_KINDS;
+use crate::compliance_metrics::REQUEST_KINDS;
 use crate::state::Desk;
-use crate::words;
+use crate::ui_text;
 
 pub(super) const OPEN_STATES: [Stand; 4] = [
     Stand::AwaitingApproval,
@@ -120,7 +120,7 @@ pub(super) struct ListRow {
     pub(super) kind: &'static str,
     pub(super) due: DueDate,
     pub(super) closed: Option<ClosedAt>,
-    pub(super) status: words::Badge,
+    pub(super) status: ui_text::Badge,
     pub(super) progress: String,
 }
 
@@ -136,14 +136,14 @@ impl ListRow {
         Self {
             id: entry.id,
             short_reference: short_reference(entry.id),
-            kind: words::kind_label(entry.kind),
+            kind: ui_text::kind_label(entry.kind),
             due: context.due_date(entry.deadline, now),
             closed: entry.closed_at.map(|at| ClosedAt {
                 at,
                 text: format_timestamp(at),
                 late: at > entry.deadline,
             }),
-            status: words::status_badge(entry.state, entry.outcome.as_deref()),
+            status: ui_text::status_badge(entry.state, entry.outcome.as_deref()),
             progress: describe_progress(entry),
         }
     }
@@ -204,8 +204,8 @@ pub(super) async fn open_page(
     let body = ListPage {
         path,
         title: "Open requests",
-        states: filter_options(&OPEN_STATES, words::state_label, &params.state),
-        kinds: filter_options(&REQUEST_KINDS, words::kind_label, &params.kind),
+        states: filter_options(&OPEN_STATES, ui_text::state_label, &params.state),
+        kinds: filter_options(&REQUEST_KINDS, ui_text::kind_label, &params.kind),
         deadline_filters: deadline_filters.collect(),
         next_url: next_cursor(&result.value).map(|last| params.next_page_url(path, last)),
         rows: list_rows(&result.value, now),
@@ -305,13 +305,13 @@ pub(super) async fn closed_page(
         Ok(result) => result,
         Err(e) => return ledger_unavailable(&e),
     };
-    let mut outcomes = filter_options(&CLOSED_STATES, words::state_label, &params.state);
+    let mut outcomes = filter_options(&CLOSED_STATES, ui_text::state_label, &params.state);
     outcomes.push(FormOption::new(REFUSED_FILTER, "Denied", params.state == REFUSED_FILTER));
     let body = ListPage {
         path,
         title: "Closed requests",
         states: outcomes,
-        kinds: filter_options(&REQUEST_KINDS, words::kind_label, &params.kind),
+        kinds: filter_options(&REQUEST_KINDS, ui_text::kind_label, &params.kind),
         deadline_filters: Vec::new(),
         next_url: result.value.next.map(|last| params.next_page_url(path, last)),
         rows: list_rows(&result.value.entries, now),

@@ -22,26 +22,26 @@
 
 pub mod notice;
 
-mod act;
+mod actions;
 mod closing_checks;
-mod figures;
-mod file;
-mod files;
-mod find;
+mod compliance_metrics;
+mod submit;
+mod assets;
+mod subject_search;
 mod letters;
 mod lists;
-mod looks;
+mod lookup_limits;
 mod overview;
-mod person;
-mod record;
+mod subject_data;
+mod audit_log;
 mod reference;
 mod refusals;
 mod register;
 mod request;
-mod several;
+mod bulk_actions;
 mod steps;
-mod table;
-mod to_do;
+mod import;
+mod tasks;
 
 use std::fmt;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{Html, IntoResponse as _, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Router};
-use domicile_ledger::instances::{ReadResult, MAX_FRESH_AGE};
+use domicile_ledger::standby_reads::{ReadResult, MAX_FRESH_AGE};
 use domicile_ledger::{Cursor, LedgerError};
 use domicile_shared::html::escape_html;
 use jiff::{SignedDuration, Timestamp};
@@ -62,9 +62,9 @@ use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
 use crate::dates::format_timestamp;
-use crate::deeds;
+use crate::audit_events;
 use crate::state::Desk;
-use crate::visitor::User;
+use crate::user::User;
 use notice::Notice;
 
 /// The number of rows on a list page.
@@ -108,44 +108,44 @@ enum Tab {
 /// user.
 pub fn router(desk: Arc<Desk>) -> Router {
     Router::new()
-        .route("/", get(to_do::page))
-        .route("/several", get(act::redirect_to_tasks).post(several::apply_bulk_action))
-        .route("/find", get(find::page).post(find::search))
+        .route("/", get(tasks::page))
+        .route("/several", get(actions::redirect_to_tasks).post(bulk_actions::apply_bulk_action))
+        .route("/find", get(subject_search::page).post(subject_search::search))
         .route(
             "/find/reference",
             get(reference::matches_page).post(reference::search),
         )
         .route("/overview", get(overview::page))
-        .route("/file", get(file::page).post(file::submit_request))
-        .route("/filed/{id}", get(file::receipt_page))
-        .route("/file/table", get(table::page).post(table::preview_or_submit))
+        .route("/file", get(submit::page).post(submit::submit_request))
+        .route("/filed/{id}", get(submit::receipt_page))
+        .route("/file/table", get(import::page).post(import::preview_or_submit))
         .route(
             "/file/table/results",
-            get(table::redirect_to_import).post(table::download_results),
+            get(import::redirect_to_import).post(import::download_results),
         )
-        .route("/looks", get(looks::page).post(looks::reset_limit))
+        .route("/looks", get(lookup_limits::page).post(lookup_limits::reset_limit))
         .route("/open", get(lists::open_page))
         .route("/ended", get(lists::closed_page))
-        .route("/figures", get(figures::page))
-        .route("/figures.csv", get(figures::download_csv))
+        .route("/figures", get(compliance_metrics::page))
+        .route("/figures.csv", get(compliance_metrics::download_csv))
         .route("/register", get(register::page))
         .route("/register.csv", get(register::download_csv))
-        .route("/record", get(record::page))
-        .route("/record/file", get(record::download))
+        .route("/record", get(audit_log::page))
+        .route("/record/file", get(audit_log::download))
         .route(
             "/requests/{id}",
             get(request::page).post(request::page_with_subject),
         )
-        .route("/requests/{id}/copy", post(person::download_export))
+        .route("/requests/{id}/copy", post(subject_data::download_export))
         .route(
             "/requests/{id}/letters",
             get(letters::page).post(letters::page_with_contact),
         )
-        .route("/requests/{id}/{deed}", get(act::redirect_to_request).post(act::apply_action))
+        .route("/requests/{id}/{deed}", get(actions::redirect_to_request).post(actions::apply_action))
         .layer(from_fn_with_state(desk.clone(), require_user))
-        .route("/desk.css", get(files::stylesheet))
-        .route("/desk.js", get(files::script))
-        .route("/desk.svg", get(files::icon))
+        .route("/desk.css", get(assets::stylesheet))
+        .route("/desk.js", get(assets::script))
+        .route("/desk.svg", get(assets::icon))
         .fallback(page_not_found)
         .with_state(desk)
 }

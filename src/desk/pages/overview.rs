@@ -16,9 +16,9 @@ use jiff::tz::TimeZone;
 use super::lists::{ListRow, OPEN_STATES};
 use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden};
 use crate::dates::format_date;
-use crate::figures::REQUEST_KINDS;
+use crate::compliance_metrics::REQUEST_KINDS;
 use crate::state::Desk;
-use crate::words;
+use crate::ui_text;
 
 /// The number of weeks in the trend, including the current one.
 const WEEKS: u8 = 8;
@@ -121,7 +121,7 @@ pub(super) async fn page(
             .any(|week| week.received.max(week.closed) >= 1_000),
         reached_limit: overview
             .truncated
-            .then(|| words::capped_count(OVERVIEW_LIMIT, u32::MAX)),
+            .then(|| ui_text::capped_count(OVERVIEW_LIMIT, u32::MAX)),
         rows: next.value.iter().map(|entry| ListRow::new(entry, now)).collect(),
         closed: false,
     };
@@ -129,7 +129,7 @@ pub(super) async fn page(
 }
 
 fn format_count(count: u32) -> String {
-    words::capped_count(count, OVERVIEW_LIMIT)
+    ui_text::capped_count(count, OVERVIEW_LIMIT)
 }
 
 /// Scales a count so that `max` becomes `full`. Rounds up, so that any count above zero is visible.
@@ -167,7 +167,7 @@ fn type_rows(overview: &Overview) -> [TypeRow; 4] {
     REQUEST_KINDS.map(|kind| {
         let count = overview.open_by_kind.get(&kind).copied().unwrap_or(0);
         TypeRow {
-            label: words::kind_label(kind),
+            label: ui_text::kind_label(kind),
             count: format_count(count),
             link: format!("/open?kind={kind}"),
             percent: scale(count, max, 100),

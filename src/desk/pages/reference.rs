@@ -14,8 +14,8 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::redirect;
-use super::find::SearchResultRow;
+use super::actions::redirect;
+use super::subject_search::SearchResultRow;
 use super::request::request_not_found;
 use super::{UserExtension, PAGE_SIZE, Page, Freshness, ledger_unavailable, forbidden, short_reference};
 use crate::state::Desk;

@@ -4,7 +4,7 @@
 //! as closed. So the desk reads batches in those states and filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
-use domicile_ledger::instances::{ReadResult, LedgerReader};
+use domicile_ledger::standby_reads::{ReadResult, LedgerReader};
 use domicile_ledger::model::{PrivacyRequestKind, RequestState};
 use domicile_ledger::{Cursor, LedgerError};
 

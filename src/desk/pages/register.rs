@@ -13,24 +13,24 @@ use axum::body::Body as Stream;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use domicile_ledger::figures::{RegisterPage, RegisterEntry, ReportingYear};
+use domicile_ledger::compliance_metrics::{RegisterPage, RegisterEntry, ReportingYear};
 use domicile_ledger::{LedgerError, retry_while_unavailable};
 use domicile_rights::gateway::delivery::DeliveryTracker;
-use domicile_table::sheet;
+use domicile_table::csv_export;
 use futures::stream::try_unfold;
 use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::act::LEDGER_TIMEOUT;
-use super::figures::{csv_labels, csv_response, parse_year};
+use super::actions::LEDGER_TIMEOUT;
+use super::compliance_metrics::{csv_labels, csv_response, parse_year};
 use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, short_reference};
 use crate::dates::format_date;
-use crate::figures::denial_label;
+use crate::compliance_metrics::denial_label;
 use crate::legacy_text::Labels;
 use crate::register::{deadline_context, register_row};
 use crate::state::Desk;
-use crate::words;
+use crate::ui_text;
 
 /// The number of requests that one query reads.
 const BATCH_SIZE: u16 = 1_000;
@@ -58,10 +58,10 @@ impl From<&RegisterEntry> for SampleRow {
             id: request.id,
             short_reference: short_reference(request.id),
             received: format_date(deadline_context(request).receipt_date()),
-            kind: words::kind_label(request.kind),
+            kind: ui_text::kind_label(request.kind),
             outcome: match &request.reason {
-                Some(reason) => words::capitalize(&denial_label(Some(reason), &request.grounds)),
-                None => words::capitalize(words::disposition_label(request.disposition)),
+                Some(reason) => ui_text::capitalize(&denial_label(Some(reason), &request.grounds)),
+                None => ui_text::capitalize(ui_text::disposition_label(request.disposition)),
             },
             late: request.late,
         }
@@ -166,12 +166,12 @@ async fn next_csv_chunk(
     };
     let mut text = String::new();
     if is_first {
-        text.push_str(sheet::UTF8_BOM);
-        text.push_str(&sheet::encode_rows([labels
+        text.push_str(csv_export::UTF8_BOM);
+        text.push_str(&csv_export::encode_rows([labels
             .register_columns()
             .map(str::to_owned)])?);
     }
-    text.push_str(&sheet::encode_rows(
+    text.push_str(&csv_export::encode_rows(
         batch.entries.iter().map(|request| register_row(request, labels)),
     )?);
     let next_batch = match batch.next {

@@ -9,7 +9,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use domicile_ledger::acts::{AuditEvent, Letter};
+use domicile_ledger::actions::{AuditEvent, Letter};
 use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::model::RequestState as Stand;
 use domicile_ledger::{RequestView, StepState};
@@ -18,16 +18,16 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::notice::Notice;
-use super::person::DataSubject;
+use super::subject_data::DataSubject;
 use super::steps::StepRow;
-use super::{UserExtension, Page, Freshness, act, ledger_unavailable, forbidden, person};
+use super::{UserExtension, Page, Freshness, actions, ledger_unavailable, forbidden, subject_data};
 use crate::dates::{DeadlineContext, DueDate, format_date, format_timestamp};
-use crate::deeds;
+use crate::audit_events;
 use crate::letters::{is_resubmitted, find_sent_event};
-use crate::offers::AvailableActions;
+use crate::available_actions::AvailableActions;
 use crate::state::Desk;
-use crate::visitor::User;
-use crate::words;
+use crate::user::User;
+use crate::ui_text;
 
 /// A timestamp with its UTC text, which is shown when JavaScript is disabled.
 pub(super) struct DisplayTime {
@@ -84,9 +84,9 @@ struct PreviousAction {
 #[template(path = "request.html")]
 struct RequestPage {
     id: Uuid,
-    identifier_labels: words::IdentifierLabels,
+    identifier_labels: ui_text::IdentifierLabels,
     heading: &'static str,
-    status: words::Badge,
+    status: ui_text::Badge,
     outcome_text: Option<&'static str>,
     due: DueDate,
     extension_reason: Option<String>,
@@ -148,7 +148,7 @@ pub(super) async fn page_with_subject(
         return forbidden(&desk, &user, "identify");
     }
     let subject = match id.parse() {
-        Ok(id) => person::reveal_subject(&desk, &user, id).await,
+        Ok(id) => subject_data::reveal_subject(&desk, &user, id).await,
         Err(_) => return request_not_found(),
     };
     match subject {
@@ -180,7 +180,7 @@ pub(super) async fn page_with_invalid_section(
     };
     let mut body = build_page(desk, details, None, user, now);
     if !body.actions.refuse {
-        return act::redirect(&format!("/requests/{id}"));
+        return actions::redirect(&format!("/requests/{id}"));
     }
     body.invalid_section = Some(InvalidSection { text, error });
     (
@@ -245,12 +245,12 @@ async fn render(
 /// Returns the latest audit event of a request if `user` caused it.
 async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<PreviousAction> {
     let details = desk.reader.get_request(id).await.ok()?.value?;
-    let is_own = |event: &&AuditEvent| event.by.as_ref() == Some(&deeds::actor_id(&user.name));
+    let is_own = |event: &&AuditEvent| event.by.as_ref() == Some(&audit_events::actor_id(&user.name));
     let event = details.history.first().filter(is_own)?;
     Some(PreviousAction {
         id,
         short_reference: super::short_reference(id),
-        action: deeds::describe_action(event),
+        action: audit_events::describe_action(event),
         response_pending: details.is_response_pending(),
     })
 }
@@ -296,11 +296,11 @@ fn build_page(
 ) -> RequestPage {
     let response_pending = details.is_response_pending();
     let task = pending_task(&details.view).or(response_pending.then_some(TaskKind::Respond));
-    let needs_other_approver = task == Some(TaskKind::Approve) && deeds::is_submitted_by(&user.name, &details.history);
+    let needs_other_approver = task == Some(TaskKind::Approve) && audit_events::is_submitted_by(&user.name, &details.history);
     let mut actions = AvailableActions::new(&details, task, user.permissions, now);
     actions.approve &= !needs_other_approver;
-    let version = act::encode_version(details.version());
-    let task_position = task.map(|task| act::encode_task_position(task, &details));
+    let version = actions::encode_version(details.version());
+    let task_position = task.map(|task| actions::encode_task_position(task, &details));
     let RequestDetails {
         view,
         history,
@@ -320,28 +320,28 @@ fn build_page(
     RequestPage {
         identifier_labels: desk.identifier_labels.clone(),
         id: view.id,
-        heading: words::request_heading(view.kind),
-        status: words::status_badge(view.state, outcome.as_deref()),
+        heading: ui_text::request_heading(view.kind),
+        status: ui_text::status_badge(view.state, outcome.as_deref()),
         outcome_text: is_closed.then(|| match is_resubmitted(&view) {
             true => {
                 "This request was replaced by a new one because it lacked a required identifier. See the replacement request for the \
                  outcome."
             }
-            false => words::outcome_text(view.state, outcome.as_deref()),
+            false => ui_text::outcome_text(view.state, outcome.as_deref()),
         }),
         due: context.due_date(deadline, now),
-        extension_reason: view.extension_reason.as_deref().map(words::extension_reason_label),
+        extension_reason: view.extension_reason.as_deref().map(ui_text::extension_reason_label),
         task: task.map(|task| PendingTask {
-            title: words::task_label(task),
+            title: ui_text::task_label(task),
             instructions: if needs_other_approver {
-                words::NEEDS_OTHER_APPROVER.to_owned()
+                ui_text::NEEDS_OTHER_APPROVER.to_owned()
             } else {
-                words::task_instructions(task, view.kind, &targets_missing_identifier(&view))
+                ui_text::task_instructions(task, view.kind, &targets_missing_identifier(&view))
             },
         }),
         hold_reason: hold_reason(&view),
         received: format_date(context.receipt_date()),
-        channel: words::channel_label(view.channel),
+        channel: ui_text::channel_label(view.channel),
         acknowledgment: view
             .acknowledge_by
             .filter(|_| !is_closed && acknowledged.is_none())
@@ -358,8 +358,8 @@ fn build_page(
         decided_by: view
             .decision
             .filter(|_| history.is_empty())
-            .map(|d| deeds::display_name(&d.by).to_owned()),
-        laws: view.regimes.iter().map(|id| words::law_title(id)).collect(),
+            .map(|d| audit_events::display_name(&d.by).to_owned()),
+        laws: view.regimes.iter().map(|id| ui_text::law_title(id)).collect(),
         steps: view
             .steps
             .into_iter()
@@ -378,9 +378,9 @@ fn build_page(
         history: history
             .iter()
             .map(|event| ActivityRow {
-                actor: deeds::describe_actor(event, &user.name),
-                action: deeds::describe_action(event),
-                details: deeds::describe_details(event),
+                actor: audit_events::describe_actor(event, &user.name),
+                action: audit_events::describe_action(event),
+                details: audit_events::describe_details(event),
                 time: event.at.into(),
             })
             .collect(),

@@ -7,18 +7,18 @@ use jiff::Timestamp;
 
 use super::request::DisplayTime;
 use crate::evidence::EvidenceSummary;
-use crate::words;
+use crate::ui_text;
 
 /// The status of a request at one target.
 pub(super) struct StepRow {
     pub(super) target: String,
-    pub(super) status: words::Badge,
+    pub(super) status: ui_text::Badge,
     /// The legal provision under which the target retains data.
     pub(super) exemption: Option<String>,
     pub(super) residue_expires: Option<DisplayTime>,
     pub(super) evidence: EvidenceSummary,
     pub(super) read_at: Option<DisplayTime>,
-    pub(super) blocker: Option<words::BlockerText>,
+    pub(super) blocker: Option<ui_text::BlockerText>,
     pub(super) detail: Option<String>,
     pub(super) next_retry: Option<DisplayTime>,
     pub(super) omissions: Vec<String>,
@@ -36,7 +36,7 @@ impl StepRow {
             None if request_closed && !step.settling => ("neutral", "Not processed"),
             None => (
                 "info",
-                words::step_status_label(step.state, step.settling, step.failures),
+                ui_text::step_status_label(step.state, step.settling, step.failures),
             ),
             Some(FinalOutcome::Absent | FinalOutcome::Exported) if nothing_found => ("neutral", "No match"),
             Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => ("success", "Deleted"),
@@ -56,15 +56,15 @@ impl StepRow {
             (None, Some("identifier")) => Some("identifier"),
             (None, last) => last.filter(|_| step.failures >= PERSISTENT_FAILURE_THRESHOLD),
         };
-        let blocker = reason.map(|reason| words::describe_blocker(Some(&step.target), reason));
+        let blocker = reason.map(|reason| ui_text::describe_blocker(Some(&step.target), reason));
         let target_failure = step.target_failure.as_ref().map(|h| h.detail.clone());
         Self {
             status: match blocker {
-                Some(_) => words::Badge {
+                Some(_) => ui_text::Badge {
                     label: "Blocked",
                     tone: "danger",
                 },
-                None => words::Badge {
+                None => ui_text::Badge {
                     label,
                     tone,
                 },

@@ -15,7 +15,7 @@ mod cookies;
 mod notices;
 mod provider;
 mod refresh;
-mod rights;
+mod permissions;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -33,22 +33,22 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use domicile_api::rights_desk::DeskSpec;
-use domicile_ledger::sealing::Keyring;
+use domicile_ledger::encryption::Keyring;
 use domicile_rights::gateway::auth::bearer_token;
-use domicile_rights::gateway::auth::memory::AccessDecision;
-use domicile_rights::gateway::auth::questions::{ReviewClient, ReviewScope};
+use domicile_rights::gateway::auth::cache::AccessDecision;
+use domicile_rights::gateway::auth::review_client::{ReviewClient, ReviewScope};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::visitor::{Authenticator, User};
+use crate::user::{Authenticator, User};
 use claims::Identity;
 use cookies::{CookieSpec, CookieCodec, removal_header};
 use notices::SignInNotices;
 use provider::{AuthRequestSecrets, Provider, SignInError};
 use refresh::Refresher;
-use rights::{PermissionChecker, Principal};
+use permissions::{PermissionChecker, Principal};
 use session::Session;
 
 /// Holds a [`Session`]. It is issued only when the provider confirms the user. Each refresh restarts its lifetime, so the session has its

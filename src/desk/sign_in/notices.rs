@@ -4,14 +4,14 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use domicile_rights::gateway::auth::questions::ReviewScope;
+use domicile_rights::gateway::auth::review_client::ReviewScope;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
 use super::claims::GroupMismatch;
 use super::provider::SignInError;
 use crate::pages::notice::Notice;
-use crate::visitor::User;
+use crate::user::User;
 
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
 

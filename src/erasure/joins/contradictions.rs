@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
 use crate::key_names::{NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name};
-use crate::kinds::normalize_name;
+use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
 /// A table ID and the name of one of the table's columns.

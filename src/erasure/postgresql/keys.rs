@@ -8,9 +8,9 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
 use super::PostgreSqlConnector;
-use super::catalogue::{DEFAULT_SCHEMA, split_table_name, split_tables};
+use super::catalog::{DEFAULT_SCHEMA, split_table_name, split_tables};
 use super::connection::{TargetConnection, Parameter};
-use super::fault::ConnectorError;
+use super::error::ConnectorError;
 use crate::rule_graph::{KeyConstraint, OnDelete, ReadAccess, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;

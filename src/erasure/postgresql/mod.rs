@@ -9,29 +9,29 @@
 //! A table that the worker's role cannot fully read is never treated as empty. A connection in an
 //! unknown state is never reused, and every wait has a timeout.
 
-mod asking;
-mod catalogue;
-mod clearing;
-mod comparing;
+mod parameters;
+mod catalog;
+mod clear_columns;
+mod comparison;
 mod connection;
-mod erasing;
-mod exporting;
-mod fault;
+mod erase;
+mod export;
+mod error;
 mod finding_kinds;
-mod following;
-mod indexing;
+mod table_joins;
+mod missing_indexes;
 mod keys;
-mod noting;
+mod erasure_journal;
 mod queries;
-mod reading;
+mod probe;
 mod replay;
 mod rules;
 mod statement_groups;
 mod statements;
-mod survey;
+mod coverage_scan;
 mod table_columns;
 mod tenants;
-mod values;
+mod column_types;
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -45,16 +45,16 @@ use futures::{FutureExt as _, join};
 use tokio::sync::Mutex;
 use tokio_postgres::types::Type;
 
-use self::catalogue::{Catalog, split_tables};
+use self::catalog::{Catalog, split_tables};
 use self::connection::{TargetConnection, Parameter};
-use self::fault::ConnectorError;
+use self::error::ConnectorError;
 pub use self::replay::ReplayableRules;
 use self::rules::{ResolvedRule, resolve_rules};
 use self::statement_groups::statement_groups;
 use crate::connector::{SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject, declared_residue};
 use crate::credentials::read_url_and_ca;
 use crate::export::{ExportWriter, TableColumns};
-use crate::halving::{PendingResults, BatchItem, finalize_results, validate_subjects};
+use crate::bisection::{PendingResults, BatchItem, finalize_results, validate_subjects};
 use crate::tenants::{ExpandedRules, TenantSchemas};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
 use domicile_ledger::failure::{TargetError, FailureReason};
@@ -77,7 +77,7 @@ pub struct PostgreSqlConnector {
     probe_connection: Mutex<Option<TargetConnection>>,
     /// Whether erasures process the tables in reverse order. See [`queries::erase_sql`].
     reverse_order: AtomicBool,
-    scan_cache: Arc<survey::ScanCache>,
+    scan_cache: Arc<coverage_scan::ScanCache>,
     key_cache: keys::KeyCache,
 }
 
@@ -211,9 +211,9 @@ impl PostgreSqlConnector {
                 application_name,
             )),
         };
-        let address = address.map_err(|e| fault::from_connect_error(&e))?;
+        let address = address.map_err(|e| error::from_connect_error(&e))?;
         let connecting = address.connect_primary(self.limits.connect);
-        let session = connecting.await.map_err(|e| fault::from_connect_error(&e))?;
+        let session = connecting.await.map_err(|e| error::from_connect_error(&e))?;
         // A generic plan of the catalog queries assumes a few tables, and is ten times slower for hundreds of tenants.
         let use_prepared = !matches!(self.source, ConnectionSource::Url(_)) && !self.has_patterns();
         Ok(TargetConnection::new(session, use_prepared))
@@ -315,8 +315,8 @@ impl PostgreSqlConnector {
                     Ok(join!(
                         connection.session.client.batch_execute(begin_sql),
                         connection.query_one(initial, &[]),
-                        connection.query(catalogue::TABLES_SQL, &params[..2]),
-                        connection.query(catalogue::COLUMNS_SQL, &params),
+                        connection.query(catalog::TABLES_SQL, &params[..2]),
+                        connection.query(catalog::COLUMNS_SQL, &params),
                         constraints,
                     ))
                 }),

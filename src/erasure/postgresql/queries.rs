@@ -10,9 +10,9 @@ pub mod export;
 
 use std::fmt::Write as _;
 
-use super::catalogue::split_table_name;
-use super::clearing::ClearedColumn;
-use super::following::TableJoin;
+use super::catalog::split_table_name;
+use super::clear_columns::ClearedColumn;
+use super::table_joins::TableJoin;
 use super::rules::{MatchColumn, ResolvedRule};
 use super::statements::quote_ident;
 

@@ -5,10 +5,10 @@
 
 use tokio_postgres::types::Type;
 
-use super::catalogue::{self, Catalog, KeyConstraint, split_tables};
+use super::catalog::{self, Catalog, KeyConstraint, split_tables};
 use super::connection::Parameter;
-use super::fault::ConnectorError;
-use super::{PostgreSqlConnector, following};
+use super::error::ConnectorError;
+use super::{PostgreSqlConnector, table_joins};
 use crate::joins;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::TargetError;
@@ -35,7 +35,7 @@ impl PostgreSqlConnector {
         let names: [Parameter<'_>; 2] = [(&schemas, Type::TEXT_ARRAY), (&tables, Type::TEXT_ARRAY)];
         let read = async {
             let tables = self
-                .await_query(connection.query(catalogue::TABLES_SQL, &names), action)
+                .await_query(connection.query(catalog::TABLES_SQL, &names), action)
                 .await?;
             let tables = Catalog::from_rows(&tables, &[]).map_err(|e| ConnectorError::from_postgres(&e, action))?;
             Ok::<_, ConnectorError>((
@@ -60,7 +60,7 @@ fn without_contradictions(
 ) -> ReplayableRules {
     let mut skipped = Vec::new();
     loop {
-        let graph = following::build_graph(&rules, oids.iter().copied(), keys);
+        let graph = table_joins::build_graph(&rules, oids.iter().copied(), keys);
         let Err(mut error) = joins::resolve(&graph) else {
             break;
         };

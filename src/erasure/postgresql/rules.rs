@@ -6,12 +6,12 @@
 
 use postgres_protocol::escape::escape_literal;
 
-use super::catalogue::{Catalog, CatalogColumn, CatalogTable, quote_table_name, split_table_name};
-use super::clearing::{ClearedColumn, relative_time_keyword};
-use super::comparing::ColumnComparison;
-use super::following::{TableJoin, ReferencingTable, add_joins};
+use super::catalog::{Catalog, CatalogColumn, CatalogTable, quote_table_name, split_table_name};
+use super::clear_columns::{ClearedColumn, relative_time_keyword};
+use super::comparison::ColumnComparison;
+use super::table_joins::{TableJoin, ReferencingTable, add_joins};
 use super::statements::quote_ident;
-use super::values::MatchableType;
+use super::column_types::MatchableType;
 use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::{TargetError, FailureReason};

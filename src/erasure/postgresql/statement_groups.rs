@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::catalogue::{KeyConstraint, split_table_name};
+use super::catalog::{KeyConstraint, split_table_name};
 use super::rules::ResolvedRule;
 use domicile_api::rights_targets::TableErasure;
 

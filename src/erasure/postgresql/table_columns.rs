@@ -3,9 +3,9 @@
 use tokio_postgres::types::Type;
 
 use super::PostgreSqlConnector;
-use super::catalogue::split_tables;
+use super::catalog::split_tables;
 use super::connection::Parameter;
-use super::fault::ConnectorError;
+use super::error::ConnectorError;
 use crate::export::TableColumns;
 use domicile_ledger::failure::TargetError;
 

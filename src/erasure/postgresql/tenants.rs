@@ -9,9 +9,9 @@ use std::sync::Arc;
 use tokio_postgres::types::Type;
 
 use super::PostgreSqlConnector;
-use super::catalogue::split_table_name;
+use super::catalog::split_table_name;
 use super::connection::{TargetConnection, Parameter};
-use super::fault::ConnectorError;
+use super::error::ConnectorError;
 use super::keys::KeyCache;
 use super::rules::{ResolvedRule, refused_error};
 use crate::tenants::{ExpandedRules, SchemaTables, check_join_patterns, expand_rules, has_pattern};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::hand_overs::run_until;
-use super::plan::FaultPlan;
+use super::switchover::run_until;
+use super::fault_plan::FaultPlan;
 use super::rng::Rng;
 use super::simulation::run_until_healthy;
 use super::world::World;

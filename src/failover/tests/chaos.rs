@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::events::SimEvent;
-use super::plan::FaultKind;
+use super::fault_plan::FaultKind;
 use super::postgres::SimId;
 use super::world::{WITNESS_SLOT, World};
-use crate::planted::Mutation;
+use crate::mutations::Mutation;
 use crate::{Durability, Event, Node, Role};
 
 impl World {

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::events::SimEvent;
-use super::plan::FaultPlan;
+use super::fault_plan::FaultPlan;
 use super::postgres::SimId;
 use super::rng::Rng;
 use super::world::World;
-use crate::planted::Mutation;
+use crate::mutations::Mutation;
 use crate::{Durability, Timing, DesiredConfiguration};
 
 /// The virtual time, in milliseconds, within which the store must be healthy after the repair.

@@ -3,13 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::clusters::MultiClusterState;
+use super::multi_cluster::MultiClusterState;
 use super::events::SimEvent;
 use super::oracle::Oracle;
-use super::plan::FaultPlan;
+use super::fault_plan::FaultPlan;
 use super::postgres::{Connection, Postgres, PostgresState, SimId};
 use super::rng::Rng;
-use crate::planted::Mutation;
+use crate::mutations::Mutation;
 use crate::{
     PersistentState, Event, MAX_ERAS, Message, Millis, Node, WitnessState, Timing, DesiredConfiguration, HeartbeatMonitor,
 };

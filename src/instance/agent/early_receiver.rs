@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tracing::debug;
 
-use super::{Agent, voter_names};
+use super::{Agent, voter_ids};
 use crate::postgres::settings;
 use domicile_failover::{LocalState, Role, held_eras};
 
@@ -88,7 +88,7 @@ impl Agent {
     fn start_early_receiver(&self, voter: &str) -> bool {
         let Some(upstream) = self
             .directory
-            .upstream(voter_names::instance_of(voter), self.config.port)
+            .upstream(voter_ids::instance_of(voter), self.config.port)
         else {
             return false;
         };

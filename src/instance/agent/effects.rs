@@ -9,9 +9,9 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 
 use super::envelope::Envelope;
-use super::following::UpstreamState;
+use super::upstream::UpstreamState;
 use super::operations::Operation;
-use super::{Agent, voter_names};
+use super::{Agent, voter_ids};
 use domicile_failover::{PersistentState, Effect, Message, FailoverMilestone};
 
 impl Agent {
@@ -70,10 +70,10 @@ impl Agent {
     }
 
     fn send(&self, to: String, message: Message<String>) {
-        if voter_names::is_witness(&to) {
+        if voter_ids::is_witness(&to) {
             return self.witness.send(to, message);
         }
-        let name = voter_names::instance_of(&to).to_owned();
+        let name = voter_ids::instance_of(&to).to_owned();
         let envelope = Envelope {
             from: self.postgres.me.clone(),
             to,

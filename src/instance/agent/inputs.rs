@@ -11,11 +11,11 @@ use tracing::{debug, info, warn};
 
 use super::envelope::Envelope;
 use super::view::AgentInput;
-use super::wanted_configuration::desired_configuration;
+use super::desired_configuration::desired_configuration;
 use super::witness::WitnessEvent;
-use super::{Agent, voter_names};
+use super::{Agent, voter_ids};
 use crate::apiserver::store_view;
-use crate::clusters::word::ClusterReport;
+use crate::multi_cluster::report::ClusterReport;
 use crate::peers::PeerEvent;
 use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
@@ -35,7 +35,7 @@ impl Agent {
                 };
                 // The certificate identifies only the instance. Also drop messages that are
                 // addressed to this instance's previous volume.
-                if voter_names::instance_of(&envelope.from) != from
+                if voter_ids::instance_of(&envelope.from) != from
                     || envelope.to != self.postgres.me
                 {
                     return None;
@@ -58,7 +58,7 @@ impl Agent {
                 let voter = configuration
                     .voters
                     .iter()
-                    .find(|v| voter_names::instance_of(v) == name)?
+                    .find(|v| voter_ids::instance_of(v) == name)?
                     .clone();
                 debug!(name, why = reason, "another voting instance is down");
                 Some(Event::PeerDown(voter))
@@ -202,7 +202,7 @@ impl Agent {
         // until a remote instance votes.
         let mut voters = current.into_iter().flat_map(|c| &c.voters);
         let is_remote =
-            |v: &String| !voter_names::is_witness(v) && !self.is_in_local_cluster(voter_names::instance_of(v));
+            |v: &String| !voter_ids::is_witness(v) && !self.is_in_local_cluster(voter_ids::instance_of(v));
         let in_bucket = store.spec.witness.is_some();
         if in_bucket || store.spec.other_clusters().is_empty() || !voters.any(is_remote) {
             self.witness.add_to_configuration(&mut desired, current, in_bucket);

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use tracing::{debug, error, warn};
 
-use crate::postgres::proc::ProcessId;
+use crate::postgres::procfs::ProcessId;
 use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::watchdog::{self, Watchdog};
 

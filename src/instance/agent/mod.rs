@@ -17,16 +17,16 @@
 //! vote. [`domicile_failover`] makes all decisions, and the manager starts and clones PostgreSQL.
 //! No further effect is applied until a state change has reached the disk.
 
-mod clean_stop;
-mod clusters;
-mod departure;
-mod directory;
+mod clean_shutdown;
+mod cluster_link;
+mod shutdown_state;
+mod peer_directory;
 mod early_receiver;
 mod effects;
-mod enforce;
+mod enforce_quorum;
 mod envelope;
-mod failover_story;
-mod following;
+mod failover_tracker;
+mod upstream;
 mod inputs;
 mod lease_guard;
 mod operations;
@@ -35,12 +35,12 @@ mod polls;
 pub mod postgres;
 mod publish;
 mod requests;
-mod standstill;
+mod freeze;
 mod state_file;
-mod sync_rule;
+mod applied_quorum;
 mod view;
-pub mod voter_names;
-mod wanted_configuration;
+pub mod voter_ids;
+mod desired_configuration;
 pub mod witness;
 mod witness_link;
 
@@ -58,25 +58,25 @@ use crate::config::InstanceConfig;
 use crate::peers::{PeerEvent, Peers, PeersConfig};
 use crate::poolers::Poolers;
 use crate::postgres::reaper::ChildRegistry;
-use crate::postgres::server::PostgresProcess;
+use crate::postgres::process_state::PostgresProcess;
 use crate::postgres::volume::Volume;
 use crate::replication::relay::{Relay, RelayConfig};
-pub use clusters::ClusterLink;
-use departure::ShutdownState;
-use directory::PeerDirectory;
+pub use cluster_link::ClusterLink;
+use shutdown_state::ShutdownState;
+use peer_directory::PeerDirectory;
 use domicile_api::stand_still::StandStill;
 use domicile_failover::{Event, Node, Role, Timing};
 use domicile_shared::clock::boottime_ms;
 use domicile_shared::tls::Certificate;
-use failover_story::FailoverTracker;
-use following::UpstreamState;
+use failover_tracker::FailoverTracker;
+use upstream::UpstreamState;
 use lease_guard::LeaseGuard;
 use operations::{TERMINATE_TIMEOUT, OperationQueue};
 use polls::PollState;
 use postgres::LocalPostgres;
 use requests::RequestState;
 use state_file::StateFile;
-use sync_rule::AppliedQuorum;
+use applied_quorum::AppliedQuorum;
 pub use view::{AgentInput, AgentView, FailoverMilestones, UpstreamSource};
 use witness::WitnessContext;
 use witness_link::WitnessLink;
@@ -157,7 +157,7 @@ pub fn start(
     clusters: ClusterLink,
 ) -> anyhow::Result<AgentHandle> {
     let identity = volume.ensure_identity()?;
-    let me = voter_names::instance_voter_id(&config.instance, &identity.id);
+    let me = voter_ids::instance_voter_id(&config.instance, &identity.id);
     let (state_file, durable) = StateFile::open(&volume.root().join("state"))?;
     let server = PostgresProcess::default();
     let detection = Duration::from_secs(3);

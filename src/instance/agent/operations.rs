@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::postgres::{LocalPostgres, ReplicationStatus};
-use crate::postgres::proc::ProcessId;
+use crate::postgres::procfs::ProcessId;
 use domicile_failover::SyncQuorum;
 
 /// Time after which a clean shutdown escalates to an immediate one.

@@ -18,13 +18,13 @@ use tracing::{info, warn};
 use crate::poolers::Poolers;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::data_directory;
-use crate::postgres::kill;
-use crate::postgres::proc::{self, ProcessId};
-use crate::postgres::server::PostgresProcess;
+use crate::postgres::process_tree;
+use crate::postgres::procfs::{self, ProcessId};
+use crate::postgres::process_state::PostgresProcess;
 use crate::postgres::session::Session;
 use crate::postgres::settings;
 use crate::postgres::wal;
-use crate::replication::receiver;
+use crate::replication::wal_receiver;
 use crate::replication::relay::{LocalWalEnd, Relay};
 use domicile_failover::Lsn;
 use domicile_shared::tls::Certificate;
@@ -96,7 +96,7 @@ impl LocalPostgres {
 
     async fn try_detach(&self) -> anyhow::Result<Option<Lsn>> {
         self.relay.close();
-        receiver::clear_upstream(&self.run_dir).context("failed to clear primary_conninfo")?;
+        wal_receiver::clear_upstream(&self.run_dir).context("failed to clear primary_conninfo")?;
         let Some(process) = self.server.live_postmaster() else {
             self.stop_immediately().await?;
             return Ok(wal::shutdown_end_lsn(&self.data_dir));
@@ -105,7 +105,7 @@ impl LocalPostgres {
             self.stop_immediately().await?;
             return Ok(None);
         }
-        let detach_duration = match receiver::detach(&self.run_dir, process, RECEIVER_STOP_TIMEOUT).await {
+        let detach_duration = match wal_receiver::detach(&self.run_dir, process, RECEIVER_STOP_TIMEOUT).await {
             Ok(elapsed) => elapsed,
             Err(e) => {
                 warn!(
@@ -142,7 +142,7 @@ impl LocalPostgres {
         if let Ok(mut session) = self.session.try_lock() {
             *session = None;
         }
-        let elapsed = kill::stop_immediately(&mut process_tree, timeout).await?;
+        let elapsed = process_tree::stop_immediately(&mut process_tree, timeout).await?;
         if !elapsed.is_zero() {
             info!(
                 milliseconds = elapsed.as_millis(),
@@ -167,7 +167,7 @@ impl LocalPostgres {
     /// agent learned of the exit. The standby would then keep streaming and never finish its
     /// replay.
     pub fn ensure_no_upstream(&self) -> anyhow::Result<()> {
-        if receiver::is_upstream_cleared(&self.run_dir)? {
+        if wal_receiver::is_upstream_cleared(&self.run_dir)? {
             // Any receiver that used the relay exited with the previous postmaster.
             self.relay.close();
             return Ok(());
@@ -181,9 +181,9 @@ impl LocalPostgres {
     /// Clears the upstream and reloads PostgreSQL. WAL that was already received is kept.
     pub fn remove_upstream(&self) -> anyhow::Result<()> {
         self.relay.close();
-        receiver::clear_upstream(&self.run_dir)?;
+        wal_receiver::clear_upstream(&self.run_dir)?;
         let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
-        proc::reload_postmaster(process.pid);
+        procfs::reload_postmaster(process.pid);
         Ok(())
     }
 
@@ -203,7 +203,7 @@ impl LocalPostgres {
         let Some(socket_dir) = self.relay.prepare(upstream, &slot, timeline) else {
             return Ok(false);
         };
-        let written = receiver::set_upstream_via_relay(
+        let written = wal_receiver::set_upstream_via_relay(
             &self.run_dir,
             &socket_dir,
             upstream.port,
@@ -216,7 +216,7 @@ impl LocalPostgres {
             self.relay.close();
             return Err(e.into());
         }
-        proc::reload_postmaster(process.pid);
+        procfs::reload_postmaster(process.pid);
         Ok(true)
     }
 
@@ -274,7 +274,7 @@ impl LocalPostgres {
         let instance = if use_slot { &self.instance } else { "" };
         match self.relay.open(upstream, &settings::slot_name(instance), wal_end) {
             Some(socket_dir) => {
-                let written = receiver::set_upstream_via_relay(
+                let written = wal_receiver::set_upstream_via_relay(
                     &self.run_dir,
                     &socket_dir,
                     upstream.port,
@@ -292,7 +292,7 @@ impl LocalPostgres {
                     return Ok(());
                 }
             }
-            None => receiver::set_upstream(
+            None => wal_receiver::set_upstream(
                 &self.run_dir,
                 certificate,
                 upstream,
@@ -302,7 +302,7 @@ impl LocalPostgres {
                 data_directory::major_version(&self.data_dir),
             )?,
         }
-        proc::reload_postmaster(process.pid);
+        procfs::reload_postmaster(process.pid);
         info!(upstream = upstream.name, address = %upstream.address, "configured this standby to stream WAL from the upstream instance");
         Ok(())
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use tracing::info;
 
 use super::view::{AgentView, UpstreamSource};
-use super::{Agent, voter_names};
-use crate::replication::synchronous_rule;
+use super::{Agent, voter_ids};
+use crate::replication::synchronous_standbys;
 use domicile_failover::{Node, last_common_era};
 use domicile_shared::clock::boottime_ms;
 
@@ -23,7 +23,7 @@ impl AgentView {
             primary: None,
             clone_source: None,
             upstream: None,
-            sync_standby_names: synchronous_rule::UNSATISFIABLE_QUORUM.to_owned(),
+            sync_standby_names: synchronous_standbys::UNSATISFIABLE_QUORUM.to_owned(),
             quorum_effective_since: None,
             rebuilding: node.persistent_state().rebuilding,
             has_held_data: node.persistent_state().rebuilding || !node.persistent_state().history.is_empty(),
@@ -42,7 +42,7 @@ impl AgentView {
 impl Agent {
     pub(super) fn publish(&mut self) {
         let primary = self.node.primary(boottime_ms());
-        let primary = primary.map(|p| voter_names::instance_of(p).to_owned());
+        let primary = primary.map(|p| voter_ids::instance_of(p).to_owned());
         if primary.is_some() {
             self.failover_tracker.clear_stall_reason();
         }

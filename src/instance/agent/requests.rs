@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::{Agent, voter_names};
+use super::{Agent, voter_ids};
 use crate::apiserver::store_view;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Event, LocalState, Role};
@@ -107,7 +107,7 @@ impl Agent {
                 configuration
                     .voters
                     .iter()
-                    .find(|v| voter_names::instance_of(v) == name)?
+                    .find(|v| voter_ids::instance_of(v) == name)?
                     .clone(),
             ),
         };

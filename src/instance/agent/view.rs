@@ -11,7 +11,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 
 use crate::postgres::conninfo::Upstream;
-use crate::postgres::proc::ProcessId;
+use crate::postgres::procfs::ProcessId;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Configuration, EraHistory, DesiredMode};
 use domicile_shared::tls::Certificate;

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::debug;
 
-use super::voter_names;
+use super::voter_ids;
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
 use domicile_failover::{Message, Millis, WitnessState, Term, HeartbeatMonitor};
@@ -262,7 +262,7 @@ impl WitnessWorker {
                 .uid
                 .clone()
                 .context("the witness object has no UID")?;
-            let voter = voter_names::witness_voter_id(&uid);
+            let voter = voter_ids::witness_voter_id(&uid);
             self.report_voter(Some(voter.clone()));
             let text = object.data.as_ref().and_then(|d| d.get(WITNESS_KEY));
             let old = parse_register(&voter, text.map(String::as_str))?;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-use super::voter_names::is_in_bucket;
+use super::voter_ids::is_in_bucket;
 use super::witness::{WitnessEvent, WitnessClient, WitnessContext};
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_failover::{Configuration, Message, DesiredConfiguration};

@@ -6,7 +6,7 @@
 //! timeout, and failures are retried with exponential backoff. PostgreSQL never waits for the API
 //! server, except when an election needs the witness's vote.
 
-mod slices;
+mod endpoint_slices;
 pub mod store_view;
 #[cfg(test)]
 mod tests;

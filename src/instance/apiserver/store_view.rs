@@ -12,10 +12,10 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::watch;
 
-use crate::clusters::neighbours::PendingClusters;
+use crate::multi_cluster::remote_clusters::PendingClusters;
 use crate::config::InstanceConfig;
 use crate::manager::plan::{Freshness, ObservedStore};
-use crate::replication::synchronous_rule;
+use crate::replication::synchronous_standbys;
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceStatus, LastFailover,
 };
@@ -211,7 +211,7 @@ pub fn all_instances_ready(store: &PrivacyDataStore) -> bool {
 #[must_use]
 pub fn other_instances(store: Option<&PrivacyDataStore>, config: &InstanceConfig) -> BTreeSet<String> {
     store.map_or_else(BTreeSet::new, |s| {
-        synchronous_rule::other_instances(&config.store, &config.instance, &listed_instances(s), desired_instance_count(s))
+        synchronous_standbys::other_instances(&config.store, &config.instance, &listed_instances(s), desired_instance_count(s))
     })
 }
 

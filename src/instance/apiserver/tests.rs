@@ -1,7 +1,7 @@
 //! Tests of the status writer, the EndpointSlice updates and the witness ConfigMap, against a fake
 //! API server.
 
-use super::slices::updated_slice;
+use super::endpoint_slices::updated_slice;
 use super::store_view::Endpoints;
 use super::writer::{STATUS_DEBOUNCE, own_fields};
 use super::*;

@@ -16,11 +16,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::slices::sync_slice;
+use super::endpoint_slices::sync_slice;
 use super::store_view::{self, Endpoints, StatusPatch};
 use super::{REQUEST_TIMEOUT, RESYNC_INTERVAL, Backoff, StoreView, truncate_error};
 use crate::config::InstanceConfig;
-use crate::manager::own_entry;
+use crate::manager::readiness;
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceStatus, LastFailover,
 };
@@ -180,7 +180,7 @@ impl StatusWriter {
         });
         // The final status of an instance that is shutting down cannot be deferred.
         let can_wait =
-            desired.may_create_entry && !changed && own_entry::can_defer_update(&own_fields(observed), &report.entry);
+            desired.may_create_entry && !changed && readiness::can_defer_update(&own_fields(observed), &report.entry);
         can_wait && self.deferred_since.get_or_insert_with(Instant::now).elapsed() < STATUS_DEBOUNCE
     }
 

@@ -11,14 +11,14 @@
 //! The archiver never blocks PostgreSQL, regardless of the bucket's state. It never uploads a
 //! commit that a later primary might lack, and it holds no private key.
 
-mod base;
-mod erased;
-mod flushed;
-mod following;
-mod line;
+mod base_backup;
+mod erasure_journal;
+mod durable_lsn;
+mod standby;
+mod lineage;
 mod memory;
-pub mod orders;
-mod sending;
+pub mod control;
+mod wal_uploader;
 mod slot;
 
 use std::path::{Path, PathBuf};
@@ -27,12 +27,12 @@ use std::time::{Duration, Instant};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use self::erased::JournalUploader;
-use self::following::ArchiveTracker;
-use self::orders::{ArchiverStatus, BaseBackupStatus, ArchiverDirective};
-use self::sending::WalUploader;
+use self::erasure_journal::JournalUploader;
+use self::standby::ArchiveTracker;
+use self::control::{ArchiverStatus, BaseBackupStatus, ArchiverDirective};
+use self::wal_uploader::WalUploader;
 use crate::postgres::session::Session;
-use domicile_backup::place::BackupSecret;
+use domicile_backup::mounted_secret::BackupSecret;
 
 pub use self::slot::ARCHIVE_SLOT_NAME;
 
@@ -86,7 +86,7 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
                 continue;
             }
         };
-        let directive = orders::read_directive(&archiver.args.run_dir);
+        let directive = control::read_directive(&archiver.args.run_dir);
         match directive {
             None => {}
             Some(directive) => match archiver.tick(&destination, &directive).await {
@@ -235,7 +235,7 @@ impl Archiver {
         let backing_off = job.retry_at.is_some_and(|at| Instant::now() < at);
         if job.task.is_none() && !done && !backing_off {
             info!(backup = id, "starting base backup");
-            let backup = base::take_base_backup(self.args.clone(), destination.clone(), id.clone());
+            let backup = base_backup::take_base_backup(self.args.clone(), destination.clone(), id.clone());
             job.task = Some(AbortOnDropHandle::new(tokio::spawn(backup)));
         }
     }
@@ -261,7 +261,7 @@ impl Archiver {
     }
 
     fn write_status(&self) {
-        if let Err(e) = orders::write_status(&self.args.run_dir, &self.state) {
+        if let Err(e) = control::write_status(&self.args.run_dir, &self.state) {
             warn!(error = %e, "failed to report the archiver status to the instance manager");
         }
     }

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tracing::info;
 
 use super::Manager;
-use super::copying::{REWIND_JOB, is_rewound};
+use super::rebuild::{REWIND_JOB, is_rewound};
 use crate::agent::AgentInput;
 
 /// A background task and, once it has finished, its result.

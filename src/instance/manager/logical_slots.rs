@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 use tracing::{info, warn};
 
 use super::Manager;
-use super::running::RunningPostgres;
+use super::lifecycle::RunningPostgres;
 use super::slots::drop_slot;
 use crate::agent::AgentInput;
-use crate::agent::voter_names::instance_of;
+use crate::agent::voter_ids::instance_of;
 use crate::apiserver::store_view;
 use crate::postgres::settings;
-use crate::postgres::vitals::{LogicalSlot, ServerStatus};
+use crate::postgres::server_status::{LogicalSlot, ServerStatus};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_failover::SyncQuorum;
@@ -257,7 +257,7 @@ fn select_standby_slots(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::vitals::ReplicationSlot;
+    use crate::postgres::server_status::ReplicationSlot;
     use domicile_api::instance_status::Replica;
 
     /// `active` names the slots in use, of `s_2` to `s_5`.

@@ -1,36 +1,37 @@
-//! The manager's loop: observe → plan → apply → report.
+//! The instance manager's reconcile loop: observe, plan, apply, report.
 //!
-//! - `observe`: the store, the mounted files, the volume, finished work, PostgreSQL
-//! - [`plan`]: chooses one step; pure
-//! - `apply`: takes it; `maintain` and `slots` look after a PostgreSQL that runs
-//! - `report`, [`own_entry`]: says how it is; `abroad` what it hears of other clusters
-//! - `archiving`: the process that sends log and backups to a bucket
-//! - `logical_slots`: keeps failover slots across a change of primary
-//! - `job`: long work beside the loop, which wakes it when it's done
-//! - `shut_down`: the end
+//! - `observe` reads the store, the mounted Secrets, the volume, finished jobs and PostgreSQL's
+//!   status.
+//! - [`plan`] chooses the next step. It is a pure function.
+//! - `apply` executes the step. `maintenance` and `slots` reconcile a running server, and
+//!   `logical_slots` preserves failover slots across a change of primary.
+//! - `report` and [`readiness`] publish the status of this instance and of instances in remote
+//!   clusters.
+//! - `archiving` supervises the process that uploads WAL and base backups.
+//! - `job` runs long operations in the background and wakes the loop when they finish.
+//! - `shutdown` stops the instance.
 //!
-//! What one turn leaves for the next is in `known_store`, `mounted`, `parameters`, `copying`, `running` and `retries`.
-//! Never: waits in a turn for anything without a bound.
+//! Every wait within a tick (one iteration of the loop) has a timeout.
 
-mod abroad;
+mod remote_status;
 mod apply;
-mod archiving;
-mod copying;
+mod archiver;
+mod rebuild;
 mod job;
-mod known_store;
+mod store_cache;
 mod logical_slots;
-mod maintain;
-mod mounted;
+mod maintenance;
+mod secrets;
 mod observe;
-pub mod own_entry;
+pub mod readiness;
 mod parameters;
 pub mod plan;
 mod report;
-mod retries;
-mod running;
-mod shut_down;
+mod retry;
+mod lifecycle;
+mod shutdown;
 mod slots;
-mod statements;
+mod stat_statements;
 
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -39,111 +40,110 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use tokio::sync::watch;
 
-use self::archiving::Archiving;
-use self::copying::CopyState;
-use self::job::{Job, Task};
-use self::known_store::KnownStore;
+use self::archiver::ArchiverSupervisor;
+use self::rebuild::RebuildState;
+use self::job::{Job, BackgroundTask};
+use self::store_cache::StoreCache;
 use self::logical_slots::SlotSync;
-use self::maintain::Upkeep;
-use self::mounted::Mounted;
-use self::parameters::Parameters;
-use self::retries::Retries;
-use self::running::RunningPostgres;
+use self::maintenance::MaintenanceState;
+use self::secrets::MountedSecrets;
+use self::parameters::ParameterState;
+use self::retry::RetryState;
+use self::lifecycle::RunningPostgres;
 use super::agent::{self, AgentInput, ClusterLink};
 use super::apiserver::store_view;
-use super::clusters::bucket_witness::BucketWitness;
-use super::clusters::{self, Joined, StoreSnapshot};
-use super::config::Config;
+use super::multi_cluster::bucket_witness::BucketWitness;
+use super::multi_cluster::{self, MultiClusterView};
+use super::config::InstanceConfig;
 use super::metrics::Metrics;
 use super::postgres::data_directory::VolumeContent;
-use super::postgres::jobs::Tools;
-use super::postgres::logs::Signs;
-use super::postgres::postmaster::Stop;
-use super::postgres::programs::Programs;
-use super::postgres::reaper::Children;
+use super::postgres::jobs::JobContext;
+use super::postgres::logs::LogEvents;
+use super::postgres::postmaster::ShutdownMode;
+use super::postgres::binaries::PostgresBinaries;
+use super::postgres::reaper::ChildRegistry;
 use super::postgres::volume::Volume;
-use super::probes::{Published, View};
+use super::probes::{StatusSnapshot, ProbeState};
+use domicile_api::PrivacyDataStore;
 use domicile_api::instance_status::Status;
-use domicile_api::pooling::PrimaryWord;
+use domicile_api::pooling::PrimaryStatus;
 use domicile_shared::tls;
 
-/// What is there from the manager's start to its end.
-struct Ground {
-    config: Config,
+/// Resources that live as long as the manager.
+struct ManagerContext {
+    config: InstanceConfig,
     volume: Volume,
-    children: Children,
-    /// What PostgreSQL's log has told.
-    signs: Arc<Signs>,
+    children: ChildRegistry,
+    /// Conditions detected in PostgreSQL's log output.
+    log_events: Arc<LogEvents>,
     metrics: Arc<Metrics>,
-    begun: Instant,
+    started_at: Instant,
 }
 
-/// The ways to others: who is told, and who tells.
-struct Links {
-    api: store_view::Api,
-    /// The store's other clusters.
-    clusters: Joined,
-    /// How the instance is asked to stop.
-    stop: watch::Receiver<Option<Stop>>,
-    /// This instance's part in the failover protocol.
-    agent: agent::Handle,
-    /// What probes and status show.
-    published: watch::Sender<Published>,
-    /// The latest failover that the metrics know of.
+/// Channels to the other components of the instance.
+struct Channels {
+    api: store_view::ApiChannels,
+    /// The store's other Kubernetes clusters.
+    clusters: MultiClusterView,
+    /// Receives shutdown requests.
+    shutdown: watch::Receiver<Option<ShutdownMode>>,
+    /// The failover agent, which runs the election protocol for this instance.
+    agent: agent::AgentHandle,
+    /// The state that the probe and status endpoints serve.
+    published: watch::Sender<StatusSnapshot>,
+    /// The term of the last failover that was recorded in the metrics.
     reported_term: u64,
 }
 
-/// What was last seen on the disks: the image's and the volume's.
-struct Disk {
-    /// PostgreSQL's programs, or why there are none; none: nobody has looked yet.
-    programs: Option<Result<Programs, String>>,
+/// The last observed contents of the image and the data volume.
+struct DiskState {
+    /// PostgreSQL's binaries, or the error from locating them. `None` before the first search.
+    binaries: Option<Result<PostgresBinaries, String>>,
     content: VolumeContent,
-    /// Free bytes of the volume, and all of them.
+    /// The free and total size of the volume, in bytes.
     space: (u64, u64),
 }
 
-/// The manager of an instance.
+/// Reconciles the data directory and the PostgreSQL server of one instance.
 pub struct Manager {
-    ground: Ground,
-    links: Links,
-    disk: Disk,
-    known: KnownStore,
-    mounted: Mounted,
-    retries: Retries,
-    copy: CopyState,
-    parameters: Parameters,
+    context: ManagerContext,
+    channels: Channels,
+    disk: DiskState,
+    store_cache: StoreCache,
+    secrets: MountedSecrets,
+    retry: RetryState,
+    clone_state: RebuildState,
+    parameters: ParameterState,
     postgres: Option<RunningPostgres>,
     job: Option<Job>,
-    upkeep: Upkeep,
-    archiving: Archiving,
+    maintenance: MaintenanceState,
+    archiving: ArchiverSupervisor,
     slot_sync: SlotSync,
 }
 
-/// Why a turn begins.
-enum Wake {
-    Turn,
-    Ended(Option<ExitStatus>),
-    Stop(Stop),
+/// The event that woke the reconcile loop.
+enum WakeReason {
+    Tick,
+    PostgresExited(Option<ExitStatus>),
+    Shutdown(ShutdownMode),
 }
 
 impl Manager {
-    /// Takes the volume and reads what it remembers.
-    ///
-    /// # Errors
-    /// If the volume or the run directory can't be used.
+    /// Opens the data volume, restores the state persisted on it, and starts the failover agent.
     pub fn new(
-        config: Config,
-        api: store_view::Api,
-        stop: watch::Receiver<Option<Stop>>,
-    ) -> anyhow::Result<(Self, View)> {
+        config: InstanceConfig,
+        mut api: store_view::ApiChannels,
+        shutdown: watch::Receiver<Option<ShutdownMode>>,
+    ) -> anyhow::Result<(Self, ProbeState)> {
         let volume = Volume::open(&config.volume)?;
-        clusters::disk::compare(&volume, config.disk.as_deref())?;
-        let clusters = clusters::join(&config, &volume, api.store.clone());
-        tls::make_private(&config.run.join("conf"))
+        multi_cluster::disk_identity::reset_voter_if_changed(&volume, config.disk.as_deref())?;
+        let clusters = multi_cluster::start(&config, &volume, api.store);
+        api.store = clusters.store.clone();
+        tls::create_private_dir(&config.run_dir.join("conf"))
             .context("failed to prepare the run directory")?;
-        let known = KnownStore::recall(&volume);
-        let (published, view) = watch::channel(Published {
-            turn: Instant::now(),
+        let store_cache = StoreCache::load(&volume);
+        let (published, view) = watch::channel(StatusSnapshot {
+            last_tick: Instant::now(),
             ready: Err("the instance manager is starting".to_owned()),
             status: Status {
                 instance: config.instance.clone(),
@@ -151,122 +151,119 @@ impl Manager {
             },
         });
         let metrics = Arc::new(Metrics::default());
-        let children = Children::default();
-        let shelf = api.witness.clone();
-        let shelf = BucketWitness::start(config.witness.clone(), &config.instance, shelf);
+        let children = ChildRegistry::default();
+        let witness = api.witness.clone();
+        let witness = BucketWitness::start(config.witness.clone(), &config.instance, witness);
         let agent = agent::start(
             &config,
             &volume,
             &children,
-            Arc::new(shelf),
-            ClusterLink::to(&clusters),
+            Arc::new(witness),
+            ClusterLink::new(&clusters),
         )?;
-        let (seen, poolers) = (agent.view.clone(), agent.poolers.clone());
-        let view = View {
-            primary: Arc::new(move |word| {
-                let seen = seen.borrow();
-                PrimaryWord {
-                    serves: seen.serving,
-                    term: seen.configuration.as_ref().map_or(0, |c| c.term),
-                    leaves: poolers.answer(word),
+        let (agent_view, poolers) = (agent.view.clone(), agent.poolers.clone());
+        let view = ProbeState {
+            primary: Arc::new(move |poll| {
+                let agent_view = agent_view.borrow();
+                PrimaryStatus {
+                    serves: agent_view.serving,
+                    term: agent_view.configuration.as_ref().map_or(0, |c| c.term),
+                    leaves: poolers.handle_poll(poll),
                 }
             }),
-            published: view,
+            snapshot: view,
             metrics: metrics.clone(),
         };
-        if let Some(store) = &known.store {
-            // Whoever restarts while the API server is away still knows the others.
+        if let Some(store) = &store_cache.store {
+            // Use the cached store, so that the agent knows its peers even if the API server is
+            // unreachable after a restart.
             let _ = agent.input.send(AgentInput::Store(store.clone()));
         }
         let manager = Self {
-            copy: CopyState::read(&volume),
-            disk: Disk {
-                programs: None,
+            clone_state: RebuildState::from_volume(&volume),
+            disk: DiskState {
+                binaries: None,
                 content: volume.content(),
                 space: volume.space().unwrap_or((0, 0)),
             },
-            slot_sync: SlotSync::recall(known.store.as_deref(), &config.instance),
-            known,
-            parameters: Parameters::recall(&volume),
-            ground: Ground {
+            slot_sync: SlotSync::restore(store_cache.store.as_deref(), &config.instance),
+            store_cache,
+            parameters: ParameterState::load(&volume),
+            context: ManagerContext {
                 config,
                 volume,
                 children,
-                signs: Arc::default(),
+                log_events: Arc::default(),
                 metrics,
-                begun: Instant::now(),
+                started_at: Instant::now(),
             },
-            links: Links {
+            channels: Channels {
                 api,
                 clusters,
-                stop,
+                shutdown,
                 agent,
                 published,
                 reported_term: 0,
             },
-            mounted: Mounted::default(),
-            retries: Retries::default(),
+            secrets: MountedSecrets::default(),
+            retry: RetryState::default(),
             postgres: None,
             job: None,
-            upkeep: Upkeep::default(),
-            archiving: Archiving::default(),
+            maintenance: MaintenanceState::default(),
+            archiving: ArchiverSupervisor::default(),
         };
         Ok((manager, view))
     }
 
-    /// The processes that it starts and waits for.
+    /// Returns the registry of child processes that the manager waits for itself.
     #[must_use]
-    pub fn children(&self) -> Children {
-        self.ground.children.clone()
+    pub fn children(&self) -> ChildRegistry {
+        self.context.children.clone()
     }
 
-    /// Runs until it's told to stop.
-    ///
-    /// # Errors
-    /// None at present: whatever goes wrong is reported and tried again.
+    /// Runs the reconcile loop until a shutdown is requested. Failures are reported and retried, so
+    /// this currently never returns an error.
     pub async fn run(mut self) -> anyhow::Result<()> {
         loop {
-            let seen = self.observe().await;
-            let step = plan::next(&seen);
+            let observed = self.observe().await;
+            let step = plan::next_step(&observed);
             self.apply(&step).await;
             self.report(&step);
-            match self.wait().await {
-                Wake::Turn => {}
-                Wake::Ended(status) => self.handle_postgres_end(status),
-                Wake::Stop(how) => {
-                    Box::pin(self.shut_down(how)).await;
-                    self.links.agent.close().await;
+            match self.wait_for_event().await {
+                WakeReason::Tick => {}
+                WakeReason::PostgresExited(status) => self.handle_postgres_exit(status),
+                WakeReason::Shutdown(mode) => {
+                    Box::pin(self.shut_down(mode)).await;
+                    self.channels.agent.close().await;
                     return Ok(());
                 }
             }
         }
     }
 
-    /// Waits until there is something to look at, or it is time to.
-    async fn wait(&mut self) -> Wake {
-        let timing = self.ground.config.timing;
-        let mut pause = match &self.postgres {
-            // A start that takes long is looked at less often.
-            Some(running) if running.vitals.is_none() && self.upkeep.trouble.is_none() => {
-                timing.starting_tick
+    /// Waits for a relevant event or for the next poll.
+    async fn wait_for_event(&mut self) -> WakeReason {
+        let timing = self.context.config.timing;
+        let mut delay = match &self.postgres {
+            // Poll quickly while PostgreSQL is starting, but only until a connection or query has
+            // failed.
+            Some(running) if running.server_status.is_none() && self.maintenance.last_error.is_none() => {
+                timing.startup_poll_interval
             }
-            None if self.known.store.is_some() => timing.starting_tick * 5,
-            _ => timing.tick,
+            None if self.store_cache.store.is_some() => timing.startup_poll_interval * 5,
+            _ => timing.poll_interval,
         };
-        if let Some(left) = self.retries.pause()
+        if let Some(remaining) = self.retry.remaining_delay()
             && self.postgres.is_none()
         {
-            pause = pause.max(left.min(timing.tick)) + Duration::from_millis(1);
+            delay = delay.max(remaining.min(timing.poll_interval)) + Duration::from_millis(1);
         }
-        if self.postgres.as_ref().is_some_and(|p| p.stopping.is_some()) {
-            pause = timing.tick;
+        if self.postgres.as_ref().is_some_and(|p| p.stopping_since.is_some()) {
+            delay = timing.poll_interval;
         }
-        let Links {
-            clusters,
-            stop,
-            agent,
-            ..
-        } = &mut self.links;
+        let Channels {
+            api, shutdown: stop, agent, ..
+        } = &mut self.channels;
         let Self {
             postgres,
             job,
@@ -275,52 +272,53 @@ impl Manager {
         } = self;
         tokio::select! {
             biased;
-            how = stop_requested(stop) => Wake::Stop(how),
-            status = postgres_ended(postgres) => Wake::Ended(status),
-            () = Task::finished(job.as_mut().map(|j| &mut j.task)) => Wake::Turn,
-            () = Task::finished(parameters.trial.as_mut()) => Wake::Turn,
-            () = store_changed(&mut clusters.snapshot) => Wake::Turn,
-            () = view_changed(&mut agent.view) => Wake::Turn,
-            () = tokio::time::sleep(pause) => Wake::Turn,
+            mode = wait_for_shutdown_request(stop) => WakeReason::Shutdown(mode),
+            status = wait_for_postgres_exit(postgres) => WakeReason::PostgresExited(status),
+            () = BackgroundTask::wait_finished(job.as_mut().map(|j| &mut j.task)) => WakeReason::Tick,
+            () = BackgroundTask::wait_finished(parameters.validation_task.as_mut()) => WakeReason::Tick,
+            () = wait_for_store_change(&mut api.store) => WakeReason::Tick,
+            () = wait_for_view_change(&mut agent.view) => WakeReason::Tick,
+            () = tokio::time::sleep(delay) => WakeReason::Tick,
         }
     }
 
-    /// What long work needs, once PostgreSQL's programs are found.
-    fn tools(&self) -> Option<Tools> {
-        match &self.disk.programs {
-            Some(Ok(programs)) => Some(Tools {
-                programs: programs.clone(),
-                root: self.ground.volume.root().to_owned(),
-                run: self.ground.config.run.clone(),
-                children: self.ground.children.clone(),
+    /// Returns the context for background jobs, or `None` until PostgreSQL's binaries have been
+    /// found.
+    fn job_context(&self) -> Option<JobContext> {
+        match &self.disk.binaries {
+            Some(Ok(binaries)) => Some(JobContext {
+                binaries: binaries.clone(),
+                volume_root: self.context.volume.root().to_owned(),
+                run_dir: self.context.config.run_dir.clone(),
+                children: self.context.children.clone(),
             }),
             _ => None,
         }
     }
 }
 
-async fn stop_requested(stop: &mut watch::Receiver<Option<Stop>>) -> Stop {
-    match stop.wait_for(Option::is_some).await {
-        Ok(how) => how.unwrap_or(Stop::Fast),
-        // Nobody is left to tell it: that is a stop, too.
-        Err(_) => Stop::Fast,
+async fn wait_for_shutdown_request(shutdown: &mut watch::Receiver<Option<ShutdownMode>>) -> ShutdownMode {
+    match shutdown.wait_for(Option::is_some).await {
+        Ok(mode) => mode.unwrap_or(ShutdownMode::Fast),
+        // A dropped sender also counts as a shutdown request.
+        Err(_) => ShutdownMode::Fast,
     }
 }
 
-async fn postgres_ended(postgres: &mut Option<RunningPostgres>) -> Option<ExitStatus> {
+async fn wait_for_postgres_exit(postgres: &mut Option<RunningPostgres>) -> Option<ExitStatus> {
     match postgres {
-        Some(running) => running.process.ended().await,
+        Some(running) => running.process.wait_for_exit().await,
         None => std::future::pending().await,
     }
 }
 
-async fn view_changed(view: &mut watch::Receiver<agent::AgentView>) {
+async fn wait_for_view_change(view: &mut watch::Receiver<agent::AgentView>) {
     if view.changed().await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-async fn store_changed(store: &mut watch::Receiver<Option<StoreSnapshot>>) {
+async fn wait_for_store_change(store: &mut watch::Receiver<Option<Arc<PrivacyDataStore>>>) {
     if store.changed().await.is_err() {
         std::future::pending::<()>().await;
     }

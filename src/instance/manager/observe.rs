@@ -1,153 +1,156 @@
-//! Observing: the store, the mounted files, the volume, finished work, PostgreSQL.
+//! The observe phase of the reconcile loop: reads the store, the mounted Secrets, the volume,
+//! finished jobs and PostgreSQL's status.
 //!
-//! Owns how each is looked at, and what a look costs at most. Never: decides, or changes anything but what the
-//! manager remembers (and PostgreSQL's copy of its certificate, which has to be there before it is asked for).
+//! Each read has a bounded cost. This phase updates the manager's cached state and leaves decisions
+//! to `plan`. It also installs a new certificate, which must be in place before PostgreSQL reads
+//! it.
 
 use tracing::{info, warn};
 
 use super::Manager;
-use super::plan::{self, Duty, Freshness, InstanceSeen, Process};
+use super::plan::{self, AssignedRole, Freshness, ObservedInstance, ServerState};
 use crate::agent::AgentInput;
 use crate::apiserver::store_view;
-use crate::clusters;
+use crate::multi_cluster;
 use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::postmaster::RunMode;
-use crate::postgres::programs;
-use domicile_failover::Wanted;
+use crate::postgres::binaries;
+use domicile_failover::DesiredMode;
 use domicile_shared::tls::Certificate;
 
 impl Manager {
-    /// Looks at everything that the next step depends on.
-    pub(super) async fn observe(&mut self) -> InstanceSeen {
-        let root = self.ground.volume.root();
-        if let Some(changed) = self.known.update(&mut self.links.clusters.snapshot, root) {
-            let me = &self.ground.config.instance;
-            let disk = store_view::entry(&changed, me).and_then(|e| e.disk.clone());
+    /// Collects all inputs of the next step.
+    pub(super) async fn observe(&mut self) -> ObservedInstance {
+        let root = self.context.volume.root();
+        if let Some(changed) = self.store_cache.update(&mut self.channels.api.store, root) {
+            let instance = &self.context.config.instance;
+            let disk = store_view::instance_status(&changed, instance).and_then(|e| e.disk.clone());
             if let Some(disk) = disk
-                && let Err(e) = clusters::disk::keep(&self.ground.volume, &disk)
+                && let Err(e) = multi_cluster::disk_identity::record_disk_id(&self.context.volume, &disk)
             {
                 warn!(
                     error = format!("{e:#}"),
                     "failed to record the ID of the underlying disk on the data volume; the ID is used to detect a restore from a snapshot"
                 );
             }
-            let _ = self.links.agent.input.send(AgentInput::Store(changed));
+            let _ = self.channels.agent.input.send(AgentInput::Store(changed));
         }
-        if let Some(new) = self.mounted.read(&self.ground.config) {
-            self.use_certificate(new);
+        if let Some(certificate) = self.secrets.reload_if_due(&self.context.config) {
+            self.apply_certificate(certificate);
         }
-        if let Ok(space) = self.ground.volume.space() {
+        if let Ok(space) = self.context.volume.space() {
             self.disk.space = space;
-            self.ground.metrics.space(space.0, space.1);
+            self.context.metrics.set_volume_space(space.0, space.1);
         }
-        self.ground
+        self.context
             .metrics
-            .clients(self.ground.signs.client_errors());
+            .record_client_errors(self.context.log_events.client_errors());
         if self.postgres.is_none() && self.job.is_none() {
-            self.disk.content = self.ground.volume.content();
+            self.disk.content = self.context.volume.content();
         }
-        if !matches!(self.disk.programs, Some(Ok(_))) {
-            let wanted = match &self.disk.content {
+        if !matches!(self.disk.binaries, Some(Ok(_))) {
+            let data_major = match &self.disk.content {
                 VolumeContent::Cluster(c) => Some(c.major),
                 _ => None,
             };
-            let found = programs::find(
-                self.ground.config.bin.as_deref(),
-                wanted,
-                &self.ground.children,
+            let found = binaries::find(
+                self.context.config.bin.as_deref(),
+                data_major,
+                &self.context.children,
             )
             .await;
-            self.disk.programs = Some(found);
+            self.disk.binaries = Some(found);
         }
-        self.forget_finished_copy();
-        self.inform_agent();
+        self.clear_finished_rebuild();
+        self.report_data_loss();
         self.collect_job();
-        if self.parameters.end_trial() {
-            self.retries.starts_in_vain = 0;
-            // No restart for what can't be lowered.
-            let runs = self.postgres.as_ref().map(|p| p.process.mode());
-            if runs.is_some_and(|mode| mode != RunMode::Founding)
-                && let Some(Ok(programs)) = self.disk.programs.clone()
+        if self.parameters.finish_validation() {
+            self.retry.failed_starts = 0;
+            // Refresh the minimums, so that a value that cannot be lowered does not cause a
+            // restart.
+            let run_mode = self.postgres.as_ref().map(|p| p.process.mode());
+            if run_mode.is_some_and(|mode| mode != RunMode::Bootstrap)
+                && let Some(Ok(binaries)) = self.disk.binaries.clone()
             {
-                self.read_floors(&programs).await;
+                self.read_primary_minimums(&binaries).await;
             }
         }
-        if let (Some(store), Some(tools)) = (&self.known.store, self.tools()) {
-            let asked = store.spec.postgres.with_libraries();
-            self.parameters.begin_trial(&asked, tools);
+        if let (Some(store), Some(job_context)) = (&self.store_cache.store, self.job_context()) {
+            let requested = store.spec.postgres.with_libraries();
+            self.parameters.start_validation(&requested, job_context);
         }
-        self.query_postgres().await;
-        self.release_switchover();
-        self.summarize()
+        self.poll_postgres().await;
+        self.allow_switchover_if_slots_ready();
+        self.observed_state()
     }
 
-    fn use_certificate(&self, new: Certificate) {
+    fn apply_certificate(&self, certificate: Certificate) {
         if let Some(running) = &self.postgres {
             info!("certificate changed; reloading PostgreSQL");
             running.process.reload();
         }
-        let _ = self.links.agent.input.send(AgentInput::Certificate(new));
+        let _ = self.channels.agent.input.send(AgentInput::Certificate(certificate));
     }
 
-    /// What the failover protocol wants of this instance.
-    fn duty(&self) -> Duty {
-        let view = self.links.agent.view.borrow();
-        if let Some(why) = &view.stands_still {
-            return Duty::StandStill(why.clone());
+    /// Returns the role that the failover protocol assigns to this instance.
+    fn assigned_role(&self) -> AssignedRole {
+        let view = self.channels.agent.view.borrow();
+        if let Some(reason) = &view.freeze_message {
+            return AssignedRole::Frozen(reason.clone());
         }
-        match &view.wanted {
-            Wanted::Nothing => Duty::Fenced,
-            Wanted::Primary => Duty::Primary,
-            // It was told, and will say so: not a second copy for the same wish.
-            Wanted::Copy(_) | Wanted::CopyOfAnyone if self.copy.finished => Duty::Standby,
-            Wanted::Copy(_) | Wanted::CopyOfAnyone => Duty::Copy {
-                ready: view.source.is_some(),
+        match &view.desired_mode {
+            DesiredMode::Stopped => AssignedRole::Fenced,
+            DesiredMode::Primary => AssignedRole::Primary,
+            // The agent has been notified of the finished clone but has not updated its view yet.
+            // Do not clone again for the same request.
+            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary if self.clone_state.finished => AssignedRole::Standby,
+            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary => AssignedRole::Rebuild {
+                source_ready: view.clone_source.is_some(),
             },
-            Wanted::Standby if view.configuration.is_none() => Duty::Unknown,
-            Wanted::Standby => Duty::Standby,
+            DesiredMode::Standby if view.configuration.is_none() => AssignedRole::Unknown,
+            DesiredMode::Standby => AssignedRole::Standby,
         }
     }
 
-    /// What is known now, as the plan needs it.
-    pub(super) fn summarize(&self) -> InstanceSeen {
-        let freshness = if self.known.live {
+    /// Builds the planner's input from the cached state.
+    pub(super) fn observed_state(&self) -> ObservedInstance {
+        let freshness = if self.store_cache.live {
             Freshness::Live
-        } else if self.ground.begun.elapsed() >= self.ground.config.timing.remember_after {
-            Freshness::Remembered
+        } else if self.context.started_at.elapsed() >= self.context.config.timing.use_cached_store_after {
+            Freshness::Cached
         } else {
-            Freshness::Asking
+            Freshness::AwaitingApiServer
         };
-        InstanceSeen {
-            me: self.ground.config.instance.clone(),
-            store: self
-                .known
-                .store
-                .as_ref()
-                .map(|s| store_view::summarize(s, freshness, self.known.missing.clone())),
+        ObservedInstance {
+            name: self.context.config.instance.clone(),
+            store: self.store_cache.store.as_ref().map(|s| {
+                let missing = self.channels.clusters.pending.borrow().clone();
+                store_view::summarize(s, freshness, missing)
+            }),
             content: self.disk.content.clone(),
-            leftover: self.job.is_none() && self.ground.volume.leftover(),
-            programs: match &self.disk.programs {
-                Some(Ok(p)) => plan::Programs::Major(p.major),
-                Some(Err(why)) => plan::Programs::Missing(why.clone()),
-                None => plan::Programs::Missing(
+            has_leftovers: self.job.is_none() && self.context.volume.has_leftovers(),
+            image_version: match &self.disk.binaries {
+                Some(Ok(p)) => plan::ImageVersion::Major(p.major),
+                Some(Err(error)) => plan::ImageVersion::Missing(error.clone()),
+                None => plan::ImageVersion::Missing(
                     "the PostgreSQL binaries have not been located yet".to_owned(),
                 ),
             },
-            process: self
+            server: self
                 .postgres
                 .as_ref()
-                .map_or(Process::Stopped, |p| Process::Running(p.process.mode())),
-            job: self.job.as_ref().map(|j| j.words.clone()),
-            certificate: self.mounted.certificate.is_some(),
-            credentials: self.mounted.credentials.is_some(),
-            parameters_tried: self
-                .known
+                .map_or(ServerState::Stopped, |p| ServerState::Running(p.process.mode())),
+            job: self.job.as_ref().map(|j| j.description.clone()),
+            has_certificate: self.secrets.certificate.is_some(),
+            has_credentials: self.secrets.credentials.is_some(),
+            parameters_validated: self
+                .store_cache
                 .store
                 .as_ref()
-                .is_some_and(|s| self.parameters.are_tried(&s.spec.postgres.with_libraries())),
-            backing_off: self.retries.backing_off(),
-            duty: self.duty(),
-            held: self.links.agent.view.borrow().held,
+                .is_some_and(|s| self.parameters.is_validated(&s.spec.postgres.with_libraries())),
+            backoff: self.retry.active_backoff(),
+            role: self.assigned_role(),
+            had_data: self.channels.agent.view.borrow().has_held_data,
         }
     }
 }

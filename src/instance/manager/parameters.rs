@@ -11,7 +11,7 @@ use tracing::warn;
 use super::BackgroundTask;
 use crate::postgres::jobs::{self, JobContext, ValidatedParameters};
 use crate::postgres::volume::{self, Volume};
-use crate::postgres::{log_size, settings};
+use crate::postgres::{wal_size, settings};
 use domicile_api::parameters::{LIBRARIES, fingerprint};
 
 /// The file on the volume that stores the last working parameters.
@@ -198,7 +198,7 @@ impl ParameterState {
     }
 
     /// Describes the parameters that are ignored or capped.
-    pub(super) fn warnings(&self, volume: log_size::WalBudget) -> Vec<String> {
+    pub(super) fn warnings(&self, volume: wal_size::WalBudget) -> Vec<String> {
         let mut warnings = Vec::new();
         let reserved = self.validated.as_ref().map(|validated| &validated.reserved);
         if let Some(reserved) = reserved.filter(|reserved| !reserved.is_empty()) {
@@ -234,7 +234,7 @@ mod tests {
             in_use: parameter_map(&[("max_wal_size", "4GB")]),
             ..ParameterState::default()
         };
-        let volume = |gibibytes: u64| log_size::WalBudget {
+        let volume = |gibibytes: u64| wal_size::WalBudget {
             volume_bytes: gibibytes << 30,
             capacity: None,
         };

@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use crate::clusters::neighbours::PendingClusters;
+use crate::multi_cluster::remote_clusters::PendingClusters;
 use crate::postgres::data_directory::{DatabaseCluster, UNUSABLE_VOLUME_HINT, VolumeContent};
 use crate::postgres::postmaster::RunMode;
 

@@ -8,20 +8,20 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::Manager;
-use super::abroad;
+use super::remote_status;
 use super::logical_slots::SlotSync;
-use super::own_entry::{self, MAX_MESSAGE_CHARS, ReadinessInput};
+use super::readiness::{self, MAX_MESSAGE_CHARS, ReadinessInput};
 use super::plan::{self, NextStep};
 use crate::agent::AgentView;
-use crate::agent::voter_names::instance_of;
+use crate::agent::voter_ids::instance_of;
 use crate::apiserver::store_view::{self, Endpoints, StatusPatch};
 use crate::drills;
 use crate::postgres::data_directory::VolumeContent;
-use crate::postgres::growth;
+use crate::postgres::volume_growth;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::settings;
 use crate::probes::StatusSnapshot;
-use crate::replication::synchronous_rule;
+use crate::replication::synchronous_standbys;
 use domicile_api::instance_status::{Receiver, Slot, Status, Synchronous};
 use domicile_api::names;
 use domicile_api::privacy_data_store::{
@@ -106,7 +106,7 @@ impl Manager {
             // stale.
             .filter(|p| view.serving || *p != self.context.config.instance);
         let receiver_timeout = settings::replication_timeout(self.store_cache.detection_seconds());
-        let state = own_entry::evaluate(&ReadinessInput {
+        let state = readiness::evaluate(&ReadinessInput {
             step,
             server_status: self.server_status(),
             primary,
@@ -117,10 +117,10 @@ impl Manager {
             last_error: last_error.as_deref(),
             warnings: &warnings,
         });
-        let quorum_applied = self.server_status().is_some_and(|v| own_entry::is_quorum_applied(v, expected_sync_names));
+        let quorum_applied = self.server_status().is_some_and(|v| readiness::is_quorum_applied(v, expected_sync_names));
         let is_primary = state.role == InstanceRole::Primary;
         let durable = is_primary
-            && configuration.is_some_and(|c| synchronous_rule::is_durable(c, quorum_applied, &streaming));
+            && configuration.is_some_and(|c| synchronous_standbys::is_durable(c, quorum_applied, &streaming));
         let status = self.detailed_status(&view, &state, durable, quorum_applied);
         if let Some(failover) = view
             .failover
@@ -155,7 +155,7 @@ impl Manager {
         let (read_write, read_only) = self.endpoints(&view, is_primary && state.ready.is_ok());
         let instance = &self.context.config.instance;
         let remote = self.store_cache.store.as_deref();
-        let remote = remote.and_then(|s| abroad::build_remote_status(s, instance, view.serving, view.primary_configuration.as_ref()));
+        let remote = remote.and_then(|s| remote_status::build_remote_status(s, instance, view.serving, view.primary_configuration.as_ref()));
         let agreed = view.configuration.as_ref().filter(|_| view.serving);
         let agreed = agreed.or(remote.as_ref().and_then(|a| a.configuration.as_ref()));
         let entry = InstanceStatus {
@@ -308,7 +308,7 @@ impl Manager {
     fn desired_volume_size(&self) -> Option<String> {
         let store = self.store_cache.store.as_deref()?;
         store.spec.storage.grow_to.as_ref()?;
-        self.maintenance.desired_volume_size.map(growth::format_quantity)
+        self.maintenance.desired_volume_size.map(volume_growth::format_quantity)
     }
 
     fn system_identifier(&self) -> Option<String> {
@@ -348,7 +348,7 @@ impl Manager {
     }
 
     /// Builds this instance's entry in the store's status.
-    fn status_entry(&self, view: &AgentView, state: &own_entry::InstanceState) -> InstanceStatus {
+    fn status_entry(&self, view: &AgentView, state: &readiness::InstanceState) -> InstanceStatus {
         InstanceStatus {
             name: self.context.config.instance.clone(),
             id: self.context.volume.stored_identity().map(|i| i.id),
@@ -412,7 +412,7 @@ impl Manager {
     fn detailed_status(
         &self,
         view: &AgentView,
-        state: &own_entry::InstanceState,
+        state: &readiness::InstanceState,
         durable: bool,
         quorum_applied: bool,
     ) -> Status {

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::Manager;
-use super::maintain::take_if_due;
-use super::running::RunningPostgres;
+use super::maintenance::take_if_due;
+use super::lifecycle::RunningPostgres;
 use crate::agent;
 use crate::postgres::session::Session;
-use crate::postgres::{settings, vitals};
+use crate::postgres::{settings, server_status};
 use domicile_api::names;
 
 /// How long to keep the slot of an instance that is no longer listed, because the list can be
@@ -26,14 +26,14 @@ const ADVANCE_SLOT_SQL: &str = "SELECT pg_replication_slot_advance(s.slot_name, 
 impl Manager {
     /// Ensures that the primary has one slot for each other instance, and drops the slots of
     /// removed instances.
-    pub(super) async fn reconcile_primary_slots(&mut self, server_status: &vitals::ServerStatus) -> anyhow::Result<()> {
+    pub(super) async fn reconcile_primary_slots(&mut self, server_status: &server_status::ServerStatus) -> anyhow::Result<()> {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return Ok(());
         };
         let desired: BTreeSet<String> = self.other_instances().iter().map(|o| settings::slot_name(o)).collect();
         let replicas = server_status.replicas.iter().filter(|r| r.state == "streaming");
         let streaming: BTreeSet<String> = replicas
-            .map(|r| settings::slot_name(agent::voter_names::instance_of(&r.name)))
+            .map(|r| settings::slot_name(agent::voter_ids::instance_of(&r.name)))
             .collect();
         let due = take_if_due(
             &mut self.maintenance.slots_advanced_at,
@@ -94,7 +94,7 @@ impl Manager {
     ///
     /// The slots retain WAL from a recent restartpoint. A former primary may have to rewind to the
     /// point of divergence, and an instance that is down during the failover needs the earlier WAL.
-    pub(super) async fn reconcile_standby_slots(&mut self, server_status: &vitals::ServerStatus) -> anyhow::Result<()> {
+    pub(super) async fn reconcile_standby_slots(&mut self, server_status: &server_status::ServerStatus) -> anyhow::Result<()> {
         // Without a stream there is no new WAL to retain, and a promotion may be imminent.
         if !server_status.is_streaming() {
             return Ok(());

@@ -18,7 +18,7 @@ use tracing::info;
 
 use super::conninfo::{self, Downstream, Upstream};
 use super::data_directory::VolumeContent;
-use super::programs::{self, PostgresBinaries};
+use super::binaries::{self, PostgresBinaries};
 use super::reaper::ChildRegistry;
 use super::{data_directory, settings, volume};
 use domicile_api::parameters::LIBRARIES;
@@ -49,7 +49,7 @@ pub async fn initdb(context: &JobContext) -> Result<(), String> {
     let mut result = Err("failed to run initdb: no locale is available".to_owned());
     for locale in locale_candidates(context.binaries.major) {
         remove_leftovers(&context.volume_root).await?;
-        let mut command = programs::command(&context.binaries.dir, "initdb");
+        let mut command = binaries::command(&context.binaries.dir, "initdb");
         command
             .arg("-D")
             .arg(&new_dir)
@@ -138,7 +138,7 @@ pub async fn clone_primary(
         .install_client(&context.run_dir)
         .map_err(|e| format!("failed to write the replication client certificate: {e}"))?;
     let conninfo = conninfo::render(&source.upstream, &downstream(context, source, "clone"));
-    let mut command = programs::command(&context.binaries.dir, "pg_basebackup");
+    let mut command = binaries::command(&context.binaries.dir, "pg_basebackup");
     command
         .arg("-D")
         .arg(&new_dir)
@@ -299,12 +299,12 @@ async fn postgres_accepts(context: &JobContext, parameters: &BTreeMap<String, St
             format!("{}\n", context.binaries.major).as_bytes(),
             0o600,
         )?;
-        let mut command = programs::command(&context.binaries.dir, "postgres");
+        let mut command = binaries::command(&context.binaries.dir, "postgres");
         command.arg("-D").arg(&dir).args(["-C", "port"]);
         Ok(command)
     };
     match build_command() {
-        Ok(command) => programs::run_checked(command, Duration::from_secs(20), &context.children)
+        Ok(command) => binaries::run_checked(command, Duration::from_secs(20), &context.children)
             .await
             .is_ok(),
         Err(_) => false,

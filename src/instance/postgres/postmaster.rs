@@ -18,8 +18,8 @@ use tokio::time::timeout_at;
 use tracing::info;
 
 use super::logs::{self, LogEvents};
-use super::proc;
-use super::programs::{self, PostgresBinaries};
+use super::procfs;
+use super::binaries::{self, PostgresBinaries};
 use super::reaper::{ChildRegistry, ChildGuard};
 use super::settings;
 use domicile_shared::files;
@@ -86,7 +86,7 @@ impl Postmaster {
         let _ = std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700));
         remove_stale_lock_files(data, run_dir);
         log_events.clear_fatal();
-        let mut command = programs::command(&binaries.dir, "postgres");
+        let mut command = binaries::command(&binaries.dir, "postgres");
         command
             .arg("-D")
             .arg(data)
@@ -152,7 +152,7 @@ impl Postmaster {
     /// Makes PostgreSQL reload its configuration and certificates.
     pub fn reload(&self) {
         if let Some(pid) = self.child.id().and_then(|p| i32::try_from(p).ok()) {
-            proc::reload_postmaster(pid);
+            procfs::reload_postmaster(pid);
         }
     }
 

@@ -39,8 +39,8 @@ use tracing::info;
 use super::conninfo::{self, Upstream};
 use super::data_directory;
 use super::jobs::{self, CloneSource, JobContext};
-use super::programs;
-use super::statements;
+use super::binaries;
+use super::stat_statements;
 use super::volume::{self, RewindState};
 use super::wal;
 use crate::agent::UpstreamSource;
@@ -89,7 +89,7 @@ async fn try_rewind(
     certificate: &tls::Certificate,
 ) -> anyhow::Result<()> {
     ensure!(wal::is_shut_down_cleanly(data_dir), "PostgreSQL was not shut down cleanly");
-    let local_timeline = programs::current_timeline(&context.binaries, data_dir, &context.children)
+    let local_timeline = binaries::current_timeline(&context.binaries, data_dir, &context.children)
         .await
         .map_err(anyhow::Error::msg)?;
     let switch_points = wal::read_history(&data_dir.join("pg_wal"), local_timeline).unwrap_or_default();
@@ -109,7 +109,7 @@ async fn try_rewind(
     certificate.install_client(&context.run_dir)?;
     let downstream = jobs::downstream(context, source, APPLICATION_NAME_SUFFIX);
     let conninfo = conninfo::render_database(&source.upstream, &downstream, DATABASE);
-    let mut command = programs::command(&context.binaries.dir, "pg_rewind");
+    let mut command = binaries::command(&context.binaries.dir, "pg_rewind");
     command
         .arg("-D")
         .arg(data_dir)
@@ -122,7 +122,7 @@ async fn try_rewind(
         !label.exists(),
         "the data directory never reached a consistent state (backup_label exists)"
     );
-    statements::unlink_query_text_dir(data_dir)?;
+    stat_statements::unlink_query_text_dir(data_dir)?;
     let fingerprint_before = fingerprint_data_dir(data_dir).await?;
     volume::write_state(&context.volume_root, volume::REWIND_FILE, &RewindState::Started)?;
     let stall = Some(source.stall_timeout);
@@ -140,7 +140,7 @@ async fn try_rewind(
         bail!("the data directory has not diverged from the primary");
     };
 
-    let (timeline, end_lsn) = programs::min_recovery_point(&context.binaries, data_dir, &context.children)
+    let (timeline, end_lsn) = binaries::min_recovery_point(&context.binaries, data_dir, &context.children)
         .await
         .map_err(anyhow::Error::msg)?;
     primary.wait_for_flush(end_lsn).await?;

@@ -11,8 +11,8 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::log_size::WalBudget;
-use super::statements;
+use super::wal_size::WalBudget;
+use super::stat_statements;
 use domicile_api::names;
 use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
 
@@ -119,7 +119,7 @@ pub fn filter_user_parameters(user: &BTreeMap<String, String>) -> (BTreeMap<Stri
     let mut ignored = Vec::new();
     for (name, value) in user {
         let lower = name.to_ascii_lowercase();
-        let managed = statements::FIXED_SETTINGS.iter().any(|(managed, _)| *managed == lower);
+        let managed = stat_statements::FIXED_SETTINGS.iter().any(|(managed, _)| *managed == lower);
         if managed || is_reserved(&lower) || !is_valid_parameter_name(name) || value.contains(['\n', '\r', '\0']) {
             ignored.push(name.clone());
         } else {
@@ -194,7 +194,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
     }
     for file in [
         UPSTREAM_FILE,
-        crate::replication::synchronous_rule::SYNC_FILE,
+        crate::replication::synchronous_standbys::SYNC_FILE,
     ] {
         let _ = writeln!(out, "include {}", quote(file));
     }
@@ -246,9 +246,9 @@ fn reserved_connections(user: &BTreeMap<String, String>, minimums: &BTreeMap<Str
 /// Returns `shared_preload_libraries`. The user's libraries load after Domicile's, so that they
 /// take precedence.
 fn preload_libraries(input: &ConfigurationInput<'_>) -> String {
-    let builtin = input.stat_statements_enabled.then_some(statements::LIBRARY);
+    let builtin = input.stat_statements_enabled.then_some(stat_statements::LIBRARY);
     let requested = input.user_parameters.get(LIBRARIES).map_or("", String::as_str);
-    let requested = parse_library_list(requested).filter(|library| *library != statements::LIBRARY);
+    let requested = parse_library_list(requested).filter(|library| *library != stat_statements::LIBRARY);
     builtin.into_iter().chain(requested).collect::<Vec<_>>().join(", ")
 }
 
@@ -348,7 +348,7 @@ fn fixed_settings(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)>
         ("shared_preload_libraries", preload_libraries(input)),
     ]);
     if input.stat_statements_enabled {
-        let stat_settings = statements::FIXED_SETTINGS.iter();
+        let stat_settings = stat_statements::FIXED_SETTINGS.iter();
         settings.extend(stat_settings.map(|(name, value)| (*name, (*value).to_owned())));
     }
     if input.is_erasure_target {

@@ -28,7 +28,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 use tracing::warn;
 
-use super::proc::ProcessId;
+use super::procfs::ProcessId;
 use super::reaper::{ChildRegistry, ChildGuard};
 
 /// Name of the subcommand.

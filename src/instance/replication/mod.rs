@@ -2,7 +2,7 @@
 //! standby configuration.
 
 pub mod overlapping_wal;
-pub mod receiver;
+pub mod wal_receiver;
 pub mod relay;
-pub mod synchronous_rule;
-pub mod unknown_receivers;
+pub mod synchronous_standbys;
+pub mod unauthorized_clients;

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::postgres::programs::{self, PostgresBinaries};
+use crate::postgres::binaries::{self, PostgresBinaries};
 use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::wal;
 use domicile_failover::Lsn;
@@ -140,10 +140,10 @@ async fn last_record_end(
     start: Lsn,
     children: &ChildRegistry,
 ) -> Result<Option<Lsn>, String> {
-    let mut command = programs::command(&programs.dir, "pg_waldump");
+    let mut command = binaries::command(&programs.dir, "pg_waldump");
     command.arg("--stats").args(files);
     // Ignore the exit status: `pg_waldump` fails whenever the WAL ends inside the file.
-    let output = programs::run_unchecked(command, WALDUMP_TIMEOUT, children)
+    let output = binaries::run_unchecked(command, WALDUMP_TIMEOUT, children)
         .await
         .map_err(|e| format!("pg_waldump: {e}"))?;
     if let Some(end) = parse_waldump_end(&output.0) {

@@ -17,17 +17,17 @@
 //! files directly or read row content. It is idle in a store without workflows, and while nothing
 //! is written.
 
-mod clean;
-mod known;
-mod ledgers;
-mod log;
-mod pace;
-mod readers;
-mod room;
+mod cleanup;
+mod tracker;
+mod ledger_vacuum;
+mod wal_rotation;
+mod cooldown;
+mod xmin_horizon;
+mod headroom;
 mod standby;
 mod statistics;
-mod tables;
-mod way;
+mod poll;
+mod yielding;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -40,9 +40,9 @@ use super::postgres::session::LocalConnection;
 use super::workflows::{PostgresSocket, DesiredAccess};
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
-use known::{CleanupJob, CleanupTracker, CleanupProgress, CleanupStage};
+use tracker::{CleanupJob, CleanupTracker, CleanupProgress, CleanupStage};
 
-pub use room::Headroom;
+pub use headroom::Headroom;
 pub use standby::StandbyCleaner;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ pub struct ResidueCleaner {
     /// The end of the WAL at the last poll. `lsn_changed_at` is when it last differed.
     last_lsn: String,
     lsn_changed_at: Option<Instant>,
-    rotation: Option<(u64, Task<anyhow::Result<log::RotationOutcome>>)>,
+    rotation: Option<(u64, Task<anyhow::Result<wal_rotation::RotationOutcome>>)>,
     /// The WAL up to this LSN has been removed.
     removed_lsn: u64,
     /// Since when more WAL has been waiting for removal.
@@ -137,7 +137,7 @@ impl ResidueCleaner {
                 lsn.clone_into(&mut self.last_lsn);
                 self.lsn_changed_at = Some(now);
             }
-            let is_recent = |at: Instant| now.saturating_duration_since(at) <= known::STATS_FLUSH_DELAY + poll_interval;
+            let is_recent = |at: Instant| now.saturating_duration_since(at) <= tracker::STATS_FLUSH_DELAY + poll_interval;
             let tracker = &self.tracker;
             if self.lsn_changed_at.is_some_and(is_recent) || tracker.has_pending_work() || tracker.needs_statement_reset() {
                 let mut tracker = std::mem::take(&mut self.tracker);
@@ -145,7 +145,7 @@ impl ResidueCleaner {
                 let running_oids: BTreeSet<u32> = self.background_jobs.iter().map(|(j, _)| j.table.oid).collect();
                 self.poll_task = Some(spawn_task(async move {
                     let result =
-                        tables::poll_and_clean(&mut tracker, &desired, &socket, &headroom, &running_oids, poll_interval)
+                        poll::poll_and_clean(&mut tracker, &desired, &socket, &headroom, &running_oids, poll_interval)
                             .await;
                     (tracker, result)
                 }));
@@ -162,10 +162,10 @@ impl ResidueCleaner {
         now: Instant,
     ) {
         let due = self.ledger_vacuum.as_ref().is_none_or(|(started, task)| {
-            task.is_finished() && now.saturating_duration_since(*started) >= poll_interval * ledgers::VACUUM_EVERY_POLLS
+            task.is_finished() && now.saturating_duration_since(*started) >= poll_interval * ledger_vacuum::VACUUM_EVERY_POLLS
         });
         if due {
-            let task = ledgers::vacuum_all(desired.clone(), socket.clone());
+            let task = ledger_vacuum::vacuum_all(desired.clone(), socket.clone());
             self.ledger_vacuum = Some((now, spawn_task(task)));
         }
     }
@@ -190,7 +190,7 @@ impl ResidueCleaner {
             self.update_problems(poll_interval * REPORT_AFTER_POLLS, now);
             return;
         }
-        let task = log::rotate(socket.clone(), cutoff_lsn, self.rotation_blocker.is_some(), poll_interval);
+        let task = wal_rotation::rotate(socket.clone(), cutoff_lsn, self.rotation_blocker.is_some(), poll_interval);
         self.rotation = Some((cutoff_lsn, spawn_task(task)));
     }
 
@@ -211,7 +211,7 @@ impl ResidueCleaner {
             let is_refresh = |job: &CleanupJob| job.stage == CleanupStage::Refresh;
             if self.background_jobs.iter().all(|(j, _)| is_refresh(j) != is_refresh(&job)) {
                 let task =
-                    clean::connect_and_clean_table(socket.clone(), desired.database.clone(), job.clone());
+                    cleanup::connect_and_clean_table(socket.clone(), desired.database.clone(), job.clone());
                 self.background_jobs.push((job, spawn_task(task)));
             }
         }
@@ -259,7 +259,7 @@ impl ResidueCleaner {
         if let Some((cutoff_lsn, task)) = self.rotation.take_if(|(_, task)| task.is_finished()) {
             self.last_rotation = Some(now);
             match task.now_or_never() {
-                Some(Ok(Ok(log::RotationOutcome::Removed { written }))) => {
+                Some(Ok(Ok(wal_rotation::RotationOutcome::Removed { written }))) => {
                     info!(
                         megabytes = written >> 20,
                         "rotated out the WAL segments that predate an erasure"
@@ -268,7 +268,7 @@ impl ResidueCleaner {
                     self.rotation_pending_since = None;
                     self.rotation_blocker = None;
                 }
-                Some(Ok(Ok(log::RotationOutcome::Retained(reason)))) => self.record_rotation_blocker(reason, now),
+                Some(Ok(Ok(wal_rotation::RotationOutcome::Retained(reason)))) => self.record_rotation_blocker(reason, now),
                 Some(Ok(Err(e))) => error = Some(Some(e)),
                 _ => {
                     error = Some(Some(anyhow::anyhow!(

@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::connect;
 use crate::postgres::session::redact_error;
-use crate::postgres::statements;
+use crate::postgres::stat_statements;
 use crate::workflows::PostgresSocket;
 
 /// Returns whether the standby is streaming and has replayed little since the last restartpoint. A
@@ -62,7 +62,7 @@ impl StandbyCleaner {
 /// Returns the current reset marker.
 async fn clean_standby(socket: PostgresSocket, last_marker: Option<String>) -> anyhow::Result<Option<String>> {
     let connection = connect(&socket, "postgres").await?;
-    let reset_marker = statements::reset_on_standby(&connection.client, last_marker.as_deref()).await;
+    let reset_marker = stat_statements::reset_on_standby(&connection.client, last_marker.as_deref()).await;
     let reset_marker = reset_marker.unwrap_or_else(|e| {
         warn!(
             error = format!("{e:#}"),

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::pace::{Cooldown, CleanupDurations};
+use super::cooldown::{Cooldown, CleanupDurations};
 
 #[derive(Clone, Debug)]
 struct PendingStatistics {

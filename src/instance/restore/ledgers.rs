@@ -10,18 +10,18 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
-use super::choice::{self, SelectedBackup};
+use super::selection::{self, SelectedBackup};
 use super::recovery::RecoveredPostgres;
 use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
 use crate::postgres::jobs::{JobContext, run_tool};
-use crate::postgres::programs;
+use crate::postgres::binaries;
 use crate::postgres::session::{LocalConnection, redact_error};
 use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
-use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::WORKFLOWS_MARKER_FILE;
-use domicile_backup::place::BackupSecret;
-use domicile_ledger::record::log_restore;
+use domicile_backup::mounted_secret::BackupSecret;
+use domicile_ledger::audit_log::log_restore;
 use domicile_ledger::roles;
 
 const LIST_LEDGERS_SQL: &str =
@@ -72,7 +72,7 @@ pub async fn replace_with_latest(
     );
     // Ignore the lineages of a later store with the same name.
     let system_identifier = Some(selected.lineage.system_identifier.as_str());
-    let latest = choice::select_backup(context.mounted, context.keys, RecoveryTarget::Latest, system_identifier).await?;
+    let latest = selection::select_backup(context.mounted, context.keys, RecoveryTarget::Latest, system_identifier).await?;
     let dir = context.volume.root().join(OLD_DATA_DIR);
     let temporary = context.restore_into(&latest, RecoveryTarget::Latest, &dir, "ledgers").await;
     let (mut temporary, _) = temporary.map_err(|reason| {
@@ -101,7 +101,7 @@ async fn dump_ledger(
     workflow: &str,
     file: &Path,
 ) -> Result<(), String> {
-    let mut command = programs::command(&tools.binaries.dir, "pg_dump");
+    let mut command = binaries::command(&tools.binaries.dir, "pg_dump");
     command.arg("--format=custom").arg("--file").arg(file);
     add_connection_args(&mut command, source, &rights::database(workflow));
     run_tool(command, "pg_dump", tools, None, Duration::MAX).await
@@ -124,7 +124,7 @@ async fn restore_ledger(
     let drop_sql = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
     let dropped = connection.client.batch_execute(&drop_sql).await;
     dropped.map_err(|e| restore_error(redact_error(&e)))?;
-    let mut command = programs::command(&tools.binaries.dir, "pg_restore");
+    let mut command = binaries::command(&tools.binaries.dir, "pg_restore");
     command.args(["--create", "--exit-on-error"]);
     add_connection_args(&mut command, target, "postgres");
     command.arg(file);

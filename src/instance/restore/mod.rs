@@ -15,17 +15,17 @@
 //! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the
 //! erasure replay cannot be disabled.
 
-pub(crate) mod again;
-mod choice;
-mod fetching;
-mod gate;
+pub(crate) mod provenance;
+mod selection;
+mod download;
+mod erasure_replay;
 mod ledgers;
-mod log_files;
+mod wal_server;
 mod recovery;
 mod schema;
 mod subscriptions;
 mod tenants;
-mod unpacking;
+mod base_backup;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,22 +37,22 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use self::choice::SelectedBackup;
-use self::gate::ErasureReplay;
+use self::selection::SelectedBackup;
+use self::erasure_replay::ErasureReplay;
 use self::recovery::RecoveredPostgres;
 use crate::postgres::jobs::{self, JobContext};
 use crate::postgres::session::{LocalConnection, redact_error};
 use crate::postgres::volume::{self, Volume};
-use crate::postgres::{programs, reaper};
+use crate::postgres::{binaries, reaper};
 use domicile_api::names::{POSTGRES_PORT, paths};
 use domicile_api::store_backup::RestoreRecord;
-use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{LineageMetadata, Lsn, format_lsn};
-use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
-use domicile_backup::place::BackupSecret;
+use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_backup::mounted_secret::BackupSecret;
 use domicile_shared::files::read_bounded;
-use domicile_shared::sealing::Keyring;
+use domicile_shared::encryption::Keyring;
 
 /// Restores a store's data directory from a backup. Runs as an init container of the first primary.
 #[derive(clap::Args, Clone, Debug)]
@@ -119,18 +119,18 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
     let (mounted, request) = read_request(&args.restore)?;
     if volume.pgdata().exists() {
         info!("skipping the restore: the volume already contains data");
-        return again::existing_record(&volume, &request);
+        return provenance::existing_record(&volume, &request);
     }
     // Read these now: erasures from this point on are also applied to this store.
-    let unarchived = gate::read_unarchived_entries(&args.restore)?;
+    let unarchived = erasure_replay::read_unarchived_entries(&args.restore)?;
     let keys = Arc::new(read_keys(&args.keys)?);
     jobs::remove_leftovers(&args.volume).await?;
     let started = Instant::now();
-    again::ensure_no_newer_backups(&mounted, &request).await?;
+    provenance::ensure_no_newer_backups(&mounted, &request).await?;
     let selected = select_restorable_backup(&mounted, &keys, request.recovery_target).await?;
     check_database_matches(&selected.lineage, &request)?;
     let major = selected.lineage.postgres;
-    let programs = programs::find(args.bin.as_deref(), Some(major), children).await?;
+    let programs = binaries::find(args.bin.as_deref(), Some(major), children).await?;
     if programs.major != major {
         return Err(format!(
             "the backup was taken with PostgreSQL {major}, but the image has PostgreSQL {}; set spec.postgres.image to a PostgreSQL \
@@ -164,7 +164,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
         request: &request,
         is_restore_test: args.drill,
     };
-    let mut journals = gate::read_journals(&mounted, &selected).await?;
+    let mut journals = erasure_replay::read_journals(&mounted, &selected).await?;
     journals.extend(unarchived);
     let summary = replay.run(journals).await?;
     info!(
@@ -177,8 +177,8 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
     if !is_latest && !args.drill && ledgers::source_had_ledgers(&mounted, &selected).await? {
         ledgers::replace_with_latest(&context, &selected, &server).await?;
     }
-    gate::run_checks(&server, &request.database, &request.checks).await?;
-    gate::drop_role(&server, &request.database).await?;
+    erasure_replay::run_checks(&server, &request.database, &request.checks).await?;
+    erasure_replay::drop_role(&server, &request.database).await?;
     server.stop().await?;
     let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
@@ -201,7 +201,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
         finished_at: MicroTime(Timestamp::now()),
     };
     if !args.drill {
-        again::write_provenance(&volume.staging_dir(), &request, &record)?;
+        provenance::write_provenance(&volume.staging_dir(), &request, &record)?;
         volume.write_state(RECORD_FILE, &record).map_err(format_error)?;
         let root = args.volume.clone();
         let published = tokio::task::spawn_blocking(move || sync_and_publish(&root)).await;
@@ -220,7 +220,7 @@ async fn restore(args: &RestoreArgs, children: &reaper::ChildRegistry) -> Result
 async fn select_restorable_backup(mounted: &BackupSecret, keys: &Keyring, target: RecoveryTarget) -> Result<SelectedBackup, String> {
     let started = Instant::now();
     loop {
-        let selected = choice::select_backup(mounted, keys, target, None).await?;
+        let selected = selection::select_backup(mounted, keys, target, None).await?;
         if target == RecoveryTarget::Latest
             && let Some(at) = selected.superseded_at
         {
@@ -326,9 +326,9 @@ impl RestoreContext<'_> {
         let started = Instant::now();
         self.check_free_space(selected.base_backup.unpacked_bytes)?;
         let bucket = open_lineage(self.mounted, &selected.lineage_dir)?;
-        unpacking::download_and_extract(self.tools, &bucket, &selected.base_backup, self.keys, pgdata).await?;
+        base_backup::download_and_extract(self.tools, &bucket, &selected.base_backup, self.keys, pgdata).await?;
         let fetch_time = started.elapsed();
-        let wal_source = log_files::WalSource {
+        let wal_source = wal_server::WalSource {
             bucket: Arc::new(bucket),
             wal: selected.wal.clone(),
             segment_bytes: selected.lineage.segment_bytes,

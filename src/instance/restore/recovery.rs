@@ -15,16 +15,16 @@ use jiff::Timestamp;
 use tracing::info;
 
 use super::SQL_TIMEOUT;
-use super::gate::RESTORE_ROLE;
-use super::log_files::{WalServer, WalSource};
+use super::erasure_replay::RESTORE_ROLE;
+use super::wal_server::{WalServer, WalSource};
 use crate::postgres::hba;
 use crate::postgres::jobs::JobContext;
 use crate::postgres::logs::LogEvents;
 use crate::postgres::postmaster::{self, Postmaster, RunMode, ShutdownMode};
 use crate::postgres::session::LocalConnection;
-use crate::postgres::{programs, settings};
+use crate::postgres::{binaries, settings};
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER};
-use domicile_backup::backups::RecoveryTarget;
+use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::format_lsn;
 use domicile_shared::{files, tls};
 
@@ -89,7 +89,7 @@ async fn run_recovery(
     // history file that the bucket lacks.
     let timeline = source.wal.latest_timeline();
     let wal_server = WalServer::serve(source, run_dir, pgdata)?;
-    let minimum_settings = programs::control_settings(&tools.binaries, pgdata, &tools.children).await;
+    let minimum_settings = binaries::control_settings(&tools.binaries, pgdata, &tools.children).await;
     let minimum_settings = minimum_settings.map_err(anyhow::Error::msg)?;
     let minimum_settings = settings::raised_parameters(&std::collections::BTreeMap::new(), &minimum_settings);
     let mut ended_early = false;

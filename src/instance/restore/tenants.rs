@@ -5,7 +5,7 @@
 
 use super::schema::RestoredTables;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
-use domicile_backup::order::RestoreRequest;
+use domicile_backup::restore_request::RestoreRequest;
 use domicile_erasure::tenants::SchemaTables;
 
 /// Groups the backup's tables by schema. Views store no rows, so they do not make a schema a

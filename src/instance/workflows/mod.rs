@@ -10,7 +10,7 @@
 //! The sessions commit locally and never wait for a standby. A ledger is never dropped, and
 //! messages never contain row content.
 
-pub mod access;
+pub mod grants;
 mod privileges;
 mod related_tables;
 pub mod tenants;
@@ -269,7 +269,7 @@ async fn reconcile(desired: DesiredAccess, socket: PostgresSocket) -> anyhow::Re
     // This also runs if no workflow needs access, to revoke earlier grants.
     if !members.is_empty() {
         let mut connection = connect(&socket, &desired.database).await?;
-        let problems = access::reconcile(&mut connection.client, &desired, &members).await;
+        let problems = grants::reconcile(&mut connection.client, &desired, &members).await;
         report.problems =
             problems.context("failed to grant privileges on the application's tables")?;
     }

@@ -1,18 +1,17 @@
--- Tracks omissions (data that a workflow's rules do not cover) and their acceptance.
+-- What a workflow's rules leave out, and whether somebody has accepted it.
 
--- Returns the name by which an omission is accepted. Workers of earlier releases report no name, so
--- the finding's text is used instead.
+-- The name by which an omission is accepted. Workers of earlier releases give none: then it is what they say.
 CREATE OR REPLACE FUNCTION ledger.name_of(finding jsonb) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT left(coalesce(finding ->> 'about', finding ->> 'detail'), 500)
 $$;
 
--- Rebuilds ledger.omission from the workers' findings and the acceptances.
+-- Makes ledger.omission from what workers have found and what is accepted.
 CREATE OR REPLACE FUNCTION ledger.list_omissions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed boolean;
 BEGIN
-    -- Serialize rebuilds, so that each sees the findings of the others.
+    -- One at a time: each must see what the others have found.
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
     WITH left_out AS (
         SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.one ->> 'detail' AS detail,
@@ -21,8 +20,7 @@ BEGIN
         FROM ledger.finding f
         LEFT JOIN ledger.target t ON t.name = f.target
         CROSS JOIN LATERAL (SELECT one, ledger.name_of(one) AS name FROM jsonb_array_elements(f.findings) AS j (one)) x
-        -- An acceptance can quote the finding's name, its current text, or the text that earlier
-        -- releases gave it.
+        -- An acceptance can quote the finding's name, its current text, or the text that earlier releases gave it.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
             AND a.omission IN (x.name, left(x.one ->> 'detail', 500), x.one ->> 'legacyDetail')
         WHERE x.one ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired(f.target)
@@ -41,10 +39,9 @@ BEGIN
 END
 $$;
 
--- Returns whether erasures at a target must wait, because they would remove the only link to rows
--- that the rules omit. If so, reports that as the reason why the target's steps are held up. The
--- wait extends to two minutes after a change of the rules, since a worker may use the former rules
--- for that long.
+-- Whether erasures at a target must wait, because they would remove the only link to rows that the rules omit. If so, reports that as the
+-- reason why the target's steps are held up. The wait extends to two minutes after a change of the rules, since a worker may use the
+-- former rules for that long.
 CREATE OR REPLACE FUNCTION ledger.block_erasures(wanted text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE why text;
@@ -73,15 +70,14 @@ BEGIN
 END
 $$;
 
--- Takes steps as formatted by ledger.step_view, and adds the target's omissions and their
--- acceptances to each finished step.
+-- Steps as ledger.step_view has them, and with what the rules leave out where they are done, and why that is accepted.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(s.one || CASE WHEN s.one ->> 'state' = 'done' AND o.listed IS NOT NULL
                                             THEN jsonb_build_object('omissions', o.listed) ELSE '{}' END ORDER BY s.n), '[]')
     FROM jsonb_array_elements(steps) WITH ORDINALITY AS s (one, n)
     CROSS JOIN LATERAL (
-        -- An accepted omission is listed in every request, but without the advice on fixing it.
+        -- What is accepted is named in every record, and needs no advice.
         SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'about', o.name, 'accepted', o.accepted, 'detail', CASE WHEN o.accepted IS NULL THEN o.detail END)) ORDER BY o.name)
         FROM ledger.omission o WHERE o.target = s.one ->> 'target') AS o (listed)

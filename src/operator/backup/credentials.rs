@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use domicile_api::backup_location::S3Location;
 use domicile_api::conditions::reasons;
 use domicile_api::rights_targets::SecretSource;
-use domicile_backup::place::BucketCredentials;
+use domicile_backup::mounted_secret::BucketCredentials;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, ResourceExt};
 
 use crate::common::context::call_api;
-use crate::common::policy_use::Problem;
+use crate::common::effective_policy::Problem;
 
 /// Bucket credentials, with the versions of the Secrets that they came from.
 #[derive(Clone, Debug, PartialEq, Eq)]

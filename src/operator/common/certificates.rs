@@ -16,7 +16,7 @@ use rcgen::{
 };
 use sha2::{Digest, Sha256};
 
-use domicile_shared::authorities;
+use domicile_shared::ca_ids;
 
 const CA_VALIDITY: SignedDuration = SignedDuration::from_hours(24 * 3650);
 const LEAF_VALIDITY: SignedDuration = SignedDuration::from_hours(24 * 90);
@@ -117,7 +117,7 @@ pub fn parse_ca_set(secret: &Secret) -> Option<CaSet> {
         let info = parse_certificate(secret, certificate, key)?;
         let pem = secret.data.as_ref()?.get(certificate)?;
         Some(CaInfo {
-            id: authorities::bundle_key_ids(&pem.0).into_iter().next()?,
+            id: ca_ids::bundle_key_ids(&pem.0).into_iter().next()?,
             not_after: info.not_after,
         })
     };
@@ -126,7 +126,7 @@ pub fn parse_ca_set(secret: &Secret) -> Option<CaSet> {
         active: parse_ca(keys::ACTIVE)?,
         next: parse_ca(keys::NEXT),
         old: old
-            .map(|o| authorities::bundle_key_ids(&o.0))
+            .map(|o| ca_ids::bundle_key_ids(&o.0))
             .unwrap_or_default(),
         switch_after: secret
             .annotations()
@@ -198,7 +198,7 @@ pub fn parse_certificate(secret: &Secret, certificate: &str, key: &str) -> Optio
         not_before: Timestamp::from_second(parsed.validity().not_before.timestamp()).ok()?,
         not_after: Timestamp::from_second(parsed.validity().not_after.timestamp()).ok()?,
         bundle_fingerprint: bundle,
-        signer: authorities::issuer_key_id(pem_bytes),
+        signer: ca_ids::issuer_key_id(pem_bytes),
         dns_names: names,
     })
 }
@@ -231,9 +231,9 @@ pub fn prune_ca_bundle(bundle: &str, now: Timestamp) -> String {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(pem.contents()) else {
             continue;
         };
-        if let Some(id) = authorities::subject_key_id(&parsed)
+        if let Some(id) = ca_ids::subject_key_id(&parsed)
             && parsed.validity().not_after.timestamp() > now.as_second()
-            && by_id.len() < authorities::MAX_CAS - 2
+            && by_id.len() < ca_ids::MAX_CAS - 2
         {
             by_id.entry(id)
                 .or_insert_with(|| pem::encode_config(&pem, config));
@@ -398,7 +398,7 @@ mod tests {
         let names = dns_names("consumers", "records", "consumers-1");
         let leaf = issue_instance_certificate(&ca, "consumers-1", &names, now).unwrap();
         let info = parse(&leaf.certificate, &leaf.key, &ca.certificate).unwrap();
-        let id = authorities::bundle_key_ids(ca.certificate.as_bytes()).remove(0);
+        let id = ca_ids::bundle_key_ids(ca.certificate.as_bytes()).remove(0);
         assert_eq!(info.signer.as_deref(), Some(id.as_str()));
         let after = |days: i64| now + SignedDuration::from_hours(24 * days);
 
@@ -428,7 +428,7 @@ mod tests {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
         let generate = || generate_ca("consumers", "records", now).unwrap();
         let (first, second, third) = (generate(), generate(), generate());
-        let id = |pair: &CertKeyPair| authorities::bundle_key_ids(pair.certificate.as_bytes()).remove(0);
+        let id = |pair: &CertKeyPair| ca_ids::bundle_key_ids(pair.certificate.as_bytes()).remove(0);
         let mut secret = secret("", "", &first.certificate);
         let data = secret.data.as_mut().unwrap();
         for (key, value) in [
@@ -446,7 +446,7 @@ mod tests {
         let mut ids = [id(&first), id(&second), id(&third)];
         ids.sort();
         let bundle = ca_bundle(&secret);
-        assert_eq!(authorities::bundle_key_ids(bundle.as_bytes()), ids);
+        assert_eq!(ca_ids::bundle_key_ids(bundle.as_bytes()), ids);
         assert!(bundle.starts_with(&first.certificate));
 
         let data = secret.data.as_mut().unwrap();

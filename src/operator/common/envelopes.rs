@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use super::context::call_api;
 use super::owned_objects::{is_already_exists, is_conflict, is_not_found};
 use domicile_api::{labels, names};
-use domicile_rules::residency::attestation::seal::{Envelope, PublicKey};
+use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
 
 /// Returns the ConfigMap key of an envelope. The keys sort in sequence order.
 #[must_use]

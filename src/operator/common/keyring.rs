@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use super::context::call_api;
 use domicile_api::{labels, names};
-use domicile_rules::residency::attestation::seal::SigningKey;
+use domicile_rules::residency::attestation::signing::SigningKey;
 
 /// The operator's signing keys. Does not implement `Debug`, so that it cannot be logged.
 pub struct Keyring {

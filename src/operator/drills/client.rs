@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use domicile_api::drill_progress::{TIME_SERIES, Progress, Second};
 use domicile_api::names::HTTP_PORT;
-use domicile_drill::orders::DrillClientHandle;
+use domicile_drill::controller::DrillClientHandle;
 use jiff::SignedDuration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
-use crate::common::ask::get_json;
+use crate::common::pod_http::get_json;
 
 /// Interval between polls of a drill's state, and between heartbeats. The client stops after eight
 /// missed heartbeats.

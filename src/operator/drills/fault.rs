@@ -17,11 +17,11 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::removal::{self, PatchTarget};
+use super::cleanup::{self, PatchTarget};
 use super::run::{RETRY_INTERVAL, RETRY_TIMEOUT, DrillRun};
 use crate::common::context::{self, call_api};
 use crate::common::owned_objects::OwnedObjects;
-use crate::store::{primary, successor};
+use crate::store::{primary, switchover_target};
 
 /// How often to try deleting the pod when a call fails and its outcome is unknown.
 const MAX_KILL_ATTEMPTS: usize = 5;
@@ -143,7 +143,7 @@ impl DrillRun {
             return Ok(FaultAction::Freeze(targets, duration));
         }
         if fault.kind == FaultKind::HandOver {
-            let candidate = successor::best_switchover_target(store).map(str::to_owned);
+            let candidate = switchover_target::best_switchover_target(store).map(str::to_owned);
             return candidate.map(FaultAction::Switchover).ok_or_else(|| {
                 RunEnd::NotSurvived("no standby is ready and eligible for promotion".to_owned())
             });
@@ -198,7 +198,7 @@ impl DrillRun {
         };
         let patch =
             json!({ "metadata": { "annotations": { labels::STAND_STILL: request.annotation() } } });
-        removal::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
+        cleanup::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
         Ok(true)
     }
 
@@ -212,7 +212,7 @@ impl DrillRun {
             return;
         }
         let run = self.name.clone().unwrap_or_default();
-        match removal::apply_to_store(&self.store_api(), &store, &run, PatchTarget::Annotations, json!({})).await {
+        match cleanup::apply_to_store(&self.store_api(), &store, &run, PatchTarget::Annotations, json!({})).await {
             Ok(()) => self.switchover_term = None,
             Err(error) => tracing::warn!(
                 error = context::format_error(&error),
@@ -225,7 +225,7 @@ impl DrillRun {
     async fn request_switchover(&self, store: &PrivacyDataStore, candidate: &str) -> anyhow::Result<bool> {
         let run = self.name.clone().unwrap_or_default();
         let patch = json!({ "metadata": { "annotations": { labels::PROMOTE: candidate } } });
-        removal::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
+        cleanup::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
         Ok(true)
     }
 }

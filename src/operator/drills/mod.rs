@@ -8,18 +8,18 @@
 //! The controller never reads or writes application rows, and never decides a failover.
 
 pub mod client;
-pub mod duty;
-pub mod ending;
+pub mod next_action;
+pub mod completion;
 pub mod fault;
 pub mod metrics;
 pub mod objects;
 pub mod preparation;
 pub mod queue;
-pub mod removal;
+pub mod cleanup;
 pub mod reports;
 pub mod run;
 pub mod status;
-pub mod twin;
+pub mod shadow_workflow;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,9 +35,9 @@ use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
 use crate::common::context::{Context, format_error};
-use crate::common::unreadable;
-use crate::geography::ReferenceCaches;
-use ending::EndedRun;
+use crate::common::unparsable;
+use crate::topology::ReferenceCaches;
+use completion::EndedRun;
 use metrics::SharedDrillCache;
 use queue::{ActiveDrills, DrillQueue};
 
@@ -181,7 +181,7 @@ impl DrillController {
         let Err(error) = &drill.0 else { return };
         let error = error.to_string();
         let (name, namespace) = (drill.name_any(), drill.namespace().unwrap_or_default());
-        let reported = unreadable::report_parse_error::<FailoverDrill>(
+        let reported = unparsable::report_parse_error::<FailoverDrill>(
             &self.ctx,
             &namespace,
             &name,

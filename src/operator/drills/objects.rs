@@ -16,10 +16,10 @@ use domicile_rules::residency::ResidencyPermissions;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::twin;
-use crate::common::object_parts::{self, container_security, pod_security, port_rule};
+use super::shadow_workflow;
+use crate::common::manifests::{self, container_security, pod_security, port_rule};
 use crate::common::settings::Settings;
-use crate::store::nodes::NodeRequirements;
+use crate::store::node_affinity::NodeRequirements;
 use crate::store::primary;
 
 /// The user ID of the image's processes.
@@ -115,7 +115,7 @@ impl ClientPod<'_> {
             spec["imagePullSecrets"] = json!(pull_secrets);
         }
         // Do not use the store's priority class: the client must not preempt other pods.
-        object_parts::set_scheduling(&mut spec, &store.tolerations, None);
+        manifests::set_scheduling(&mut spec, &store.tolerations, None);
         json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": metadata(self.drill, self.run), "spec": spec,
         })
@@ -130,7 +130,7 @@ impl ClientPod<'_> {
             args.extend(["--host", host.as_str()]);
         }
         let mut args: Vec<String> = args.into_iter().map(str::to_owned).collect();
-        args.extend(twin::client_args(self.drill, self.run));
+        args.extend(shadow_workflow::client_args(self.drill, self.run));
         args
     }
 

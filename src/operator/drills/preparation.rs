@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, PrivacyDataStore, labels, names};
-use domicile_drill::orders::DrillClientHandle;
+use domicile_drill::controller::DrillClientHandle;
 use domicile_rules::drill::{RunEnd, forecast};
 use domicile_rules::residency::ResidencyPermissions;
 use jiff::Timestamp;
@@ -24,14 +24,14 @@ use tokio::time::{Instant, sleep};
 
 use super::client::POLL_INTERVAL;
 use super::objects::{ClientPod, metadata, network_policy, client_regions};
-use super::removal::{self, PatchTarget};
+use super::cleanup::{self, PatchTarget};
 use super::run::{RETRY_INTERVAL, STARTUP_TIMEOUT, RETRY_TIMEOUT, DrillRun};
 use super::status;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::owned_objects::OwnedObjects;
 use crate::common::pods::{container_error, unschedulable_reason};
-use crate::common::policy_use::PolicyUsage;
+use crate::common::effective_policy::PolicyUsage;
 
 /// A separate field manager for the finalizer, so that applying the status does not drop it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
@@ -57,7 +57,7 @@ impl DrillRun {
         let stores = self.store_api();
         self.retry(|| {
             let patch = json!({ "status": { "drills": [run] } });
-            removal::apply_to_store(&stores, &store, &run, PatchTarget::Status, patch)
+            cleanup::apply_to_store(&stores, &store, &run, PatchTarget::Status, patch)
         })
         .await?;
         tracing::info!(run, "preparing drill run");

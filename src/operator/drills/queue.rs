@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 use super::DrillController;
 use super::client::POLL_INTERVAL;
-use super::duty::{DrillAction, next_action, start_window};
-use super::removal;
+use super::next_action::{DrillAction, next_action, start_window};
+use super::cleanup;
 use super::status::DrillStatusWriter;
 use crate::common::context::{call_api, format_error};
 
@@ -346,7 +346,7 @@ impl DrillController {
             for run in orphans {
                 let namespace = store.namespace().unwrap_or_default();
                 let stores = Api::namespaced(self.ctx.client.clone(), &namespace);
-                removal::withdraw_requests(&stores, &store, run).await?;
+                cleanup::withdraw_requests(&stores, &store, run).await?;
             }
         }
         Ok(())

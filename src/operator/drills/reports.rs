@@ -1,8 +1,9 @@
 //! Stores drill reports as a chain of signed records in the ConfigMap `DRILL-reports`.
 //!
 //! The ConfigMap has no owner reference, so it outlives the drill, and a new drill of the same name
-//! continues the chain. `rules::drill::reports` defines how records are linked. Concurrent writes
-//! are never overwritten, and a ConfigMap that does not belong to the drill is never modified.
+//! continues the chain. `coverage::drill::reports` defines how records are linked. Concurrent
+//! writes are never overwritten, and a ConfigMap that does not belong to the drill is never
+//! modified.
 
 use anyhow::Context as _;
 use kube::{Api, ResourceExt as _};
@@ -15,7 +16,7 @@ use domicile_api::drill_record::DrillRecord;
 use domicile_api::{FailoverDrill, labels, names};
 use domicile_rules::drill::reports::PAYLOAD_TYPE;
 use domicile_rules::residency::attestation::chain::{MAX_CHAIN_BYTES, count_to_prune};
-use domicile_rules::residency::attestation::seal::Envelope;
+use domicile_rules::residency::attestation::signing::Envelope;
 
 /// Signs the record of a finished run and appends it to the chain, overwriting its `number` and
 /// `previous` fields.

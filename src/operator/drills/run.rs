@@ -1,6 +1,6 @@
 //! Executes one run of a failover drill.
 //!
-//! A run can be aborted at any step, and always finishes through [`super::ending`]. It never
+//! A run can be aborted at any step, and always finishes through [`super::completion`]. It never
 //! injects a fault that the store would not survive, and never resumes a run that another operator
 //! process started.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillPhase, FailoverDrillStatus};
 use domicile_api::{FailoverDrill, PrivacyDataStore};
-use domicile_drill::orders::DrillClientHandle;
+use domicile_drill::controller::DrillClientHandle;
 use domicile_rules::drill::{InjectedFault, RunSnapshot, RunEnd, is_failover_complete, abort_reason};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -20,11 +20,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::client::{ClientReport, POLL_INTERVAL, send_heartbeats};
-use super::duty::{DrillAction, next_action};
-use super::ending::EndedRun;
+use super::next_action::{DrillAction, next_action};
+use super::completion::EndedRun;
 use super::queue::SelectedDrill;
 use super::status::DrillStatusWriter;
-use super::{DrillController, ending};
+use super::{DrillController, completion};
 use crate::common::context::{call_api, format_error};
 use crate::common::owned_objects::{NameConflictError, is_forbidden, is_admission_denied};
 
@@ -110,7 +110,7 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
         DrillAction::CleanUp => {
             let status = run.status.last_written();
             if status.phase == Some(DrillPhase::Ended) {
-                ending::remove_finalizer(&run).await;
+                completion::remove_finalizer(&run).await;
                 return None;
             }
             run.due_at = status.next.as_ref().map_or(run.due_at, |at| at.0);
@@ -124,7 +124,7 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
             return None;
         }
     };
-    Some(ending::finish_run(run, end).await)
+    Some(completion::finish_run(run, end).await)
 }
 
 /// Returns the end reason for a run that this process did not start.

@@ -8,7 +8,7 @@
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::elsewhere;
+use super::remote_clusters;
 use super::observe::ObservedState;
 use super::primary::Leader;
 use super::step::Step;
@@ -86,7 +86,7 @@ fn switchover_outcome(
             format!("switchover to {target} was not performed: {cause}"),
         ))
     };
-    if elsewhere::is_remote(store, leader.name) {
+    if remote_clusters::is_remote(store, leader.name) {
         return refuse(format!(
             "the primary {} is in another Kubernetes cluster; request the switchover in that cluster",
             leader.name

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 
 use super::failover_events::FailoverEvent;
 use super::step::{ObjectKind, Step};
-use super::stores::StoreControllerState;
-use super::tolerated_copies::ViolationMark;
+use super::controller_state::StoreControllerState;
+use super::tolerated_violations::ViolationMark;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::owned_objects::{
     EVENT_ACTION, OwnedObjects, EVENT_REPORTER, is_already_exists, is_conflict, is_invalid, is_not_found, truncate_note,

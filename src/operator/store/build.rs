@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 use super::child_kinds::ChildKind;
-use super::nodes::{NodeRequirements, pod_affinity};
-use crate::common::object_parts::{
+use super::node_affinity::{NodeRequirements, pod_affinity};
+use crate::common::manifests::{
     container_security, to_hashed_object, pod_security, port_rule, resources, set_scheduling,
 };
 use crate::common::settings::Settings;
@@ -19,7 +19,7 @@ use domicile_api::privacy_data_store::{AgreedConfiguration, Durability, Resource
 use domicile_api::{GROUP, PrivacyDataStore, VERSION, labels, parameters};
 use domicile_rules::placement::SlotAssignment;
 
-pub use crate::common::object_parts::{HASH_ANNOTATION, hash};
+pub use crate::common::manifests::{HASH_ANNOTATION, hash};
 
 /// The init container's mount path for the volume that the main container mounts at [`paths::BIN`].
 const INJECT_DIR: &str = "/inject";

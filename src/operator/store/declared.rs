@@ -4,7 +4,7 @@
 //! The result is based on the primary's report and also feeds into the `Ready` condition. It never
 //! causes a pod replacement or delays other steps.
 
-use super::elsewhere;
+use super::remote_clusters;
 use super::lifecycle::instance_status;
 use super::observe::ObservedState;
 use super::primary::Leader;
@@ -41,7 +41,7 @@ pub fn find_unapplied(observed: &ObservedState, leader: Leader<'_>, update_pendi
     let mut errors = role_secrets::password_errors(observed);
     let has_secret_errors = !errors.is_empty();
     errors.extend(primary_status.iter().flat_map(|e| &e.declared_troubles).cloned());
-    let remote_primary = elsewhere::remote_status(store, leader.name);
+    let remote_primary = remote_clusters::remote_status(store, leader.name);
     let applied = primary_status.and_then(|e| e.declared.as_ref());
     let applied = applied.or_else(|| remote_primary?.declared.as_ref());
     if !errors.is_empty() && applied.is_none_or(|applied| *applied == desired) {

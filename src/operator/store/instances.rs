@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
-use super::nodes::NodeRequirements;
+use super::node_affinity::NodeRequirements;
 use super::observe::ObservedState;
-use super::outside_copies::ResidencyViolations;
+use super::residency_violations::ResidencyViolations;
 use super::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::Cluster;
 use domicile_api::{labels, names};

@@ -9,20 +9,20 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use super::build;
-use super::elsewhere;
+use super::remote_clusters;
 use super::external;
 use super::first_primary::is_initialized;
-use super::in_force::needs_replacement;
+use super::pending_changes::needs_replacement;
 use super::instances::{Instance, is_bound, sites};
 use super::lost_volumes::is_unscheduled;
-use super::nodes::NodeRequirements;
+use super::node_affinity::NodeRequirements;
 use super::observe::ObservedState;
-use super::outside_copies::ResidencyViolations;
+use super::residency_violations::ResidencyViolations;
 use super::primary::Leader;
 use super::step::{ObjectKind, Step};
 use super::storage;
 use super::validate::{ValidatedSpec, instance_data_kind};
-use super::{restoring, rotation};
+use super::{restore_container, ca_rotation};
 use crate::common::certificates;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
@@ -48,7 +48,7 @@ pub fn ensure_certificate(observed: &ObservedState, instance: &str, now: Timesta
         // do not trust the new CA yet.
         (None, Some(_)) => {}
         (Some(a), Some(c))
-            if !c.needs_renewal(now, &a.active.id, rotation::is_active_ca_trusted(observed, a), &dns_names) =>
+            if !c.needs_renewal(now, &a.active.id, ca_rotation::is_active_ca_trusted(observed, a), &dns_names) =>
         {
             if c.bundle_fingerprint != a.bundle_fingerprint {
                 steps.push(Step::UpdateCaBundle {
@@ -131,7 +131,7 @@ pub fn ensure_pvc_and_pod(
                 build::set_disk_env(&mut pod, &disk);
             }
             if instance.name == leader.name && !is_initialized(observed) {
-                restoring::add_restore_container(&mut pod, store);
+                restore_container::add_restore_container(&mut pod, store);
             }
             steps.push(Step::Create(ObjectKind::Pod, Box::new(pod)));
         }
@@ -140,7 +140,7 @@ pub fn ensure_pvc_and_pod(
                 || (is_in_backoff_after_kill(pod) && !instance.pvc.is_some_and(is_pvc_terminating))
                 || (is_unscheduled(pod)
                     && has_outdated_node_requirements(observed, pod, &instance.placement.region))
-                || (restoring::is_restore_canceled(pod, store) && !is_initialized(observed)))
+                || (restore_container::is_restore_canceled(pod, store) && !is_initialized(observed)))
                 && pod.metadata.deletion_timestamp.is_none() =>
         {
             steps.push(delete_pod(pod));
@@ -349,7 +349,7 @@ pub fn plan_rolling_update(
             if !is_pod_ready(next.pod)
                 || (others_ready
                     && durability_allows_restart(observed, primary)
-                    && elsewhere::allows_disruption(observed, now)) =>
+                    && remote_clusters::allows_disruption(observed, now)) =>
         {
             steps.push(delete_pod(pod));
             true

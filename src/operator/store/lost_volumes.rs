@@ -14,7 +14,7 @@ use super::lifecycle::{delete_pod, is_pvc_terminating};
 use super::observe::ObservedState;
 use super::primary::Leader;
 use super::step::{ObjectKind, Step};
-use crate::common::object_parts::hash;
+use crate::common::manifests::hash;
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
 use domicile_api::conditions::reasons;

@@ -12,40 +12,40 @@ pub mod attest;
 pub mod build;
 pub mod child_kinds;
 pub mod declared;
-pub mod elsewhere;
+pub mod remote_clusters;
 pub mod external;
 pub mod failover_events;
 pub mod first_primary;
 pub mod image;
-pub mod in_force;
+pub mod pending_changes;
 pub mod instances;
-pub mod kept_volumes;
+pub mod retained_volumes;
 pub mod lifecycle;
 pub mod lost_volumes;
 pub mod metrics;
-pub mod nodes;
+pub mod node_affinity;
 pub mod observe;
-pub mod other_ways;
-pub mod outside_copies;
+pub mod connection_variants;
+pub mod residency_violations;
 pub mod plan;
 pub mod pool_capacity;
 pub mod pooler;
 pub mod predecessor;
 pub mod primary;
 pub mod report;
-pub mod restoring;
-pub mod retirement;
+pub mod restore_container;
+pub mod removal;
 pub mod role_secrets;
-mod room;
-pub mod rotation;
+mod volume_size;
+pub mod ca_rotation;
 pub mod shared_secret;
-pub mod spare_copy;
+pub mod temporary_standby;
 pub mod step;
 pub mod storage;
-pub mod stores;
-pub mod successor;
-pub mod tolerated_copies;
-pub mod turns;
+pub mod controller_state;
+pub mod switchover_target;
+pub mod tolerated_violations;
+pub mod stop_limiter;
 pub mod validate;
 pub mod witness_secret;
 
@@ -65,8 +65,8 @@ use std::time::Duration;
 use super::backup::condition;
 use super::common::context::{Metrics, ReconcileTrigger, with_reconcile_span};
 use super::common::owned_objects::report_apply_error;
-use super::common::unreadable;
-use super::geography::{ReferenceCaches, affected};
+use super::common::unparsable;
+use super::topology::{ReferenceCaches, affected};
 use apply::ApplyError;
 use assess::StatusDraft;
 use domicile_api::conditions::{ConditionDraft, reasons};
@@ -74,7 +74,7 @@ use domicile_api::{PrivacyDataStore, labels};
 use observe::ObservedState;
 use plan::Plan;
 use step::Step;
-use stores::StoreControllerState;
+use controller_state::StoreControllerState;
 
 /// A store that may have failed to deserialize.
 type GuardedStore = DeserializeGuard<PrivacyDataStore>;
@@ -193,7 +193,7 @@ async fn observe_store(stores: &StoreControllerState, object: &GuardedStore) -> 
     if let Err(error) = &object.0 {
         // The finalizer of an unparsable store would block namespace deletion forever. Its volumes
         // are retained regardless of its deletion policy.
-        unreadable::report_parse_error::<PrivacyDataStore>(
+        unparsable::report_parse_error::<PrivacyDataStore>(
             &stores.ctx,
             &namespace,
             &name,

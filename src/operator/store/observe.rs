@@ -17,15 +17,15 @@ use std::sync::Arc;
 use super::app_secret::{self, PASSWORD_KEY, UnusablePassword};
 use super::build::commits_need_all_instances;
 use super::child_kinds::ChildKind;
-use super::elsewhere::select_local_cluster;
+use super::remote_clusters::select_local_cluster;
 use super::lost_volumes::VolumeInfo;
-use super::other_ways::ConnectionVariant;
+use super::connection_variants::ConnectionVariant;
 use super::predecessor::is_owned_by_predecessor;
 use super::role_secrets::RoleSecrets;
-use super::room::desired_size;
+use super::volume_size::desired_size;
 use super::shared_secret::{self, SharedSecretInfo};
 use super::storage;
-use super::stores::StoreControllerState;
+use super::controller_state::StoreControllerState;
 use super::validate::Problem;
 use super::witness_secret;
 use crate::common::certificates;
@@ -35,7 +35,7 @@ use domicile_api::privacy_data_store::{DeclaredRole, RefusedImage};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels, names};
 use domicile_rules::residency::NodeFacts;
-use domicile_rules::residency::volumes::StorageClassFacts;
+use domicile_rules::residency::storage_class::StorageClassFacts;
 
 /// The state of a store and its environment at the start of a reconciliation.
 #[derive(Clone, Debug)]

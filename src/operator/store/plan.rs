@@ -18,18 +18,18 @@ use kube::ResourceExt;
 use super::assess::{self, AssessmentInput};
 use super::failover_events;
 use super::first_primary::{FirstPrimary, choose_first_primary, is_initialized, last_primary_pvc};
-use super::in_force::needs_replacement;
+use super::pending_changes::needs_replacement;
 use super::instances::{Instance, collect_instances, compute_placement};
 use super::lifecycle::{ensure_certificate, ensure_pvc_and_pod, plan_rolling_update};
 use super::observe::ObservedState;
-use super::outside_copies::ResidencyViolations;
+use super::residency_violations::ResidencyViolations;
 use super::predecessor::PredecessorLeftovers;
 use super::primary::{self, Leader};
-use super::retirement::{InstanceRemovals, remove_surplus_instances, deletion_steps};
+use super::removal::{InstanceRemovals, remove_surplus_instances, deletion_steps};
 use super::step::Step;
 use super::validate::{ValidatedSpec, Problem, validate};
 use super::{
-    annotations, elsewhere, image, kept_volumes, lost_volumes, rotation, spare_copy, storage,
+    annotations, remote_clusters, image, retained_volumes, lost_volumes, ca_rotation, temporary_standby, storage,
 };
 use crate::common::settings::Settings;
 use crate::metrics::ResidencySummary;
@@ -133,7 +133,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     }
     let with_fallback = image::with_fallback_image(observed);
     let observed = with_fallback.as_ref().unwrap_or(observed);
-    let with_standby = spare_copy::with_temporary_standby(observed);
+    let with_standby = temporary_standby::with_temporary_standby(observed);
     let observed = with_standby.as_ref().unwrap_or(observed);
     let store = &observed.store;
     let PlanBasis {
@@ -181,7 +181,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         ensure_certificate(observed, &instance.name, now, &mut steps);
         ensure_pvc_and_pod(observed, &validated, instance, leader, settings, &mut steps);
     }
-    let rotation_delay = rotation::plan_rotation(observed, &instances, now, &mut steps);
+    let rotation_delay = ca_rotation::plan_rotation(observed, &instances, now, &mut steps);
     lost_volumes::replace_lost_volume(observed, &instances, leader, now, &mut steps);
     storage::reconcile_pvcs(observed, &instances, &primary, &mut steps);
     let is_rolling_update = plan_rolling_update(
@@ -193,12 +193,12 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         &mut steps,
     );
     let is_outdated = |i: &Instance<'_>| needs_replacement(observed, &instances, i, settings);
-    let slot_delay = elsewhere::slot_requeue_delay(observed, instances.iter().any(is_outdated));
+    let slot_delay = remote_clusters::slot_requeue_delay(observed, instances.iter().any(is_outdated));
     let departures = InstanceRemovals::compute(observed, &validated, &placement, &instances, &violations, leader);
     if validated.problems.is_empty() && !is_rolling_update {
         remove_surplus_instances(observed, &placement, &departures, &primary, &mut steps);
     }
-    spare_copy::make_pvcs_permanent(observed, &instances, &mut steps);
+    temporary_standby::make_pvcs_permanent(observed, &instances, &mut steps);
     violations.plan_erasure(observed, leader, now, &mut steps);
     annotations::resolve_requests(observed, &validated, leader, now, &mut steps);
     if let Some(event) = failover_events::pending_event(store, observed.reported_failover_term, now) {
@@ -220,10 +220,10 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         settings,
         now,
     });
-    let certified = rotation::certified_condition(observed, &instances, now);
+    let certified = ca_rotation::certified_condition(observed, &instances, now);
     draft.conditions.push(certified);
     let mut provisioned = storage::provisioned_condition(observed, &instances);
-    if let Some(retained_message) = kept_volumes::retained_volumes_message(observed, &draft.retained_volumes, leader) {
+    if let Some(retained_message) = retained_volumes::retained_volumes_message(observed, &draft.retained_volumes, leader) {
         provisioned.message = format!("{}; {retained_message}", provisioned.message);
     }
     draft.conditions.push(provisioned);
@@ -289,7 +289,7 @@ pub(super) fn build_plan_basis(
     let violations = ResidencyViolations::detect(observed, &validated, data_holder.as_deref(), now);
     let placement = compute_placement(observed, &validated, data_holder.as_deref(), &violations);
     let recorded_primary = primary.filter(|p| {
-        elsewhere::is_remote(store, p)
+        remote_clusters::is_remote(store, p)
             || !must_choose_new_primary(observed, &validated, &placement.assignments, p)
     });
     let (primary, term, record_primary) = match recorded_primary {
@@ -327,7 +327,7 @@ fn first_primary(
     validated: &ValidatedSpec,
     placed: &[SlotAssignment],
 ) -> Result<Option<FirstPrimary>, Problem> {
-    match elsewhere::remote_bootstrap_primary(&observed.store) {
+    match remote_clusters::remote_bootstrap_primary(&observed.store) {
         Some(name) => Ok(Some(FirstPrimary { name, term: 1 })),
         None => choose_first_primary(observed, validated, placed),
     }

@@ -11,8 +11,8 @@ use std::fmt;
 use super::app_secret::AppSecret;
 use super::child_kinds::ChildKind;
 use super::failover_events::FailoverEvent;
-use super::other_ways::VariantSecret;
-use super::tolerated_copies::ViolationMark;
+use super::connection_variants::VariantSecret;
+use super::tolerated_violations::ViolationMark;
 use domicile_api::names;
 
 /// One write to the Kubernetes API.

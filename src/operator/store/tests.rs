@@ -2,7 +2,7 @@
 //! between steps.
 
 mod attest;
-mod cases;
+mod randomized;
 mod clusters;
 mod corpus;
 mod declared;
@@ -10,15 +10,15 @@ mod drift;
 mod external;
 mod failover;
 mod finalizer;
-mod in_force;
+mod pending_changes;
 mod pods;
 mod pooler;
 mod released;
 mod residency;
-mod rotation;
-mod spare_copy;
+mod ca_rotation;
+mod temporary_standby;
 mod storage;
-mod tolerate;
+mod tolerated_violations;
 mod volumes;
 mod world;
 

@@ -9,16 +9,16 @@
 
 use kube::ResourceExt;
 
-use super::elsewhere;
+use super::remote_clusters;
 use super::observe::{ObservedState, ObservedStorageClass};
-use crate::common::policy_use::PolicyUsage;
+use crate::common::effective_policy::PolicyUsage;
 use domicile_api::conditions::reasons;
 use domicile_api::names;
 use domicile_api::residency_policy::Data;
 use domicile_rules::placement::RegionRequest;
-use domicile_rules::residency::{ResidencyPermissions, volumes};
+use domicile_rules::residency::{ResidencyPermissions, storage_class};
 
-pub use crate::common::policy_use::Problem;
+pub use crate::common::effective_policy::Problem;
 
 /// The part of a store's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
@@ -104,7 +104,7 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
         }
     }
     // In a multi-cluster store, only the bootstrap cluster needs a region that permits a primary.
-    if elsewhere::remote_bootstrap_primary(&observed.store).is_none()
+    if remote_clusters::remote_bootstrap_primary(&observed.store).is_none()
         && !spec
             .placement()
             .iter()
@@ -145,7 +145,7 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
     let name = store.name_any();
     let pvc_names = observed.pvcs.iter().map(ResourceExt::name_any);
     let mut foreign = pvc_names.filter(|pvc| {
-        names::slot(&name, pvc).is_some() && elsewhere::is_remote(store, pvc)
+        names::slot(&name, pvc).is_some() && remote_clusters::is_remote(store, pvc)
     });
     if let Some(pvc) = foreign.next() {
         return problem(format!(
@@ -182,7 +182,7 @@ fn check_storage_class(observed: &ObservedState, permissions: &ResidencyPermissi
         ObservedStorageClass::Found(class) => {
             let regions = observed.regions.iter().map(AsRef::as_ref);
             let permitted = |region: &str| permissions.permits(data, region);
-            let violation = volumes::check_storage_class(class, permitted, &observed.nodes, regions).err()?;
+            let violation = storage_class::check_storage_class(class, permitted, &observed.nodes, regions).err()?;
             (reasons::STORAGE_CLASS_NOT_PERMITTED, violation)
         }
     };

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 
 use super::validate::Problem;
 use crate::backup::credentials;
-use crate::backup::location::look::s3_folder;
+use crate::backup::location::probe::s3_folder;
 use crate::backup::store::secret::{SecretFiles, bucket_files};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, names};

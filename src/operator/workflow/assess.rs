@@ -14,13 +14,13 @@ use super::child_kinds::ChildKind;
 use super::desk;
 use super::observe::ObservedState;
 use super::plan::PlanFindings;
-use super::rules;
-use super::tally::{LedgerSummary, LedgerState};
+use super::coverage;
+use super::ledger_summary::{LedgerSummary, LedgerState};
 use super::targets::{self, TargetIssue};
 use super::validate::ValidatedSpec;
-use super::workers;
+use super::worker_status;
 use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
-use crate::common::policy_use::{Problem, summarize_problems};
+use crate::common::effective_policy::{Problem, summarize_problems};
 use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
@@ -47,12 +47,12 @@ fn build_draft(
     let mut drafts = progress.conditions(reason, &message).to_vec();
     drafts.push(resident);
     drafts.push(targets::targets_ready_condition(&targets::collect_issues(observed)));
-    drafts.push(rules::rules_complete_condition(observed));
+    drafts.push(coverage::rules_complete_condition(observed));
     drafts.extend(ledger_conditions(observed));
-    drafts.push(workers::scaled_condition(observed));
+    drafts.push(worker_status::scaled_condition(observed));
     StatusDraft {
         conditions: drafts,
-        pools: workers::pool_statuses(observed, |region| count_ready_pods(observed, WORKER, Some(region))),
+        pools: worker_status::pool_statuses(observed, |region| count_ready_pods(observed, WORKER, Some(region))),
         backlog: backlog_status(observed),
     }
 }
@@ -334,7 +334,7 @@ fn ledger_conditions(observed: &ObservedState) -> [ConditionDraft; 3] {
         ),
     };
     let deadlines = match observed.ledger.summary() {
-        Some(summary) => workers::deadlines_feasible_condition(observed, summary.overdue > 0),
+        Some(summary) => worker_status::deadlines_feasible_condition(observed, summary.overdue > 0),
         None => ConditionDraft::unknown(
             feasible_type,
             reasons::UNKNOWN,
@@ -375,7 +375,7 @@ fn backlog_status(observed: &ObservedState) -> Option<Backlog> {
             let mut backlog = backlog_from_summary(summary);
             backlog.projected_late = backlog
                 .projected_late
-                .saturating_add(workers::projected_late(observed));
+                .saturating_add(worker_status::projected_late(observed));
             Some(backlog)
         }
         None => observed.workflow.status.as_ref()?.backlog.clone(),

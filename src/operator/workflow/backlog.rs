@@ -21,12 +21,12 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
 use super::assess::backlog_from_summary;
-use super::tally::{TargetFailure, LedgerSummary, LedgerState};
+use super::ledger_summary::{TargetFailure, LedgerSummary, LedgerState};
 use super::validate::store_database;
-use super::workflows::WorkflowControllerState;
+use super::controller_state::WorkflowControllerState;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api};
-use crate::geography::ReferenceCaches;
+use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_workflow::Backlog;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};

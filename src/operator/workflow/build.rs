@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::validate::ValidatedSpec;
-use super::{desk, pods};
-use crate::common::object_parts;
+use super::{desk, deployments};
+use crate::common::manifests;
 use crate::common::settings::Settings;
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::rights_workflow::ReplicaRange;
@@ -135,10 +135,10 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
                     "ingress": [
                         // Allow API requests from this namespace. Policies are additive, so users
                         // can admit other clients with their own.
-                        { "from": [{ "podSelector": {} }], "ports": [object_parts::port_rule(names::GATEWAY_PORT)] },
+                        { "from": [{ "podSelector": {} }], "ports": [manifests::port_rule(names::GATEWAY_PORT)] },
                         // Probes and metrics expose nothing secret, and scrapers run in other
                         // namespaces.
-                        { "ports": [object_parts::port_rule(domicile_api::names::HTTP_PORT)] },
+                        { "ports": [manifests::port_rule(domicile_api::names::HTTP_PORT)] },
                     ],
                 },
             }),
@@ -151,7 +151,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
                     "podSelector": { "matchLabels": selector(&name, WORKER, None) },
                     // Egress is unrestricted, because targets can be anywhere.
                     "policyTypes": ["Ingress"],
-                    "ingress": [{ "ports": [object_parts::port_rule(domicile_api::names::HTTP_PORT)] }],
+                    "ingress": [{ "ports": [manifests::port_rule(domicile_api::names::HTTP_PORT)] }],
                 },
             }),
         ),
@@ -162,7 +162,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
                 "spec": {
                     "type": "ClusterIP", "selector": selector(&name, GATEWAY, None),
                     "ports": [{
-                        "name": pods::HTTPS_PORT_NAME, "port": names::GATEWAY_PORT, "targetPort": pods::HTTPS_PORT_NAME, "protocol": "TCP",
+                        "name": deployments::HTTPS_PORT_NAME, "port": names::GATEWAY_PORT, "targetPort": deployments::HTTPS_PORT_NAME, "protocol": "TCP",
                     }],
                 },
             }),
@@ -190,10 +190,10 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
             json!({ "metadata": metadata(workflow, &names::config(&name), None), "data": { CONFIG_KEY: config } }),
         ));
         if !input.validated.gateway_regions.is_empty() {
-            objects.push((ChildKind::Deployment, pods::gateway_deployment(input, config)));
+            objects.push((ChildKind::Deployment, deployments::gateway_deployment(input, config)));
         }
         for pool in &input.validated.pools {
-            objects.push((ChildKind::Deployment, pods::worker_deployment(input, pool, config)));
+            objects.push((ChildKind::Deployment, deployments::worker_deployment(input, pool, config)));
         }
     }
     for pool in &input.validated.pools {
@@ -215,7 +215,7 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     let creation_order = |kind: ChildKind| ChildKind::ALL.iter().position(|k| *k == kind);
     objects.sort_by_key(|(kind, _)| creation_order(*kind));
     objects.into_iter()
-        .map(|(kind, value)| (kind, object_parts::to_hashed_object(&kind.resource(), value)))
+        .map(|(kind, value)| (kind, manifests::to_hashed_object(&kind.resource(), value)))
         .collect()
 }
 

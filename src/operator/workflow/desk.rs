@@ -16,10 +16,10 @@ use super::build::{BuildInput, DESK, pod_disruption_budget, parent_dir, workflow
 use super::child_kinds::ChildKind;
 use super::keys::required_days;
 use super::observe::ObservedState;
-use super::pods::{self, ComponentSpec};
+use super::deployments::{self, ComponentSpec};
 use super::step::Step;
 use super::targets::missing_key_message;
-use crate::common::object_parts;
+use crate::common::manifests;
 use domicile_api::labels;
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
@@ -93,7 +93,7 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
     let desk_metadata = metadata(workflow, &names::desk(&name), Some(DESK));
     let pod_selector = selector(&name, DESK, None);
     let service = metadata(workflow, &names::desk_service(&name), Some(DESK));
-    let mut https_rule = json!({ "ports": [object_parts::port_rule(names::DESK_PORT)] });
+    let mut https_rule = json!({ "ports": [manifests::port_rule(names::DESK_PORT)] });
     if desk.url.is_none() {
         // Without an external URL, allow only this namespace. With one, users sign in through an
         // Ingress controller, which can run anywhere.
@@ -119,7 +119,7 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
                     "policyTypes": ["Ingress"],
                     "ingress": [
                         https_rule,
-                        { "ports": [object_parts::port_rule(HTTP_PORT)] },
+                        { "ports": [manifests::port_rule(HTTP_PORT)] },
                     ],
                 },
             }),
@@ -131,7 +131,7 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
                 "spec": {
                     "type": "ClusterIP", "selector": pod_selector,
                     "ports": [{
-                        "name": pods::HTTPS_PORT_NAME, "port": names::DESK_PORT, "targetPort": pods::HTTPS_PORT_NAME, "protocol": "TCP",
+                        "name": deployments::HTTPS_PORT_NAME, "port": names::DESK_PORT, "targetPort": deployments::HTTPS_PORT_NAME, "protocol": "TCP",
                     }],
                 },
             }),
@@ -158,24 +158,24 @@ fn desk_config(desk: &DeskSpec) -> Value {
 fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     let name = input.workflow.name_any();
     let mut volumes = vec![
-        ("config", pods::config_volume(&name), parent_dir(paths::CONFIG)),
-        ("tls", pods::secret_volume(&names::desk_tls(&name)), paths::TLS),
+        ("config", deployments::config_volume(&name), parent_dir(paths::CONFIG)),
+        ("tls", deployments::secret_volume(&names::desk_tls(&name)), paths::TLS),
         // The desk needs the workflow's keys to display a data subject's identifiers.
-        ("keys", pods::secret_volume(&names::keys(&name)), paths::KEYS),
+        ("keys", deployments::secret_volume(&names::keys(&name)), paths::KEYS),
         (
             "serving",
-            pods::secret_volume(&names::desk_serving(&name)),
+            deployments::secret_volume(&names::desk_serving(&name)),
             paths::SERVING,
         ),
         (
             "cookie-keys",
-            pods::secret_volume(&names::desk_cookie_keys(&name)),
+            deployments::secret_volume(&names::desk_cookie_keys(&name)),
             paths::COOKIE_KEYS,
         ),
         ("desk", config_and_credentials_volume(&name, desk), paths::DESK),
     ];
     if let Some(from) = &desk.certificate_from {
-        let mut certificate = pods::secret_volume(&from.secret_ref.name);
+        let mut certificate = deployments::secret_volume(&from.secret_ref.name);
         // Until this Secret exists, the desk serves the certificate that the operator issued.
         certificate["secret"]["optional"] = json!(true);
         volumes.push(("certificate", certificate, paths::DESK_CERTIFICATE));
@@ -192,30 +192,30 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
         command.push("--no-new-requests");
     }
     let regions: Vec<&str> = input.validated.gateway_regions.iter().map(String::as_str).collect();
-    let mut pod = pods::pod_spec(
+    let mut pod = deployments::pod_spec(
         input,
         &ComponentSpec {
             component: DESK,
             service_account: &names::desk(&name),
-            command: pods::container_command(input, &command, &ports),
+            command: deployments::container_command(input, &command, &ports),
             ports: json!([
-                { "name": pods::HTTPS_PORT_NAME, "containerPort": names::DESK_PORT, "protocol": "TCP" },
+                { "name": deployments::HTTPS_PORT_NAME, "containerPort": names::DESK_PORT, "protocol": "TCP" },
                 { "name": HTTP_PORT_NAME, "containerPort": HTTP_PORT, "protocol": "TCP" },
             ]),
             resources: desk.resources.as_ref(),
-            grace_seconds: pods::GATEWAY_GRACE_SECONDS,
+            grace_seconds: deployments::GATEWAY_GRACE_SECONDS,
             // The desk authorizes users through the API server.
             mount_token: true,
         },
         &regions,
         &volumes,
     );
-    object_parts::set_scheduling(
+    manifests::set_scheduling(
         &mut pod,
         &desk.tolerations,
         desk.priority_class_name.as_deref(),
     );
-    let spread = |key: &str| pods::spread_constraint(&name, DESK, key);
+    let spread = |key: &str| deployments::spread_constraint(&name, DESK, key);
     pod["topologySpreadConstraints"] = json!([
         spread(labels::NODE_REGION),
         spread(labels::NODE_ZONE),
@@ -224,7 +224,7 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     // The desk reads its configuration only at startup, so include it in the pod template hash.
     let mut hashed_config: Value = serde_json::from_str(config).unwrap_or_default();
     hashed_config["desk"] = desk_config(desk);
-    pods::deployment(
+    deployments::deployment(
         input.workflow,
         &names::desk(&name),
         &workflow_labels(&name, Some(DESK)),

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::lost_keys::KeyLoss;
 use super::step::Step;
-use super::tally::LedgerState;
+use super::ledger_summary::LedgerState;
 use domicile_api::labels;
 
 /// The name of the key that hashes identifiers, so that a data subject can be recognized again.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
 
-use super::scaling::known_workflows::{PoolScalingState, ScalingCache, WorkflowScalingState};
+use super::scaling::state::{PoolScalingState, ScalingCache, WorkflowScalingState};
 use crate::common::gauges::write_gauges;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]

@@ -20,18 +20,18 @@ pub mod lost_keys;
 pub mod metrics;
 pub mod observe;
 pub mod plan;
-pub mod pods;
-pub mod record;
+pub mod deployments;
+pub mod audit_log;
 pub mod report;
-pub mod rules;
+pub mod coverage;
 pub mod scaling;
 pub mod step;
-pub mod tally;
+pub mod ledger_summary;
 pub mod targets;
 pub mod validate;
 pub mod watches;
-pub mod workers;
-pub mod workflows;
+pub mod worker_status;
+pub mod controller_state;
 
 use futures::StreamExt;
 use futures::channel::mpsc;
@@ -48,15 +48,15 @@ use std::time::Duration;
 
 use super::common::context::{ReconcileTrigger, with_reconcile_span, format_error};
 use super::common::owned_objects::{ApplyError, report_apply_error};
-use super::common::unreadable;
-use super::geography::{ReferenceCaches, affected};
+use super::common::unparsable;
+use super::topology::{ReferenceCaches, affected};
 use assess::StatusDraft;
 use domicile_api::conditions::reasons;
 use domicile_api::{RightsWorkflow, labels};
 use observe::ObservedState;
 use plan::Plan;
 use step::Step;
-use workflows::WorkflowControllerState;
+use controller_state::WorkflowControllerState;
 
 /// A workflow that may have failed to deserialize.
 type GuardedWorkflow = DeserializeGuard<RightsWorkflow>;
@@ -130,7 +130,7 @@ pub async fn run(controller_state: Arc<WorkflowControllerState>, references: Arc
         controller,
         reflector_task,
         backlog::run(controller_state.clone(), references.clone(), reconcile_tx.clone()),
-        record::run(controller_state.clone(), references.clone()),
+        audit_log::run(controller_state.clone(), references.clone()),
         scaling::run(controller_state, references, deployments, reconcile_tx),
     );
 }
@@ -176,7 +176,7 @@ async fn observe(controller_state: &WorkflowControllerState, object: &GuardedWor
             let annotation = object.annotations().get(labels::ABANDON_REQUESTS);
             annotation.is_some_and(|v| v == "true")
         };
-        unreadable::report_parse_error::<RightsWorkflow>(
+        unparsable::report_parse_error::<RightsWorkflow>(
             &controller_state.ctx,
             &namespace,
             &name,

@@ -17,11 +17,11 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::keys;
-use super::scaling::known_workflows::ScalingReport;
+use super::scaling::state::ScalingReport;
 use super::step::Frontend;
-use super::tally::LedgerState;
+use super::ledger_summary::LedgerState;
 use super::targets::{SecretKeys, referenced_secrets};
-use super::workflows::WorkflowControllerState;
+use super::controller_state::WorkflowControllerState;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{is_forbidden, is_not_found};

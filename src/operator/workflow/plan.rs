@@ -12,8 +12,8 @@
 mod access;
 mod certificates;
 mod deletion;
-mod objects;
-mod residence;
+mod children;
+mod residency;
 
 use std::collections::BTreeSet;
 
@@ -27,18 +27,18 @@ use super::keys;
 use super::lost_keys::{self, LossDecision};
 use super::observe::ObservedState;
 use super::step::Step;
-use super::tally::LedgerState;
+use super::ledger_summary::LedgerState;
 use super::validate::validate;
-use super::workers;
-use crate::common::policy_use::Problem;
+use super::worker_status;
+use crate::common::effective_policy::Problem;
 use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
 use deletion::{has_open_requests, can_finalize, finalization_steps};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
-use objects::{ChildOptions, ensure_children};
-use residence::{is_grace_expired, fence_violating_pods};
+use children::{ChildOptions, ensure_children};
+use residency::{is_grace_expired, fence_violating_pods};
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -174,7 +174,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         ensure_bindings(observed, &mut problems, &mut steps);
     }
     let takeover = workflow.annotations().get(labels::TAKE_REPLICAS);
-    if let Some(regions) = takeover.filter(|regions| workers::is_takeover_complete(observed, regions)) {
+    if let Some(regions) = takeover.filter(|regions| worker_status::is_takeover_complete(observed, regions)) {
         steps.push(Step::RemoveAnnotation {
             name: labels::TAKE_REPLICAS,
             value: regions.clone(),

@@ -12,7 +12,7 @@ use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 
 use super::assess::StatusDraft;
-use super::workflows::WorkflowControllerState;
+use super::controller_state::WorkflowControllerState;
 use crate::common::context::{call_api, format_error};
 use crate::common::events::readiness_event;
 use crate::common::owned_objects::{EVENT_ACTION, is_conflict, is_not_found, truncate_note};

@@ -13,8 +13,8 @@ use kube::ResourceExt;
 use super::build::WORKER;
 use super::desk;
 use super::observe::{ObservedState, referenced_stores};
-use super::rules;
-use super::tally::TargetFailure;
+use super::coverage;
+use super::ledger_summary::TargetFailure;
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::rights_targets::SecretKeyRef;
@@ -117,7 +117,7 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
                 " (last known result, because no worker is running; the check is repeated when a privacy request starts one)"
             }
         };
-        let found = rules::findings(observed, Severity::Blocking);
+        let found = coverage::findings(observed, Severity::Blocking);
         let found = found.filter(|(target, finding)| !is_reported(target, &finding.detail));
         issues.extend(found.map(|(target, finding)| TargetIssue {
             blocks_readiness: false,

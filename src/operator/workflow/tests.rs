@@ -4,14 +4,14 @@
 mod deletion;
 mod desk;
 mod lost_keys;
-mod pods;
-mod residence;
-mod rules;
+mod deployments;
+mod residency;
+mod coverage;
 mod targets;
-mod twin;
-mod upkeep;
-mod workers;
-mod world;
+mod shadow_workflow;
+mod rotation;
+mod worker_status;
+mod fake_cluster;
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::step::Step;
-use super::tally::{LedgerSummary, LedgerState};
+use super::ledger_summary::{LedgerSummary, LedgerState};
 use super::{keys, report};
 use crate::common::settings::EnforcementLimits;
 use domicile_api::conditions::{self, reasons};
@@ -33,7 +33,7 @@ use domicile_api::residency_policy::Data;
 use domicile_api::rights_workflow::{NobodyFound, NoMatchAction};
 use domicile_ledger::workflow_file;
 use domicile_rules::residency::{ResidencyPermissions, RegionMatch, locate_node};
-use world::{FakeCluster, node, policy, store_ca, spec, store};
+use fake_cluster::{FakeCluster, node, policy, store_ca, spec, store};
 
 fn sample_cluster() -> FakeCluster {
     FakeCluster::new(&[("us-west", 2), ("us-east", 1)])
@@ -320,7 +320,7 @@ fn config_revision_increases_across_edits_and_recreation() {
     // A recreated workflow starts at generation 1 again.
     cluster.update_workflow(|w| {
         w.metadata.generation = Some(1);
-        w.metadata.creation_timestamp = Some(Time(world::start_time() + SignedDuration::from_secs(9)));
+        w.metadata.creation_timestamp = Some(Time(fake_cluster::start_time() + SignedDuration::from_secs(9)));
     });
     cluster.settle();
     assert!(workflow_config(&cluster).revision > second.revision);

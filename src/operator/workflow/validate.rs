@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::observe::ObservedState;
-use crate::common::policy_use::{Problem, PolicyUsage};
+use crate::common::effective_policy::{Problem, PolicyUsage};
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;

@@ -6,14 +6,14 @@
 //! change. A caller who may not read a request never learns whether it exists.
 
 pub mod archive;
-mod change;
-mod file;
+mod actions;
+mod submit;
 pub mod read;
-mod record;
+mod audit_log;
 mod refuse;
 mod targets;
 
-pub use file::MAX_BULK_REQUESTS;
+pub use submit::MAX_BULK_REQUESTS;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -258,21 +258,21 @@ impl Modify for SecuritySchemes {
 
 fn api_routes() -> OpenApiRouter<SharedGateway> {
     OpenApiRouter::with_openapi(ApiDoc::openapi())
-        .routes(routes!(file::one, read::list))
-        .routes(routes!(file::bulk))
+        .routes(routes!(submit::one, read::list))
+        .routes(routes!(submit::bulk))
         .routes(routes!(read::one))
         .routes(routes!(archive::fetch))
-        .routes(routes!(change::withdraw))
-        .routes(routes!(change::approve))
+        .routes(routes!(actions::withdraw))
+        .routes(routes!(actions::approve))
         .routes(routes!(refuse::refuse))
-        .routes(routes!(change::extend))
-        .routes(routes!(change::retry))
-        .routes(routes!(change::close))
-        .routes(routes!(change::supersede))
-        .routes(routes!(change::responded))
+        .routes(routes!(actions::extend))
+        .routes(routes!(actions::retry))
+        .routes(routes!(actions::close))
+        .routes(routes!(actions::supersede))
+        .routes(routes!(actions::responded))
         .routes(routes!(targets::retire))
         .routes(routes!(read::counts))
-        .routes(routes!(record::fetch))
+        .routes(routes!(audit_log::fetch))
 }
 
 /// Returns the OpenAPI document of the requests API.
@@ -365,7 +365,7 @@ async fn run_with_limits(gateway: &SharedGateway, request: Request, next: Next) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::{answers, validate};
+    use crate::gateway::{api_types, validate};
     use serde_json::Value;
 
     fn openapi_json() -> Value {
@@ -409,11 +409,11 @@ mod tests {
         let doc = openapi_json();
         for (schema, fields) in [
             ("NewRequest", validate::NEW_REQUEST_FIELDS),
-            ("BulkItem", answers::BULK_ITEM_FIELDS),
-            ("Conclusion", answers::CONCLUSION_FIELDS),
-            ("Extension", answers::EXTENSION_FIELDS),
-            ("Refusal", answers::REFUSAL_FIELDS),
-            ("Retirement", answers::RETIREMENT_FIELDS),
+            ("BulkItem", api_types::BULK_ITEM_FIELDS),
+            ("Conclusion", api_types::CONCLUSION_FIELDS),
+            ("Extension", api_types::EXTENSION_FIELDS),
+            ("Refusal", api_types::REFUSAL_FIELDS),
+            ("Retirement", api_types::RETIREMENT_FIELDS),
         ] {
             let properties = doc["components"]["schemas"][schema]["properties"]
                 .as_object()

@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::answers::{RuleTally, Tally, TargetTally};
+use super::api_types::{RuleTally, Tally, TargetTally};
 use super::problem::ProblemKind;
 use super::validate::wire_name;
 use domicile_api::rights_workflow::Regime;

@@ -16,7 +16,7 @@
 //! responds with 2xx only after the ledger's quorum has committed the change, and it denies access
 //! by default. It never logs an identifier, a token or a user name.
 
-pub mod answers;
+pub mod api_types;
 pub mod api;
 pub mod archive;
 pub mod auth;
@@ -25,13 +25,13 @@ pub mod delivery;
 pub mod group_commit;
 pub mod limits;
 pub mod metrics;
-mod not_json;
+mod json_diagnostics;
 pub mod preparation;
 pub mod probes;
 pub mod problem;
-pub mod record_file;
-pub mod sending;
-pub mod serve;
+pub mod audit_log_stream;
+pub mod archive_stream;
+pub mod server;
 pub mod settings;
 pub mod strict_json;
 pub mod tls;
@@ -54,19 +54,19 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use answers::Tally;
+use api_types::Tally;
 use api::{Gateway, SharedGateway};
 use auth::Authenticator;
-use auth::questions::ReviewScope;
-use auth::reviews::TokenAuthenticator;
+use auth::review_client::ReviewScope;
+use auth::token_auth::TokenAuthenticator;
 use domicile_api::names::rights::{GATEWAY_PORT, paths};
-use domicile_shared::log_line::set_process_field;
+use domicile_shared::log_format::set_process_field;
 use metrics::Metrics;
-use serve::{ServerPhase, HttpServer};
+use server::{ServerPhase, HttpServer};
 
 /// How long to wait for in-flight requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-const PROBE_CONNECTION_LIMITS: serve::ConnectionLimits = serve::ConnectionLimits {
+const PROBE_CONNECTION_LIMITS: server::ConnectionLimits = server::ConnectionLimits {
     max_connections: 32,
     max_age: Duration::from_secs(60),
 };
@@ -262,7 +262,7 @@ pub async fn run_with(
         listener: https,
         tls: Some(tls),
         app: api::router(gateway.clone()),
-        limits: serve::ConnectionLimits {
+        limits: server::ConnectionLimits {
             max_connections: args.connections,
             max_age: Duration::from_secs(args.connection_seconds),
         },

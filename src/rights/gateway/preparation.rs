@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use domicile_ledger::EncryptedSubmission;
 use domicile_ledger::model::Submission;
-use domicile_ledger::sealing::Keyring;
+use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_rules::deadlines::{RequestDeadlines, clocks};
+use domicile_rules::deadlines::{RequestDeadlines, compute_deadlines};
 use jiff::Timestamp;
 use serde_json::Value;
 use uuid::Uuid;

@@ -15,9 +15,9 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use tokio::sync::watch;
 
-use super::answers::Tally;
+use super::api_types::Tally;
 use super::metrics::Metrics;
-use super::serve::ServerPhase;
+use super::server::ServerPhase;
 use domicile_shared::telemetry;
 
 /// State shared by the probe handlers.

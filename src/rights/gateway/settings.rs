@@ -17,7 +17,7 @@ use tracing::{info, warn};
 
 use super::group_commit::SubmissionStore;
 use domicile_api::names::rights::{Role, role};
-use domicile_ledger::sealing::Keyring;
+use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_ledger::{SubmitResult, Ledger, LedgerError, EncryptedSubmission, WorkNotifier};
 use domicile_shared::postgres::StoreDatabase;

@@ -12,7 +12,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::not_json;
+use super::json_diagnostics;
 use super::problem::{Fault, Problem, ProblemKind};
 
 /// The error text for a duplicate key, shared by the visitor and [`parse`].
@@ -22,7 +22,7 @@ const DUPLICATE_KEY: &str = "duplicate key";
 /// a duplicate key.
 pub fn parse(body: &[u8]) -> Result<Value, Problem> {
     let malformed = |detail| Problem::new(ProblemKind::MalformedJson, detail);
-    let text = not_json::decode_utf8(body).map_err(malformed)?;
+    let text = json_diagnostics::decode_utf8(body).map_err(malformed)?;
     let parse_text = |text: &str| {
         let has_big_integer = Cell::new(false);
         let mut deserializer = serde_json::Deserializer::from_str(text);
@@ -39,7 +39,7 @@ pub fn parse(body: &[u8]) -> Result<Value, Problem> {
         malformed(if e.is_data() {
             format!("{DUPLICATE_KEY} in a JSON object (line {line}, column {column}): remove one occurrence, or use an array for several values")
         } else {
-            not_json::diagnose(text, line, column, e.is_eof())
+            json_diagnostics::diagnose(text, line, column, e.is_eof())
         })
     })
 }

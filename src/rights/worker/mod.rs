@@ -21,25 +21,25 @@ pub mod backoff;
 pub mod batch_size;
 pub mod breaker;
 pub mod clock;
-pub mod erase_and_check;
+pub mod erase_and_verify;
 pub mod export_loop;
-pub mod find_culprit;
+pub mod bisection;
 pub mod http;
 pub mod lease;
 pub mod metrics;
-pub mod open_request;
-pub mod pace;
-pub mod piece_writer;
+pub mod decrypt;
+pub mod batch_stats;
+pub mod chunk_writer;
 pub mod polling;
-pub mod proof;
+pub mod evidence;
 pub mod renewal;
 pub mod results;
-pub mod rules;
+pub mod rule_check;
 pub mod step_outcome;
-pub mod target;
-pub mod targets;
-pub mod unusable;
-pub mod upkeep;
+pub mod erasure_loop;
+pub mod target_diff;
+pub mod failing_connector;
+pub mod maintenance;
 pub mod wakeups;
 
 use std::collections::BTreeMap;
@@ -60,18 +60,18 @@ use self::clock::BootInstant;
 use self::export_loop::ExportLoop;
 use self::http::{WorkerHealth, ProbeState};
 use self::metrics::Metrics;
-use self::target::ErasureLoop;
-use self::unusable::FailingConnector;
+use self::erasure_loop::ErasureLoop;
+use self::failing_connector::FailingConnector;
 use self::wakeups::WakeupReceiver;
 use crate::log_fields::target_span;
 use domicile_api::names::HTTP_PORT;
 use domicile_api::names::rights::{Role, paths, role};
 use domicile_connectors::{self, Connector, ConnectorLimits};
 use domicile_ledger::Ledger;
-use domicile_ledger::sealing::Keyring;
+use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
 use domicile_shared::http::serve_routes;
-use domicile_shared::log_line::set_process_field;
+use domicile_shared::log_format::set_process_field;
 
 /// How often the configuration is reread. The kubelet takes up to a minute to update the file, so
 /// this adds little delay.
@@ -274,7 +274,7 @@ impl Worker {
             .iter()
             .map(|(name, (target, _))| (name.clone(), target.clone()))
             .collect();
-        let changes = targets::diff_targets(&running, &workflow.targets, &self.args.region);
+        let changes = target_diff::diff_targets(&running, &workflow.targets, &self.args.region);
         for name in changes.to_stop {
             if let Some((_, stop)) = active.running.remove(&name) {
                 target_span(&name).in_scope(|| {
@@ -316,7 +316,7 @@ impl Worker {
         let (sender, wakeups) = wakeups::channel();
         tasks.spawn(sender.forward_notifications(ledger.work_listener(), stop.clone()));
         let (workflow_tx, workflow_rx) = watch::channel(workflow.clone());
-        tasks.spawn(upkeep::run_maintenance(
+        tasks.spawn(maintenance::run_maintenance(
             ledger.clone(),
             keys.clone(),
             workflow_rx,

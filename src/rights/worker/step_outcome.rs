@@ -15,8 +15,8 @@
 use jiff::{SignedDuration, Timestamp};
 use std::time::Duration;
 
-use super::find_culprit::FailureScope;
-use super::proof::merge_evidence;
+use super::bisection::FailureScope;
+use super::evidence::merge_evidence;
 use domicile_connectors::{TargetError, FailureReason, Residue};
 use domicile_ledger::model::{Evidence, FinalOutcome};
 
@@ -128,7 +128,7 @@ pub fn estimate_database_time(claimed_at: Timestamp, since_sent: Duration) -> Ti
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::worker::proof::last_erasure;
+    use crate::worker::evidence::last_erasure;
     use proptest::prelude::*;
     use serde_json::{Map, Value, json};
 

@@ -15,17 +15,17 @@
 //! these interpretations.
 
 pub mod calendar;
-pub mod clocks;
-pub mod proof;
+pub mod compute_deadlines;
+pub mod identity_verification;
 pub mod regimes;
 pub mod rules;
-pub mod year;
+pub mod calendar_year;
 
 #[cfg(test)]
 mod tests;
 
-pub use clocks::{RequestDeadlines, AvailableExtension, ExtensionError, DeadlineError, compute_deadlines, extend_deadline};
-pub use proof::{may_require_approval, strictest_verification};
+pub use compute_deadlines::{RequestDeadlines, AvailableExtension, ExtensionError, DeadlineError, compute_deadlines, extend_deadline};
+pub use identity_verification::{may_require_approval, strictest_verification};
 pub use regimes::rules;
 pub use rules::{PrivacyRequestKind, RegimeRules, Verification};
-pub use year::{receipt_date, calendar_year, year_at};
+pub use calendar_year::{receipt_date, calendar_year, year_at};

@@ -5,7 +5,7 @@
 //! - `properties`: invariants for any time of receipt and any set of regimes
 //! - `docs_sync`: checks that `docs/deadlines.md` and `docs/privacy-laws.md` match the data
 
-mod document;
+mod docs_sync;
 mod examples;
 mod golden;
 mod properties;

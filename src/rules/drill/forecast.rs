@@ -11,8 +11,8 @@ use domicile_api::{PrivacyDataStore, labels};
 use domicile_failover::Configuration;
 use kube::ResourceExt;
 
-use super::copies::current_primary;
-use super::{RunEnd, victims};
+use super::store_status::current_primary;
+use super::{RunEnd, affected_instances};
 use crate::whatif::{CommitStatus, FailureForecast, Voter, quorum_configuration, instance_name, healthy_voters, predict_failure};
 
 /// Returns a message that names the instances that could take over if the fault hit the primary

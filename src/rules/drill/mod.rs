@@ -15,22 +15,22 @@
 //!
 //! Unknown state is never treated as healthy.
 
-mod begin;
-mod copies;
+mod preconditions;
+mod store_status;
 mod due;
 mod forecast;
 pub mod reports;
-mod spike;
-mod under_way;
+mod erasure_load;
+mod running;
 mod verdict;
-mod victims;
+mod affected_instances;
 
-pub use begin::{StartContext, start_blockers};
+pub use preconditions::{StartContext, start_blockers};
 pub use due::next_due;
 pub use forecast::{forecast, end_after_start_timeout};
-pub use under_way::{InjectedFault, RunSnapshot, is_failover_complete, abort_reason};
+pub use running::{InjectedFault, RunSnapshot, is_failover_complete, abort_reason};
 pub use verdict::{DrillOutcome, RunEnd, verdict};
-pub use victims::affected_instances;
+pub use affected_instances::affected_instances;
 
 #[cfg(test)]
 mod tests;

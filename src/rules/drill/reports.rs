@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::residency::attestation::chain::{
     ChainError, TrustAnchors, ChainLink, check_all_keys_used, check_anchors, decode_keys,
 };
-use crate::residency::attestation::seal::{Envelope, NamedKey, PublicKey};
+use crate::residency::attestation::signing::{Envelope, NamedKey, PublicKey};
 
 /// The DSSE `payloadType` of a drill report.
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.drill-report.v1+json";

@@ -7,11 +7,11 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-mod begin;
+mod preconditions;
 mod due;
 mod forecast;
-mod spike;
-mod under_way;
+mod erasure_load;
+mod running;
 mod verdict;
 
 /// The current time in these tests.

@@ -5,8 +5,8 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillExpectation, DrillMeasured, DrillVerdict};
 
-use super::copies::{unready_instances, residency_violation, message_suffix};
-use super::spike;
+use super::store_status::{unready_instances, residency_violation, message_suffix};
+use super::erasure_load;
 
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub fn verdict(outcome: &DrillOutcome<'_>) -> (DrillVerdict, Vec<String>) {
 /// Returns the confirmed failures.
 fn failures(outcome: &DrillOutcome<'_>) -> Vec<String> {
     let mut failures: Vec<String> = outcome.progress.map(commit_failures).unwrap_or_default();
-    failures.extend(outcome.progress.map(spike::integrity_failures).unwrap_or_default());
+    failures.extend(outcome.progress.map(erasure_load::integrity_failures).unwrap_or_default());
     if outcome.faulted_primary.is_some() {
         failures.extend(residency_violation(outcome.store));
         failures.extend(rto_failure(outcome));
@@ -89,7 +89,7 @@ fn failures(outcome: &DrillOutcome<'_>) -> Vec<String> {
             failures.extend(
                 outcome
                     .progress
-                    .and_then(|c| spike::timeout_failure(outcome.expect, c)),
+                    .and_then(|c| erasure_load::timeout_failure(outcome.expect, c)),
             );
         }
         RunEnd::NotSurvived(reason) => failures.push(reason.clone()),
@@ -185,7 +185,7 @@ fn success_message(outcome: &DrillOutcome<'_>) -> String {
     let measured = measured.unwrap_or_default();
     let gap = format_seconds(measured.gap_millis);
     let primary = measured.primary.as_deref().unwrap_or("another instance");
-    let requests = outcome.progress.and_then(spike::success_suffix).unwrap_or_default();
+    let requests = outcome.progress.and_then(erasure_load::success_suffix).unwrap_or_default();
     format!(
         "{primary} became primary, writes were interrupted for at most {gap} s, and none of the {} acknowledged commits was lost{requests}",
         measured.acknowledged

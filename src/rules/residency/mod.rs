@@ -9,13 +9,13 @@
 
 pub mod attestation;
 pub mod binding;
-pub mod forbidden;
+pub mod policy_report;
 pub mod permissions;
 pub mod violations;
-pub mod volumes;
-pub mod whereabouts;
+pub mod storage_class;
+pub mod node_location;
 
 pub use permissions::{ResidencyPermissions, RegionNotPermittedError};
-pub use whereabouts::{
+pub use node_location::{
     SignalCheck, NodeFacts, RegionMatch, check_signals, has_provider_id_prefix, locate_node, is_identified_by_labels,
 };

@@ -23,21 +23,21 @@
 //!
 //! `make bench-scaling` runs the algorithm on thousands of simulated days.
 
-mod averages;
-mod believed_readings;
-mod decide;
-mod reading;
+mod estimates;
+mod sample_filter;
+mod autoscaler;
+mod backlog;
 mod reason;
-mod start_lag;
+mod startup_time;
 mod workers_by_region;
 mod workers_needed;
 
-pub use decide::{
+pub use autoscaler::{
     MissedDeadline, DeadlineForecast, PoolState, ScalingDecision, Autoscaler, ScalingSettings, DesiredWorkers,
 };
-pub use reading::{BacklogError, DueSteps, TargetQueue, StepDuration, BacklogSample};
+pub use backlog::{BacklogError, DueSteps, TargetQueue, StepDuration, BacklogSample};
 pub use reason::{ScalingDriver, ScalingReason};
-pub use start_lag::StartupTimeEstimator;
+pub use startup_time::StartupTimeEstimator;
 pub use workers_needed::{WorkerCapacity, LateSteps, WorkersNeeded, late_steps, workers_needed};
 
 /// Seconds since the Unix epoch, by the ledger's clock.

@@ -1,7 +1,7 @@
 //! The reasons for a pool's size. The operator formats them as messages.
 
 use crate::scaling::LedgerTime;
-use crate::scaling::reading::BacklogError;
+use crate::scaling::backlog::BacklogError;
 
 /// The factor that requires the most workers at a target.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,7 +1,7 @@
 //! Fixtures for the autoscaler tests.
 
-mod readings;
-mod sizes;
+mod bad_samples;
+mod pool_sizes;
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //! the maximum pool size.
 
 use crate::scaling::LedgerTime;
-use crate::scaling::reading::{DueSteps, TargetQueue, StepDuration};
+use crate::scaling::backlog::{DueSteps, TargetQueue, StepDuration};
 use crate::scaling::reason::ScalingDriver;
 
 /// The step duration assumed until a step has completed. Almost all real steps are faster.

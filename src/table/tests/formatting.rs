@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Write as _};
 
-use super::books::{SheetXml, relocated_xlsx, row_xml, styled_ods, xlsx};
+use super::workbooks::{SheetXml, relocated_xlsx, row_xml, styled_ods, xlsx};
 use super::{offered_choices, parse_with, row_summaries};
 use crate::ParsedSpreadsheet;
 use crate::settings::{RowAction, ImportSettings};

@@ -1,6 +1,6 @@
 //! Tests that parse complete, realistic spreadsheets.
 
-mod books;
+mod workbooks;
 mod formatting;
 mod trackers;
 
@@ -354,10 +354,10 @@ fn results_file_appends_three_columns() {
 
 #[test]
 fn hidden_rows_need_a_decision() {
-    let hidden = books::xlsx(&books::SheetXml {
+    let hidden = workbooks::xlsx(&workbooks::SheetXml {
         rows: "<row r=\"1\"><c r=\"A1\" t=\"inlineStr\"><is><t>customerId</t></is></c></row><row r=\"2\"><c r=\"A2\"><v>4711</v></c></row>\
             <row r=\"3\" hidden=\"1\"><c r=\"A3\"><v>4712</v></c></row>".to_owned(),
-        ..books::SheetXml::default()
+        ..workbooks::SheetXml::default()
     });
     let mut settings = ImportSettings {
         kind: Some(PrivacyRequestKind::Deletion),

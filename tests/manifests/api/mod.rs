@@ -5,7 +5,7 @@
 
 mod compatibility;
 mod conventions;
-mod definitions;
+mod crd_conventions;
 mod samples;
 mod structural;
 

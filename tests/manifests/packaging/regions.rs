@@ -7,7 +7,7 @@
 use std::sync::{Arc, LazyLock};
 
 use domicile::api::{PrivacyDataStore, Region, ResidencyPolicy};
-use domicile::operator::geography::plan::{ClusterSnapshot, TopologyWrite, plan};
+use domicile::operator::topology::plan::{ClusterSnapshot, TopologyWrite, plan};
 use domicile::rules::residency::{NodeFacts, locate_node};
 use jiff::Timestamp;
 use proptest::prelude::*;

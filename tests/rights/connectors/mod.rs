@@ -1,41 +1,41 @@
 //! Tests the connectors against real servers: the conformance suite that every connector must pass,
 //! and tests specific to each target type.
 
-mod alternatives;
+mod alternative_identifiers;
 mod foreign_keys;
 pub mod kafka;
 pub mod kafka_client;
 mod kafka_topics;
 pub mod mongodb;
 mod mongodb_collections;
-mod mongodb_lists;
+mod mongodb_arrays;
 pub mod mysql;
 mod mysql_tables;
-mod names;
+mod quoted_names;
 pub mod nats;
-mod nats_copies;
+mod nats_residue;
 mod nats_export;
 mod nats_streams;
 pub mod opensearch;
-mod opensearch_answers;
+mod opensearch_responses;
 mod opensearch_fake;
 mod opensearch_indices;
-mod opensearch_lists;
-pub mod opensearch_mishaps;
-mod others_rows;
+mod opensearch_arrays;
+pub mod opensearch_faults;
+mod unrelated_rows;
 pub mod postgres;
-mod postgres_clearing;
+mod postgres_clear_columns;
 mod postgres_export;
-mod postgres_keys;
-mod postgres_noting;
-mod postgres_proofs;
+mod postgres_related_rows;
+mod postgres_erasure_journal;
+mod postgres_verification;
 mod postgres_row_security;
-mod postgres_spelling;
-mod postgres_survey;
+mod postgres_matching;
+mod postgres_coverage_scan;
 mod postgres_tenants;
 mod random_schemas;
 pub mod redis;
-mod redis_copies;
+mod redis_persistence;
 mod redis_export;
 mod redis_keyspace;
 pub mod s3;
@@ -45,7 +45,7 @@ mod sql_withholding;
 pub mod suite;
 mod tls;
 pub mod webhook;
-mod webhook_answers;
+mod webhook_responses;
 
 use crate::conformance;
 

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::opensearch::{rule, target};
-use super::opensearch_mishaps::{InjectedFault, FaultInjector};
+use super::opensearch_faults::{InjectedFault, FaultInjector};
 use super::redis::write_url;
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;

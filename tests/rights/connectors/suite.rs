@@ -5,7 +5,7 @@
 //! never through the connector under test. docs/dev/worker.md describes how to add a fixture.
 
 mod exports;
-mod trouble;
+mod faults;
 mod withholding;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ use crate::log::captured_logs;
 use crate::servers::wait_until;
 
 pub use self::exports::*;
-pub use self::trouble::*;
+pub use self::faults::*;
 pub use self::withholding::*;
 
 /// Marker in the identifiers of test subjects. It must never appear in a connector's results or in

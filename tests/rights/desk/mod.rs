@@ -1,136 +1,132 @@
-//! A desk's pages, on a real ledger.
+//! Tests the pages of the desk (the web console) against a real ledger.
 
-mod acts;
-pub mod bed;
+mod actions;
+pub mod fixture;
 pub mod browser;
-mod door;
-mod figures;
-mod file;
+mod cli_proxy;
+mod compliance_metrics;
+mod submission;
 mod overview;
-mod record;
+mod audit_log;
 mod refusals;
 mod responses;
 mod search;
-mod table;
+mod bulk_import;
 
 use std::time::Duration;
 
-use domicile::ledger::model::{Filing, Identifiers, Kind, Outcome};
-use domicile::ledger::{Act, How};
+use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, FinalOutcome};
+use domicile::ledger::{RequestAction, AttemptResult};
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use self::bed::{Bed, CANARY, visitor};
-use crate::bounded;
-use crate::ledger::bed::filing;
-use crate::log::logged;
-use crate::servers::until;
+use self::fixture::{DeskFixture, CANARY, read_only_user};
+use crate::with_timeout;
+use crate::ledger::fixture::new_deletion;
+use crate::log::captured_logs;
+use crate::servers::wait_until;
 
-fn canary(kind: Kind) -> Filing {
-    Filing {
+/// Returns a submission whose email address contains [`CANARY`].
+fn canary_submission(kind: PrivacyRequestKind) -> Submission {
+    Submission {
         kind,
         identifiers: Identifiers::from_iter([("email", format!("{CANARY}@mail.example"))]),
-        ..filing("nobody@mail.example")
+        ..new_deletion("nobody@mail.example")
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_there_is_to_do_leads_to_the_request_and_its_proof() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let targets = bed.targets();
-        let unproven = Filing {
+async fn task_list_links_to_requests_and_their_evidence() {
+    with_timeout(async {
+        let fixture = DeskFixture::new().await;
+        let targets = fixture.targets();
+        let unverified = Submission {
             needs_approval: true,
-            ..canary(Kind::Deletion)
+            ..canary_submission(PrivacyRequestKind::Deletion)
         };
-        let unproven = bed.ledger.file(&unproven, &targets).await;
-        let correction = bed.ledger.file(&canary(Kind::Correction), &targets).await;
-        let stuck = bed.ledger.file(&canary(Kind::Deletion), &targets).await;
-        let retry = How::Retry {
+        let unverified = fixture.ledger.submit(&unverified, &targets).await;
+        let correction = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Correction), &targets).await;
+        let blocked = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &targets).await;
+        let retry = AttemptResult::Retry {
             after: Duration::from_secs(100),
             reason: "identifier",
             detail: "the rule needs customerId".to_owned(),
         };
-        bed.ledger.end_first("a", retry).await;
+        fixture.ledger.finish_next_step("a", retry).await;
         let proof = json!({
             "found": true, "erased": [{"rows": {"customer": 2, "orders": 0}}], "probed": {"readAt": Timestamp::now()},
         });
         let proof = serde_json::from_value(proof).unwrap();
-        bed.ledger.end_first("b", How::Done(Outcome::Absent, proof)).await;
+        fixture.ledger.finish_next_step("b", AttemptResult::Done(FinalOutcome::Absent, proof)).await;
 
-        let page = bed.get("/").await;
+        let page = fixture.get("/").await;
         assert_eq!(page.status, 200, "{page:?}");
-        for id in [unproven, correction, stuck] {
+        for id in [unverified, correction, blocked] {
             assert!(page.text.contains(&format!("href=\"/requests/{id}\"")));
         }
         assert!(page.text.contains("All tasks <b>3</b>"), "{}", page.text);
         assert!(page.text.contains("Another identifier is required for a"));
         assert!(page.text.contains("Updated <time"), "{}", page.text);
-        let some = bed.get("/?what=approve").await;
-        assert!(some.text.contains(&unproven.to_string()));
-        assert!(!some.text.contains(&correction.to_string()));
+        let filtered = fixture.get("/?what=approve").await;
+        assert!(filtered.text.contains(&unverified.to_string()));
+        assert!(!filtered.text.contains(&correction.to_string()));
 
-        let one = bed.get(&format!("/requests/{stuck}")).await;
-        assert_eq!(one.status, 200, "{one:?}");
-        for said in [
+        let detail_page = fixture.get(&format!("/requests/{blocked}")).await;
+        assert_eq!(detail_page.status, 200, "{detail_page:?}");
+        for expected in [
             "Resubmit",
             "the rule needs customerId",
             "2 rows in customer",
             "Checked on",
         ] {
-            assert!(one.text.contains(said), "{said}: {}", one.text);
+            assert!(detail_page.text.contains(expected), "{expected}: {}", detail_page.text);
         }
-        let all = bed.get("/open?kind=deletion&state=open").await;
-        assert!(all.text.contains("1 of 2 systems completed, 1 failing"), "{}", all.text);
-        assert!(!all.text.contains(&correction.to_string()));
+        let open_list = fixture.get("/open?kind=deletion&state=open").await;
+        assert!(open_list.text.contains("1 of 2 systems completed, 1 failing"), "{}", open_list.text);
+        assert!(!open_list.text.contains(&correction.to_string()));
 
-        bed.ledger.gateway.act(correction, "ben", &Act::Close { outcome: Some("refused".to_owned()) }).await.unwrap();
-        let ended = bed.get("/ended").await;
-        assert!(ended.text.contains(&correction.to_string()) && ended.text.contains("badge danger\">Denied<"));
-        let ended = bed.get(&format!("/requests/{correction}")).await;
-        assert!(ended.text.contains("The request was denied."), "{}", ended.text);
+        fixture.ledger.gateway.apply_action(correction, "ben", &RequestAction::Close { outcome: Some("refused".to_owned()) }).await.unwrap();
+        let closed_page = fixture.get("/ended").await;
+        assert!(closed_page.text.contains(&correction.to_string()) && closed_page.text.contains("badge danger\">Denied<"));
+        let closed_page = fixture.get(&format!("/requests/{correction}")).await;
+        assert!(closed_page.text.contains("The request was denied."), "{}", closed_page.text);
 
-        // Whoever asked is on no page, and in no log.
-        for page in [page, one, all, ended] {
+        // The subject's identifiers appear on no page and in no log.
+        for page in [page, detail_page, open_list, closed_page] {
             assert!(!page.text.contains(CANARY) && !format!("{:?}", page.headers).contains(CANARY));
         }
-        assert!(!logged().contains(CANARY));
+        assert!(!captured_logs().contains(CANARY));
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_browser_that_has_a_page_is_told_only_what_is_new() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let first = bed.get("/").await;
-        let tag = first.headers["etag"].to_str().unwrap().to_owned();
+async fn returns_not_modified_for_matching_etag() {
+    with_timeout(async {
+        let fixture = DeskFixture::new().await;
+        let first = fixture.get("/").await;
+        let etag = first.headers["etag"].to_str().unwrap().to_owned();
         assert!(
-            first.text.contains(&tag.replace('"', "&quot;")),
+            first.text.contains(&etag.replace('"', "&quot;")),
             "{}",
             first.text
         );
-        let again = bed.get_with("/", &[("if-none-match", &tag)]).await;
-        assert_eq!((again.status, &*again.text), (304, ""));
-        // Compared as timestamps, because the number of fractional digits varies.
-        let [first_at, again_at] = [&first, &again].map(|response| {
-            let header = response.headers["desk-true-at"].to_str().unwrap();
-            header.parse::<Timestamp>().unwrap()
-        });
-        assert!(again_at > first_at);
-        bed.ledger
-            .file(&canary(Kind::Correction), &bed.targets())
+        let unchanged = fixture.get_with_headers("/", &[("if-none-match", &etag)]).await;
+        assert_eq!((unchanged.status, &*unchanged.text), (304, ""));
+        assert!(unchanged.headers["desk-true-at"] > first.headers["desk-true-at"]);
+        fixture.ledger
+            .submit(&canary_submission(PrivacyRequestKind::Correction), &fixture.targets())
             .await;
-        let changed = bed.get_with("/", &[("if-none-match", &tag)]).await;
+        let changed = fixture.get_with_headers("/", &[("if-none-match", &etag)]).await;
         assert_eq!(changed.status, 200);
-        // What makes the page is of the same release, and kept.
-        for file in ["/desk.css", "/desk.js", "/desk.svg"] {
-            let there = bed.get(file).await;
-            let tag = there.headers["etag"].to_str().unwrap();
-            assert_eq!(there.status, 200);
+        // Static assets are revalidated by ETag too.
+        for asset_path in ["/desk.css", "/desk.js", "/desk.svg"] {
+            let asset = fixture.get(asset_path).await;
+            let etag = asset.headers["etag"].to_str().unwrap();
+            assert_eq!(asset.status, 200);
             assert_eq!(
-                bed.get_with(file, &[("if-none-match", tag)]).await.status,
+                fixture.get_with_headers(asset_path, &[("if-none-match", etag)]).await.status,
                 304
             );
         }
@@ -139,15 +135,15 @@ async fn a_browser_that_has_a_page_is_told_only_what_is_new() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_sees_what_they_may_not_and_a_wrong_address_says_so() {
-    bounded(async {
-        let mut bed = Bed::new().await;
-        let id = bed
+async fn enforces_read_permissions_and_rejects_invalid_urls() {
+    with_timeout(async {
+        let mut fixture = DeskFixture::new().await;
+        let id = fixture
             .ledger
-            .file(&canary(Kind::Deletion), &bed.targets())
+            .submit(&canary_submission(PrivacyRequestKind::Deletion), &fixture.targets())
             .await;
         let request = format!("/requests/{id}");
-        for (address, status) in [
+        for (path, status) in [
             ("/?what=nothing", 400),
             ("/?after=x", 400),
             ("/open?state=closed", 400),
@@ -157,38 +153,38 @@ async fn nobody_sees_what_they_may_not_and_a_wrong_address_says_so() {
             ("/nowhere", 404),
             (&request, 200),
         ] {
-            let page = bed.get(address).await;
-            assert_eq!(page.status, status, "{address}: {page:?}");
-            assert!(page.text.contains("<h1"), "{address}");
+            let page = fixture.get(path).await;
+            assert_eq!(page.status, status, "{path}: {page:?}");
+            assert!(page.text.contains("<h1"), "{path}");
         }
-        bed.visitor(visitor(true, false));
-        assert_eq!(bed.get("/").await.status, 200);
-        let refused = bed.get(&request).await;
-        assert_eq!(refused.status, 403);
-        assert!(refused.text.contains("RBAC verb get"), "{}", refused.text);
-        bed.visitor(visitor(false, true));
+        fixture.set_user(read_only_user(true, false));
+        assert_eq!(fixture.get("/").await.status, 200);
+        let forbidden = fixture.get(&request).await;
+        assert_eq!(forbidden.status, 403);
+        assert!(forbidden.text.contains("RBAC verb get"), "{}", forbidden.text);
+        fixture.set_user(read_only_user(false, true));
         for list in ["/", "/overview", "/open", "/ended"] {
-            assert_eq!(bed.get(list).await.status, 403, "{list}");
+            assert_eq!(fixture.get(list).await.status, 403, "{list}");
         }
-        assert_eq!(bed.get(&request).await.status, 200);
+        assert_eq!(fixture.get(&request).await.status, 200);
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn while_no_instance_answers_the_last_list_is_shown_with_its_age() {
-    bounded(async {
-        let bed = Bed::new().await;
-        let id = bed
+async fn serves_cached_task_list_while_ledger_is_unavailable() {
+    with_timeout(async {
+        let fixture = DeskFixture::new().await;
+        let id = fixture
             .ledger
-            .file(&canary(Kind::Correction), &bed.targets())
+            .submit(&canary_submission(PrivacyRequestKind::Correction), &fixture.targets())
             .await;
-        let desk = bed.desk.clone();
+        let desk = fixture.desk.clone();
         assert!(!desk.is_ready());
-        let following = tokio::spawn(async move { desk.follow().await });
-        until("the list was read", async || bed.desk.is_ready()).await;
-        bed.ledger.bed.signal(Signal::SIGSTOP);
-        let list = bed.get("/").await;
+        let refresh_task = tokio::spawn(async move { desk.run_background_tasks().await });
+        wait_until("the list was read", async || fixture.desk.is_ready()).await;
+        fixture.ledger.postgres.signal(Signal::SIGSTOP);
+        let list = fixture.get("/").await;
         assert_eq!(list.status, 200);
         assert!(
             list.text
@@ -197,19 +193,19 @@ async fn while_no_instance_answers_the_last_list_is_shown_with_its_age() {
             list.text
         );
         assert!(list.text.contains(&id.to_string()));
-        let none = bed.get("/?what=approve").await;
-        assert!(!none.text.contains(&id.to_string()));
-        // Nothing else is known by heart.
-        let away = bed.get(&format!("/requests/{id}")).await;
-        assert_eq!(away.status, 503);
-        assert_eq!(away.headers["retry-after"], "5");
-        bed.ledger.bed.signal(Signal::SIGCONT);
-        until("the ledger is back", async || {
-            let page = bed.get("/").await;
+        let filtered = fixture.get("/?what=approve").await;
+        assert!(!filtered.text.contains(&id.to_string()));
+        // Only the task list is cached.
+        let unavailable = fixture.get(&format!("/requests/{id}")).await;
+        assert_eq!(unavailable.status, 503);
+        assert_eq!(unavailable.headers["retry-after"], "5");
+        fixture.ledger.postgres.signal(Signal::SIGCONT);
+        wait_until("the ledger is back", async || {
+            let page = fixture.get("/").await;
             !page.text.contains("class=\"old\"")
         })
         .await;
-        following.abort();
+        refresh_task.abort();
     })
     .await;
 }

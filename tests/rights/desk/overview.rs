@@ -6,10 +6,10 @@ use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use jiff::SignedDuration;
 use uuid::Uuid;
 
-use super::bed::{DeskFixture, CANARY};
+use super::fixture::{DeskFixture, CANARY};
 use super::canary_submission;
 use crate::with_timeout;
-use crate::ledger::bed::now;
+use crate::ledger::fixture::now;
 
 /// Submits a request that was received `days` ago and is due 30 days after that.
 async fn submit(fixture: &DeskFixture, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {

@@ -1,11 +1,11 @@
 //! Tests refusing a request at the desk and finding refused requests later.
 
 use domicile::ledger::RequestAction;
-use domicile::ledger::acts::{Refusal, RefusalReason};
+use domicile::ledger::actions::{Refusal, RefusalReason};
 use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use uuid::Uuid;
 
-use super::bed::{DeskFixture, team_lead};
+use super::fixture::{DeskFixture, team_lead};
 use super::canary_submission;
 use crate::with_timeout;
 

@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::acts::Letter;
+use domicile::ledger::actions::Letter;
 use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, RequestState};
 use domicile::ledger::{RequestAction, AttemptResult};
-use domicile::rules::deadlines::{clocks, rules, year_at};
+use domicile::rules::deadlines::{compute_deadlines, rules, year_at};
 use jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
 use uuid::Uuid;
 
-use super::bed::{DeskFixture, CANARY, PageResponse, auditor, team_lead, read_only_user};
+use super::fixture::{DeskFixture, CANARY, PageResponse, auditor, team_lead, read_only_user};
 use super::canary_submission;
 use crate::with_timeout;
-use crate::ledger::bed::now;
+use crate::ledger::fixture::now;
 use crate::log::captured_logs;
 
 const CCPA: &str = "California Consumer Privacy Act";

@@ -4,7 +4,7 @@ use domicile::ledger::RequestAction;
 use domicile::ledger::model::{Submission, PrivacyRequestKind};
 use uuid::Uuid;
 
-use super::bed::{DeskFixture, CANARY, read_only_user};
+use super::fixture::{DeskFixture, CANARY, read_only_user};
 use super::canary_submission;
 use crate::with_timeout;
 

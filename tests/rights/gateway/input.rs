@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::Request;
-use domicile::ledger::sealing::Keyring;
+use domicile::ledger::encryption::Keyring;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::bed::{GatewayFixture, CANARY};
+use super::fixture::{GatewayFixture, CANARY};
 use super::client::post_request;
 use super::{assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error};
 use crate::with_timeout;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::bed::GatewayFixture;
+use super::fixture::GatewayFixture;
 use super::client::post_request;
 use super::{assert_no_leak, canary_request, count_open_requests};
 use crate::with_timeout;

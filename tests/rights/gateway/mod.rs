@@ -1,17 +1,17 @@
 //! Tests the gateway's API over TLS, against a ledger in a real PostgreSQL server.
 
-mod access;
-pub mod bed;
+mod auth;
+pub mod fixture;
 pub mod client;
-mod copies;
-mod endings;
+mod exports;
+mod resolution;
 mod input;
-mod kube;
+mod fake_api_server;
 mod load;
-mod newer;
-mod people;
+mod forward_compatibility;
+mod input_formats;
 mod staff;
-mod table;
+mod spreadsheet;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 
-use self::bed::{GatewayFixture, CANARY};
+use self::fixture::{GatewayFixture, CANARY};
 use self::client::GatewayResponse;
 use crate::with_timeout;
 use crate::log::captured_logs;

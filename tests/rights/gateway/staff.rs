@@ -3,11 +3,11 @@
 use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_desk::RequestKind;
-use domicile::cli::file::filing::AWAITING_APPROVAL;
+use domicile::cli::bulk_import::submission::AWAITING_APPROVAL;
 use domicile::table::settings::{WorkflowContext, ImportSettings};
 use domicile::table::parse_spreadsheet;
 
-use super::bed::RunningGateway;
+use super::fixture::RunningGateway;
 use super::*;
 
 const CLERK_VERBS: [&str; 5] = ["list", "get", "create", "update", "identify"];
@@ -80,13 +80,13 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
             "Customer ID,Email,Request,Received\nc-30,person30@example.com,deletion,{received}\n"
         );
         let sheet = parse_spreadsheet(csv.as_bytes(), &ImportSettings::default(), &facts).unwrap();
-        let first = table::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
+        let first = spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
         let outcome = first.outcomes.values().next().unwrap();
         assert_eq!(
             (&*outcome.result, &*outcome.reason),
             ("filed", AWAITING_APPROVAL)
         );
-        let repeated = table::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
+        let repeated = spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
         assert_eq!(
             repeated.outcomes.values().next().unwrap().result,
             "filed before"
@@ -196,7 +196,7 @@ async fn staff_need_desk_verbs_to_refuse_and_to_deliver() {
                 let request = json!({"kind": kind, "identifiers": {"customerId": "c-1"}});
                 let id = submit(&gateway, "forms", &request).await.id();
                 if kind == "access" {
-                    copies::run_export(&fixture, &worker, b"photo").await;
+                    exports::run_export(&fixture, &worker, b"photo").await;
                 }
                 let denied = post_action(&gateway, "clerk", &id, action, &body).await;
                 assert_eq!(denied.status, 403, "{kind}: {denied:?}");

@@ -10,7 +10,7 @@ use domicile::ledger::model::FinalOutcome;
 use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, AttemptResult, Lease};
 use uuid::Uuid;
 
-use super::bed::*;
+use super::fixture::*;
 use super::{REGION, LEASE_DURATION, absent_result, claim_steps, sample_evidence, step_result};
 use crate::with_timeout;
 use crate::servers::wait_until;

@@ -1,52 +1,53 @@
-//! What was said to be kept is kept, and nothing is said that isn't certain.
+//! Tests that acknowledged writes are durable, and that the ledger acknowledges no write before the
+//! synchronous standbys have it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::State;
-use domicile::ledger::{Act, Changed, Filed, LedgerError};
+use domicile::ledger::model::RequestState;
+use domicile::ledger::{RequestAction, ActionOutcome, SubmitResult, LedgerError};
 use uuid::Uuid;
 
-use super::bed::*;
-use super::{HERE, absent, claim};
-use crate::bounded;
-use crate::servers::until;
+use super::fixture::*;
+use super::{REGION, absent_result, claim_steps};
+use crate::with_timeout;
+use crate::servers::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_acknowledged_request_is_there_after_a_sigkill() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let (_dir, keyring) = keys();
-        let gateway = bed.ledger("w", Role::Gateway);
-        let targets = Arc::new([target("crm", &[HERE]), target("cache", &[HERE])]);
+async fn acknowledged_requests_survive_sigkill() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let (_dir, keyring) = test_keyring();
+        let gateway = fixture.ledger("w", Role::Gateway);
+        let targets = Arc::new([target("crm", &[REGION]), target("cache", &[REGION])]);
         let stop = Arc::new(AtomicBool::new(false));
-        let done = Arc::new(std::sync::Mutex::new(Vec::<Uuid>::new()));
+        let acknowledged = Arc::new(std::sync::Mutex::new(Vec::<Uuid>::new()));
         let mut tasks = Vec::new();
         for task in 0..6 {
             let (gateway, keyring, targets) = (gateway.clone(), keyring.clone(), targets.clone());
-            let (stop, done) = (stop.clone(), done.clone());
+            let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
             tasks.push(tokio::spawn(async move {
-                let mut again = 0;
+                let mut duplicates = 0;
                 for n in 0.. {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    let filings: Vec<_> = (0..1 + task * 3)
-                        .map(|i| sealed(&keyring, &filing(&format!("{task}-{n}-{i}@example.org")), 30))
+                    let submissions: Vec<_> = (0..1 + task * 3)
+                        .map(|i| encrypt_submission(&keyring, &new_deletion(&format!("{task}-{n}-{i}@example.org")), 30))
                         .collect();
-                    // As a gateway does it: the same again until there is an answer.
+                    // Retry the same batch until it is acknowledged, as a gateway does.
                     loop {
-                        match gateway.file(&filings, &targets[..]).await {
-                            Ok(filed) => {
-                                for (filed, filing) in filed.iter().zip(&filings) {
-                                    match filed {
-                                        Filed::New => {}
-                                        Filed::Same(id) if *id == filing.id => again += 1,
+                        match gateway.submit(&submissions, &targets[..]).await {
+                            Ok(submitted) => {
+                                for (submitted, submission) in submitted.iter().zip(&submissions) {
+                                    match submitted {
+                                        SubmitResult::Created => {}
+                                        SubmitResult::Duplicate(id) if *id == submission.id => duplicates += 1,
                                         other => panic!("{other:?}"),
                                     }
-                                    done.lock().unwrap().push(filing.id);
+                                    acknowledged.lock().unwrap().push(submission.id);
                                 }
                                 break;
                             }
@@ -55,65 +56,65 @@ async fn every_acknowledged_request_is_there_after_a_sigkill() {
                         }
                     }
                 }
-                again
+                duplicates
             }));
         }
-        let filed = || done.lock().unwrap().len();
+        let submitted = || acknowledged.lock().unwrap().len();
         for _ in 0..3 {
-            let before = filed();
-            until("some are filed", async || filed() > before + 200).await;
-            bed.kill();
-            bed.run().await;
+            let before = submitted();
+            wait_until("more requests are acknowledged", async || submitted() > before + 200).await;
+            fixture.kill();
+            fixture.start_process().await;
         }
-        let before = filed();
-        until("they go on", async || filed() > before + 200).await;
+        let before = submitted();
+        wait_until("submissions resume", async || submitted() > before + 200).await;
         stop.store(true, Ordering::Relaxed);
         for task in tasks {
             task.await.unwrap();
         }
-        let done = done.lock().unwrap().clone();
-        let root = bed
+        let acknowledged = acknowledged.lock().unwrap().clone();
+        let superuser = fixture
             .superuser(&domicile::api::names::rights::database("w"))
             .await;
-        let rows = root
+        let rows = superuser
             .query(
                 "SELECT r.id, count(s.lane) FROM ledger.request r LEFT JOIN ledger.step s ON s.request = r.id GROUP BY 1",
                 &[],
             )
             .await
             .unwrap();
-        let kept: std::collections::HashMap<Uuid, i64> =
+        let step_counts: std::collections::HashMap<Uuid, i64> =
             rows.iter().map(|r| (r.get(0), r.get(1))).collect();
-        for id in &done {
-            assert_eq!(kept.get(id), Some(&2), "{id}");
+        for id in &acknowledged {
+            assert_eq!(step_counts.get(id), Some(&2), "{id}");
         }
-        assert_eq!(kept.len(), done.len(), "and nothing that nobody was told of, all being said again");
+        assert_eq!(step_counts.len(), acknowledged.len(), "every stored request was acknowledged, because every call was retried");
     })
     .await;
 }
 
-/// A quorum that never acknowledges: a standby that isn't there.
-const GHOST: &[(&str, &str)] = &[("synchronous_standby_names", "ghost")];
+/// Requires a synchronous standby that does not exist, so that no commit is confirmed.
+const MISSING_SYNC_STANDBY: &[(&str, &str)] = &[("synchronous_standby_names", "ghost")];
 
-async fn appear(bed: &Bed) {
-    let root = bed.superuser("postgres").await;
-    root.batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+async fn disable_sync_replication(fixture: &PostgresFixture) {
+    let superuser = fixture.superuser("postgres").await;
+    superuser.batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''")
         .await
         .unwrap();
-    root.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    superuser.batch_execute("SELECT pg_reload_conf()").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_is_promised_before_the_quorum_has_it() {
-    bounded(async {
-        let bed = Bed::start(GHOST).await;
-        let root = bed.workflow("w").await;
-        let (_dir, keyring) = keys();
-        let gateway = bed.ledger("w", Role::Gateway);
-        let targets = Arc::new([target("crm", &[HERE])]);
-        let one = sealed(&keyring, &filing("a@example.org"), 30);
-        let waits = async || -> i64 {
-            root.query_one(
+async fn submission_is_not_acknowledged_before_quorum_confirms() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(MISSING_SYNC_STANDBY).await;
+        let superuser = fixture.create_ledger("w").await;
+        let (_dir, keyring) = test_keyring();
+        let gateway = fixture.ledger("w", Role::Gateway);
+        let targets = Arc::new([target("crm", &[REGION])]);
+        let request = encrypt_submission(&keyring, &new_deletion("a@example.org"), 30);
+        let sync_rep_waiters = async || -> i64 {
+            superuser.query_one(
                 "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
                 &[],
             )
@@ -121,47 +122,49 @@ async fn nothing_is_promised_before_the_quorum_has_it() {
             .unwrap()
             .get(0)
         };
-        let file = || {
-            let (gateway, targets, one) = (gateway.clone(), targets.clone(), one.clone());
-            tokio::spawn(async move { gateway.file(&[one], &targets[..]).await })
+        let submit = || {
+            let (gateway, targets, request) = (gateway.clone(), targets.clone(), request.clone());
+            tokio::spawn(async move { gateway.submit(&[request], &targets[..]).await })
         };
-        // Somebody cancels the statement while it waits. PostgreSQL says "success, and a warning".
-        let filing_it = file();
-        until("it waits for the quorum", async || waits().await == 1).await;
-        root.batch_execute(
+        // If a statement is canceled while it waits for the standby, PostgreSQL reports success
+        // with a warning.
+        let first_attempt = submit();
+        wait_until("the commit waits for the standby", async || sync_rep_waiters().await == 1).await;
+        superuser.batch_execute(
             "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
         )
         .await
         .unwrap();
-        let answer = filing_it.await.unwrap();
+        let result = first_attempt.await.unwrap();
         assert_eq!(
-            answer,
+            result,
             Err(LedgerError::Unavailable(
                 "the synchronous standbys did not confirm the commit"
             ))
         );
-        // It is visible now, and yet the same isn't "the same" before the quorum has it.
-        assert!(gateway.read(one.id).await.unwrap().is_some());
-        let again = file();
-        until("it waits for the quorum", async || waits().await == 1).await;
-        let answer = again.await.unwrap();
+        // The request is now visible, but a retry must also wait for the standby before it is
+        // acknowledged as a duplicate.
+        assert!(gateway.get_request(request.id).await.unwrap().is_some());
+        let retry = submit();
+        wait_until("the commit waits for the standby", async || sync_rep_waiters().await == 1).await;
+        let result = retry.await.unwrap();
         assert!(
-            matches!(answer, Err(LedgerError::Unavailable(_))),
-            "{answer:?}"
+            matches!(result, Err(LedgerError::Unavailable(_))),
+            "{result:?}"
         );
-        // Nor do those that were given up pile up: there are no more than twice the connections.
-        let mut tasks: Vec<_> = (0..40).map(|_| file()).collect();
-        let mut refused = 0;
+        // Abandoned calls do not accumulate: their backends are limited to twice the pool size.
+        let mut tasks: Vec<_> = (0..40).map(|_| submit()).collect();
+        let mut failed = 0;
         for task in tasks.drain(..) {
             assert!(task.await.unwrap().is_err());
-            refused += 1;
+            failed += 1;
         }
-        assert_eq!(refused, 40);
-        assert!(waits().await <= 16, "{}", waits().await);
-        appear(&bed).await;
-        until("the quorum has it", async || {
-            gateway.file(std::slice::from_ref(&one), &targets[..]).await
-                == Ok(vec![Filed::Same(one.id)])
+        assert_eq!(failed, 40);
+        assert!(sync_rep_waiters().await <= 16, "{}", sync_rep_waiters().await);
+        disable_sync_replication(&fixture).await;
+        wait_until("the retry is acknowledged", async || {
+            gateway.submit(std::slice::from_ref(&request), &targets[..]).await
+                == Ok(vec![SubmitResult::Duplicate(request.id)])
         })
         .await;
     })
@@ -169,72 +172,84 @@ async fn nothing_is_promised_before_the_quorum_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_claim_waits_for_nobody_and_its_result_for_the_quorum() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let (_dir, keyring) = keys();
+async fn claims_commit_locally_but_results_wait_for_quorum() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.create_ledger("w").await;
+        let (_dir, keyring) = test_keyring();
         let (gateway, worker) = (
-            bed.ledger("w", Role::Gateway),
-            bed.ledger("w", Role::Worker),
+            fixture.ledger("w", Role::Gateway),
+            fixture.ledger("w", Role::Worker),
         );
-        let filings: Vec<_> = (0..3)
-            .map(|n| sealed(&keyring, &filing(&format!("{n}@example.org")), 30))
+        let submissions: Vec<_> = (0..3)
+            .map(|n| encrypt_submission(&keyring, &new_deletion(&format!("{n}@example.org")), 30))
             .collect();
         gateway
-            .file(&filings, &[target("crm", &[HERE])])
+            .submit(&submissions, &[target("crm", &[REGION])])
             .await
             .unwrap();
-        bed.require_missing_standby().await;
-        let claimed = claim(&worker, "crm", 1).await;
+        superuser.batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
+            .await
+            .unwrap();
+        superuser.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        wait_until("synchronous_standby_names is applied", async || {
+            let row = superuser
+                .query_one("SELECT current_setting('synchronous_standby_names')", &[])
+                .await
+                .unwrap();
+            row.get::<_, &str>(0) == "ghost"
+        })
+        .await;
+        let claimed = claim_steps(&worker, "crm", 1).await;
         assert_eq!(claimed.len(), 1);
-        let kept = worker
-            .renew(&[(claimed[0].step, claimed[0].lease)], super::LEASE)
+        let renewed = worker
+            .renew_leases(&[(claimed[0].step, claimed[0].lease)], super::LEASE_DURATION)
             .await;
-        assert_eq!(kept, Ok(vec![true]));
-        let said = [absent(&claimed[0])];
-        let (a, b) = tokio::join!(
-            worker.finish(&said),
-            gateway.act(filings[2].id, "ben", &Act::Withdraw)
+        assert_eq!(renewed, Ok(vec![true]));
+        let results = [absent_result(&claimed[0])];
+        let (finish_outcome, withdraw_outcome) = tokio::join!(
+            worker.finish_steps(&results),
+            gateway.apply_action(submissions[2].id, "ben", &RequestAction::Withdraw)
         );
-        assert!(matches!(a, Err(LedgerError::Unavailable(_))), "{a:?}");
-        assert!(matches!(b, Err(LedgerError::Unavailable(_))), "{b:?}");
-        appear(&bed).await;
-        until("both are done", async || {
-            let state = async |id| gateway.read(id).await.ok().flatten().map(|v| v.state);
-            state(filings[0].id).await == Some(State::Closed)
-                && state(filings[2].id).await == Some(State::Withdrawn)
+        assert!(matches!(finish_outcome, Err(LedgerError::Unavailable(_))), "{finish_outcome:?}");
+        assert!(matches!(withdraw_outcome, Err(LedgerError::Unavailable(_))), "{withdraw_outcome:?}");
+        disable_sync_replication(&fixture).await;
+        wait_until("both commits are visible", async || {
+            let state = async |id| gateway.get_request(id).await.ok().flatten().map(|v| v.state);
+            state(submissions[0].id).await == Some(RequestState::Closed)
+                && state(submissions[2].id).await == Some(RequestState::Withdrawn)
         })
         .await;
         assert_eq!(
-            worker.finish(&[absent(&claimed[0])]).await,
+            worker.finish_steps(&[absent_result(&claimed[0])]).await,
             Ok(vec![false]),
-            "said twice"
+            "a repeated result is ignored"
         );
         assert_eq!(
-            gateway.act(filings[2].id, "ben", &Act::Withdraw).await,
-            Ok(Changed::Already)
+            gateway.apply_action(submissions[2].id, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::AlreadyApplied)
         );
     })
     .await;
 }
 
-/// Whatever the connection is set to.
+/// Each function sets the `synchronous_commit` level that it needs, even if the session has
+/// another.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_functions_choose_what_is_waited_for() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let mut root = bed.workflow("w").await;
+async fn functions_set_their_own_synchronous_commit_level() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let mut superuser = fixture.create_ledger("w").await;
         let unknown = "'00000000-0000-7000-8000-000000000000'";
-        for (call, from, to) in [
+        for (call, initial, expected) in [
             (format!("gateway.withdraw({unknown})"), "off", "on"),
             (format!("gateway.withdraw({unknown})"), "remote_apply", "remote_apply"),
             ("worker.finish('{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}')".to_owned(), "local", "on"),
             ("worker.claim('t', 'r', 'w', 1, 1)".to_owned(), "on", "local"),
         ] {
-            let transaction = root.client.transaction().await.unwrap();
+            let transaction = superuser.client.transaction().await.unwrap();
             transaction
-                .batch_execute(&format!("SET LOCAL synchronous_commit = {from}; SELECT * FROM {call}"))
+                .batch_execute(&format!("SET LOCAL synchronous_commit = {initial}; SELECT * FROM {call}"))
                 .await
                 .unwrap();
             let row = transaction
@@ -244,9 +259,9 @@ async fn the_functions_choose_what_is_waited_for() {
                 )
                 .await
                 .unwrap();
-            assert_eq!(row.get::<_, &str>(0), to, "{call}");
-            // A transaction without an id commits without waiting for anybody.
-            assert!(to == "local" || row.get::<_, Option<&str>>(1).is_some(), "{call}");
+            assert_eq!(row.get::<_, &str>(0), expected, "{call}");
+            // A transaction without an XID commits without waiting for standbys.
+            assert!(expected == "local" || row.get::<_, Option<&str>>(1).is_some(), "{call}");
         }
     })
     .await;

@@ -7,8 +7,8 @@ use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, StoreChunkResu
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::bed::*;
-use super::desk::{LedgerFixture, two_targets, unique_deletion, found_evidence};
+use super::fixture::*;
+use super::ledger_fixture::{LedgerFixture, two_targets, unique_deletion, found_evidence};
 use super::{REGION, LEASE_DURATION, claim_steps};
 use crate::with_timeout;
 
@@ -242,7 +242,7 @@ async fn unfetched_export_expires() {
         fixture.superuser.batch_execute(backdate_ready).await.unwrap();
         assert_eq!(fixture.worker.expire_exports().await, Ok(1));
         assert_eq!((fixture.state(id).await, fixture.chunk_count().await), (RequestState::Expired, 0));
-        assert_eq!(super::desk::closed_count(&fixture.counts().await, RequestState::Expired), 1);
+        assert_eq!(super::ledger_fixture::closed_count(&fixture.counts().await, RequestState::Expired), 1);
     })
     .await;
 }

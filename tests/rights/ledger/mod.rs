@@ -2,27 +2,27 @@
 //! belongs to one worker, a closed request has evidence, and each role has only the privileges that
 //! it needs.
 
-mod acts;
-pub mod bed;
+mod actions;
+pub mod fixture;
 mod claims;
 mod demand;
-pub mod desk;
-mod doubts;
+pub mod ledger_fixture;
+mod uncertain_outcomes;
 mod durability;
-mod endings;
+mod final_states;
 mod exports;
-mod figures;
-mod filing;
-mod former;
+mod register;
+mod requests;
+mod backward_compatibility;
 mod omissions;
-mod reach;
-pub mod record;
+mod connections;
+pub mod audit_log;
 mod responses;
 mod roles;
 mod scale;
 mod schema;
-mod to_do;
-mod unknown;
+mod desk_queries;
+mod demand_errors;
 mod upgrades;
 
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn step_result(claimed: &ClaimedStep, result: AttemptResult) -> FinishedStep {
         lease: claimed.lease,
         result,
         unverified_evidence: None,
-        rules_digest: Some(bed::target("any", &[REGION]).rules_digest().into()),
+        rules_digest: Some(fixture::target("any", &[REGION]).rules_digest().into()),
     }
 }
 

@@ -7,7 +7,7 @@ use domicile::ledger::workflow_file::{System, Target};
 use domicile::ledger::{RequestAction, ActionOutcome, FinishedStep, AttemptResult};
 use uuid::Uuid;
 
-use super::desk::*;
+use super::ledger_fixture::*;
 use super::{REGION, claim_steps, step_result};
 use crate::with_timeout;
 

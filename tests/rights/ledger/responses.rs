@@ -3,12 +3,12 @@
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
+use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
 use domicile::ledger::desk::TaskKind;
-use domicile::ledger::figures::{Disposition, ReportingYear, current_year};
-use domicile::ledger::looks::{SubjectAccess, EncryptedSubject};
+use domicile::ledger::compliance_metrics::{Disposition, ReportingYear, current_year};
+use domicile::ledger::data_access::{SubjectAccess, EncryptedSubject};
 use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind, RequestState};
-use domicile::ledger::sealing::Keyring;
+use domicile::ledger::encryption::Keyring;
 use domicile::ledger::workflow_file::LostKeys;
 use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
 use jiff::Timestamp;
@@ -18,8 +18,8 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::REGION;
-use super::bed::{new_deletion, encrypt_submission};
-use super::desk::{LedgerFixture, two_targets, unique_deletion};
+use super::fixture::{new_deletion, encrypt_submission};
+use super::ledger_fixture::{LedgerFixture, two_targets, unique_deletion};
 use crate::with_timeout;
 use crate::servers::temp_dir;
 

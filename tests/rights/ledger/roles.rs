@@ -1,23 +1,25 @@
-//! Each role does its own, and nothing else.
+//! Tests the ledger's PostgreSQL roles: each authenticates by certificate and can call only its own
+//! functions.
 
 use domicile::api::names::rights::{Role, database, owner, role};
 use domicile::ledger::LedgerError;
 use tokio_postgres::Client;
 
-use super::bed::*;
-use crate::bounded;
+use super::fixture::*;
+use crate::with_timeout;
 use crate::postgres_server::PORT;
 use crate::psql::psql;
-use crate::servers::Authority;
+use crate::servers::TestCa;
 
-const ROLES: [(Role, &str); 4] = [
+const ROLE_SCHEMAS: [(Role, &str); 4] = [
     (Role::Gateway, "gateway"),
     (Role::Worker, "worker"),
     (Role::Observer, "observer"),
     (Role::Desk, "desk"),
 ];
 
-async fn code(client: &Client, sql: &str) -> String {
+/// Runs `sql` and returns its SQLSTATE, or `done` if it succeeds.
+async fn sqlstate(client: &Client, sql: &str) -> String {
     match client.simple_query(sql).await {
         Ok(_) => "done".to_owned(),
         Err(e) => e.code().unwrap().code().to_owned(),
@@ -25,29 +27,30 @@ async fn code(client: &Client, sql: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        let root = bed.workflow("con-sumers").await;
-        bed.workflow("other").await;
-        let text = async |sql: &str| -> Vec<String> {
-            let rows = root.query(sql, &[]).await.unwrap();
+async fn role_can_call_only_its_own_functions() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        let superuser = fixture.create_ledger("con-sumers").await;
+        fixture.create_ledger("other").await;
+        let query_strings = async |sql: &str| -> Vec<String> {
+            let rows = superuser.query(sql, &[]).await.unwrap();
             rows.iter().map(|r| r.get(0)).collect()
         };
-        let tables = text(
+        let tables = query_strings(
             "SELECT c.oid::regclass::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
              WHERE relkind IN ('r', 'v', 'm', 'p') AND nspname NOT IN ('pg_catalog', 'information_schema', 'pg_toast')",
         )
         .await;
         assert_eq!(tables.len(), 19, "{tables:?}");
-        let functions = text(
+        let functions = query_strings(
             "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
              WHERE nspname NOT IN ('pg_catalog', 'information_schema')",
         )
         .await;
         assert!(functions.len() >= 15, "{functions:?}");
-        // All of it is the owner's, as whom nobody logs in.
-        let strangers = text(
+        // The owner role, which cannot log in, owns every object, and every function pins its
+        // `search_path`.
+        let violations = query_strings(
             "SELECT relname::text FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
              WHERE nspname IN ('ledger', 'gateway', 'worker', 'observer', 'desk', 'shared') \
              AND pg_get_userbyid(relowner) <> 'rights-con-sumers-owner' \
@@ -57,11 +60,11 @@ async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
                   OR NOT EXISTS (SELECT FROM unnest(proconfig) c WHERE c LIKE 'search_path=pg_catalog, pg_temp'))",
         )
         .await;
-        assert_eq!(strangers, Vec::<String>::new());
+        assert_eq!(violations, Vec::<String>::new());
 
-        for (who, schema) in ROLES {
-            let name = role("con-sumers", who);
-            let me = bed
+        for (ledger_role, schema) in ROLE_SCHEMAS {
+            let name = role("con-sumers", ledger_role);
+            let session = fixture
                 .connect(&database("con-sumers"), &name, &name)
                 .await
                 .unwrap();
@@ -74,10 +77,10 @@ async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
                     format!("INSERT INTO {table} DEFAULT VALUES"),
                     format!("COPY {table} TO STDOUT"),
                 ] {
-                    assert_eq!(code(&me, &sql).await, "42501", "{name}: {sql}");
+                    assert_eq!(sqlstate(&session, &sql).await, "42501", "{name}: {sql}");
                 }
             }
-            let may: Vec<String> = root
+            let executable: Vec<String> = superuser
                 .query(
                     "SELECT p.oid::regprocedure::text FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
                      WHERE nspname NOT IN ('pg_catalog', 'information_schema') \
@@ -89,17 +92,17 @@ async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
                 .iter()
                 .map(|r| r.get(0))
                 .collect();
-            // A gateway also counts.
-            let mine = |sql: &str| {
+            // A gateway may also call the observer's functions.
+            let is_allowed = |sql: &str| {
                 sql.contains(&format!("{schema}."))
-                    || who == Role::Gateway && sql.contains("observer.")
+                    || ledger_role == Role::Gateway && sql.contains("observer.")
             };
-            let own: Vec<String> = functions
+            let expected_functions: Vec<String> = functions
                 .iter()
-                .filter(|f| mine(f) || f.starts_with("shared."))
+                .filter(|f| is_allowed(f) || f.starts_with("shared."))
                 .cloned()
                 .collect();
-            assert_eq!(sorted(may), sorted(own), "{name}");
+            assert_eq!(sorted(executable), sorted(expected_functions), "{name}");
             for sql in [
                 "SELECT gateway.read('00000000-0000-7000-8000-000000000000')",
                 "SELECT * FROM worker.claim('t', 'r', 'w', 1, 1)",
@@ -109,8 +112,8 @@ async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
                 "SELECT observer.demand()",
                 "SELECT desk.view('00000000-0000-7000-8000-000000000000')",
             ] {
-                let expected = if mine(sql) { "done" } else { "42501" };
-                assert_eq!(code(&me, sql).await, expected, "{name}: {sql}");
+                let expected = if is_allowed(sql) { "done" } else { "42501" };
+                assert_eq!(sqlstate(&session, sql).await, expected, "{name}: {sql}");
             }
             for sql in [
                 "SELECT ledger.end_requests('{}', 'closed')".to_owned(),
@@ -122,20 +125,20 @@ async fn a_role_can_call_its_own_functions_and_touch_nothing_else() {
                 "SELECT pg_read_file('PG_VERSION')".to_owned(),
                 "COPY (SELECT 1) TO PROGRAM 'true'".to_owned(),
             ] {
-                assert_eq!(code(&me, &sql).await, "42501", "{name}: {sql}");
+                assert_eq!(sqlstate(&session, &sql).await, "42501", "{name}: {sql}");
             }
-            // Nor in another workflow's ledger.
-            let other = bed.connect(&database("other"), &name, &name).await;
+            // The role cannot connect to another workflow's ledger.
+            let other = fixture.connect(&database("other"), &name, &name).await;
             assert_eq!(other.err().unwrap().code().unwrap().code(), "42501");
         }
-        let nobody = bed
+        let as_owner = fixture
             .connect(
                 &database("con-sumers"),
                 &owner("con-sumers"),
                 &role("con-sumers", Role::Gateway),
             )
             .await;
-        assert!(nobody.is_err(), "and there is no password that one could try");
+        assert!(as_owner.is_err(), "the owner role cannot log in");
     })
     .await;
 }
@@ -146,41 +149,41 @@ fn sorted(mut list: Vec<String>) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_is_a_role_by_its_certificate_and_by_nothing_else() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
+async fn role_authenticates_only_with_its_own_certificate() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
         let gateway = role("w", Role::Gateway);
         let db = database("w");
-        assert!(bed.connect(&db, &gateway, &gateway).await.is_ok());
-        // Another role's certificate, another authority's, and none.
+        assert!(fixture.connect(&db, &gateway, &gateway).await.is_ok());
+        // Try another role's certificate, a certificate from another CA, and no certificate.
         let worker = role("w", Role::Worker);
-        let refused = bed.connect(&db, &gateway, &worker).await.err().unwrap();
-        assert_eq!(refused.code().unwrap().code(), "28000");
-        Authority::new().issue(&bed.path("foreign"), &gateway);
-        assert!(bed.connect(&db, &gateway, "foreign").await.is_err());
-        let password = format!(
+        let rejected = fixture.connect(&db, &gateway, &worker).await.err().unwrap();
+        assert_eq!(rejected.code().unwrap().code(), "28000");
+        TestCa::new().write_tls_secret(&fixture.path("foreign"), &gateway);
+        assert!(fixture.connect(&db, &gateway, "foreign").await.is_err());
+        let password_conninfo = format!(
             "host={} port={PORT} user={gateway} password=x dbname={db} sslmode=require",
-            bed.address
+            fixture.address
         );
-        let refused = psql(&password, "SELECT 1", "").await.unwrap_err();
-        assert!(refused.contains("certificate"), "{refused}");
-        let plain = password.replace("sslmode=require", "sslmode=disable");
-        let refused = psql(&plain, "SELECT 1", "").await.unwrap_err();
-        assert!(refused.contains("pg_hba.conf rejects"), "{refused}");
+        let rejected = psql(&password_conninfo, "SELECT 1", "").await.unwrap_err();
+        assert!(rejected.contains("certificate"), "{rejected}");
+        let plaintext_conninfo = password_conninfo.replace("sslmode=require", "sslmode=disable");
+        let rejected = psql(&plaintext_conninfo, "SELECT 1", "").await.unwrap_err();
+        assert!(rejected.contains("pg_hba.conf rejects"), "{rejected}");
     })
     .await;
 }
 
 /// If the setting came later, the instance manager would have to terminate the worker's sessions to apply it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_worker_role_tracks_function_calls_from_its_first_session() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let root = bed.superuser("postgres").await;
+async fn only_worker_role_tracks_function_calls_from_first_session() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let superuser = fixture.superuser("postgres").await;
         let settings = "SELECT rolname::text, rolconfig FROM pg_roles WHERE rolname LIKE 'rights-w-%' AND rolconfig IS NOT NULL";
-        let row = root.query_one(settings, &[]).await.unwrap();
+        let row = superuser.query_one(settings, &[]).await.unwrap();
         assert_eq!(row.get::<_, String>(0), role("w", Role::Worker));
         assert_eq!(row.get::<_, Vec<String>>(1), ["track_functions=all"]);
     })
@@ -188,32 +191,31 @@ async fn only_the_worker_role_tracks_function_calls_from_its_first_session() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_there_is_left_alone_and_what_a_role_should_not_have_is_taken() {
-    bounded(async {
-        // An automatic ANALYZE would consume a transaction ID.
-        let bed = Bed::start(&[("autovacuum", "off")]).await;
-        bed.workflow("w").await;
-        let root = bed.superuser("postgres").await;
+async fn role_setup_is_idempotent_and_reverts_drift() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let superuser = fixture.superuser("postgres").await;
         let xid = async || -> i64 {
-            let row = root
+            let row = superuser
                 .query_one("SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint", &[])
                 .await
                 .unwrap();
             row.get(0)
         };
         let before = xid().await;
-        domicile::ledger::roles::prepare(&root, "w")
+        domicile::ledger::roles::ensure_roles_and_database(&superuser, "w")
             .await
             .unwrap();
-        assert_eq!(xid().await, before, "quiet writes nothing");
-        root.batch_execute(
+        assert_eq!(xid().await, before, "an up-to-date setup writes nothing");
+        superuser.batch_execute(
             "ALTER ROLE \"rights-w-worker\" SUPERUSER PASSWORD 'x'; ALTER ROLE \"rights-w-owner\" LOGIN; \
              REVOKE domicile_rights FROM \"rights-w-worker\"",
         )
         .await
         .unwrap();
-        bed.workflow("w").await;
-        let row = root
+        fixture.create_ledger("w").await;
+        let row = superuser
             .query_one(
                 "SELECT bool_or(rolsuper OR rolpassword IS NOT NULL), bool_or(rolcanlogin AND rolname LIKE '%owner'), \
                  bool_and(pg_has_role(oid, 'domicile_rights', 'member') OR rolname LIKE '%owner') \
@@ -231,15 +233,15 @@ async fn what_is_there_is_left_alone_and_what_a_role_should_not_have_is_taken() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_role_without_the_right_is_told_postgresqls_code_and_nothing_more() {
-    bounded(async {
-        let bed = Bed::start(&[]).await;
-        bed.workflow("w").await;
-        let refused = bed
+async fn missing_privilege_is_reported_as_sqlstate_only() {
+    with_timeout(async {
+        let fixture = PostgresFixture::start(&[]).await;
+        fixture.create_ledger("w").await;
+        let rejected = fixture
             .ledger("w", Role::Observer)
-            .read(uuid::Uuid::nil())
+            .get_request(uuid::Uuid::nil())
             .await;
-        assert_eq!(refused, Err(LedgerError::Refused("42501".to_owned())));
+        assert_eq!(rejected, Err(LedgerError::Rejected("42501".to_owned())));
     })
     .await;
 }

@@ -6,7 +6,7 @@ use domicile::ledger::demand::DemandClient;
 use domicile::ledger::desk::TaskKind;
 use tokio_postgres::Client;
 
-use super::bed::*;
+use super::fixture::*;
 use crate::with_timeout;
 
 /// Inserts open requests whose steps are leased, backing off or ready, and closed requests. Writes

@@ -4,7 +4,7 @@ use domicile::api::names::rights::{Role, database};
 use domicile::ledger::migrate::SCHEMA_VERSION;
 use domicile::ledger::{LedgerError, MigrationOutcome, migrate, roles};
 
-use super::bed::*;
+use super::fixture::*;
 use super::{REGION, absent_result, claim_steps};
 use crate::with_timeout;
 

@@ -7,8 +7,8 @@ use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
 use serde_json::json;
 use tokio_postgres::Client;
 
-use super::bed::*;
-use super::desk::found_evidence;
+use super::fixture::*;
+use super::ledger_fixture::found_evidence;
 use super::{REGION, LEASE_DURATION, step_result};
 use crate::with_timeout;
 use crate::servers::postgres_bin_dir;

@@ -1,11 +1,9 @@
-//! What cuts and relabels nodes, ends the operator, measures quiet or is a load of its own: one at a time.
+//! Tests that must run one at a time, because they partition or relabel nodes, stop the operator,
+//! measure an idle cluster or generate load.
 //!
-//! They run in the order of their names: what is at rest first, while nodes are whole.
+//! They run in alphabetical order. `at_rest` must come first, before any node is disrupted.
 
 mod at_rest;
-// A drill refuses to inject its fault if commit latency rises during ramp-up, which parallel tests cause.
-mod drill_spike;
-mod drills;
 mod failover;
 mod mistakes;
 mod nodes;

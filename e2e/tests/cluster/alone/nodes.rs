@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use e2e::failover::inject::TargetPod;
 use e2e::harness::{Harness, Instance, DEFAULT_TIMEOUT, TestNamespace, condition, wait_for_deletion, instances, wait_for};
 use e2e::residency::failovers;
-use e2e::residency::ground::ResidencyFixture;
+use e2e::residency::fixture::ResidencyFixture;
 use e2e::residency::history::StatusHistory;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;

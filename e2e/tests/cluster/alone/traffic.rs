@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::figures::percentile;
+use e2e::bench_results::percentile;
 use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
-use e2e::metrics;
-use e2e::rights::desk::GatewayEndpoint;
+use e2e::metrics_server;
+use e2e::rights::gateway_client::GatewayEndpoint;
 use e2e::rights::surge::{self, LoadProfile};
 use e2e::rights::workflow::{query_ledger, wait_for_workflow_condition};
-use e2e::rights::{people, sessions};
+use e2e::rights::{subjects, sessions};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -36,8 +36,8 @@ async fn latency_recovers_when_traffic_quadruples_during_failover() -> Result<()
     sessions::start(&scope, "us-west-2").await?;
     scope.wait_for_ready("consumers").await?;
     scope.start_client("app", "us-east-1", "consumers").await?;
-    people::populate(&scope, "app", 1).await?;
-    let workflow = people::workflow_manifest(&scope.namespace, "consumers", POLICY, REGION);
+    subjects::populate(&scope, "app", 1).await?;
+    let workflow = subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, REGION);
     scope.apply(&workflow).await?;
     wait_for_workflow_condition(&scope, "consumers", "Ready", "True").await?;
     let gateway = GatewayEndpoint::for_workflow(&scope, "consumers").await?;
@@ -93,15 +93,15 @@ async fn latency_recovers_when_traffic_quadruples_during_failover() -> Result<()
 async fn scales_out_gateway_without_rejecting_requests() -> Result<()> {
     let harness = Harness::attach().await?;
     // A metrics server left by an earlier run would block the deletion of that run's namespace.
-    metrics::remove(&harness.testbed).await?;
+    metrics_server::remove(&harness.testbed).await?;
     let scope = harness.fresh_namespace("e2e-rights-scale").await?;
     scope
         .apply(&scope.store_manifest("consumers", &[("us-west", 2)], |_| {}))
         .await?;
     scope.wait_for_ready("consumers").await?;
     scope.start_client("app", "us-west-2", "consumers").await?;
-    people::populate_tables(&scope, "app", 1).await?;
-    let mut workflow = people::workflow_manifest(&scope.namespace, "consumers", POLICY, REGION);
+    subjects::populate_tables(&scope, "app", 1).await?;
+    let mut workflow = subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, REGION);
     workflow["spec"]["targets"] = json!([workflow["spec"]["targets"][0]]);
     workflow["spec"]["gateway"] = json!({
         "replicas": { "min": 1, "max": 3 }, "resources": { "requests": { "cpu": "20m", "memory": "64Mi" } },
@@ -109,7 +109,7 @@ async fn scales_out_gateway_without_rejecting_requests() -> Result<()> {
     scope.apply(&workflow).await?;
     wait_for_workflow_condition(&scope, "consumers", "Ready", "True").await?;
     let scale_out = async {
-        metrics::install(&harness.testbed).await?;
+        metrics_server::install(&harness.testbed).await?;
         ensure_gateway_scales_out(&scope).await?;
         // The HPA owns the gateway's replica count, so reconciling a changed workflow must not
         // reset it.
@@ -122,7 +122,7 @@ async fn scales_out_gateway_without_rejecting_requests() -> Result<()> {
         Ok(())
     };
     let scale_out = scale_out.await;
-    let removed = metrics::remove(&harness.testbed).await;
+    let removed = metrics_server::remove(&harness.testbed).await;
     scale_out?;
     removed?;
     scope.remove().await

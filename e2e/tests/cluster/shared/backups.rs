@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{Harness, POLICY, TestNamespace, wait_for_deletion};
 use e2e::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
-use e2e::rights::desk::GatewayEndpoint;
+use e2e::rights::gateway_client::GatewayEndpoint;
 use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
-use e2e::rights::{people, sessions};
+use e2e::rights::{subjects, sessions};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::Api;
 use kube::api::{
@@ -86,8 +86,8 @@ async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> 
     sessions::start(scope, "us-west-2").await?;
     scope.wait_for_ready("consumers").await?;
     scope.start_client("app", "us-west-2", "consumers").await?;
-    people::populate(scope, "app", SUBJECT_COUNT).await?;
-    let workflow = people::workflow_manifest(&scope.namespace, "consumers", POLICY, "us-west");
+    subjects::populate(scope, "app", SUBJECT_COUNT).await?;
+    let workflow = subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, "us-west");
     scope.apply(&workflow).await?;
     wait_for_workflow_condition(scope, "consumers", "Ready", "True").await?;
     scope
@@ -100,7 +100,7 @@ async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> 
     let recovery_target: jiff::Timestamp = before.replacen(' ', "T", 1).parse().context(before)?;
     let gateway = GatewayEndpoint::for_workflow(scope, "consumers").await?;
     let timeout = Duration::from_secs(60);
-    let request = people::erasure_request(1);
+    let request = subjects::erasure_request(1);
     let request_id = gateway.client().submit("one", &request, timeout).await?;
     wait_for_closed(&gateway, std::slice::from_ref(&request_id), "closed", timeout).await?;
     Ok(BackupFixture {
@@ -155,9 +155,9 @@ async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
         "unexpected restore record: {record}"
     );
     scope.start_client("restored", "us-west-2", "again").await?;
-    assert_eq!(people::count_remaining(&scope, "restored", 1, 1).await?[..2], [0, 0]);
+    assert_eq!(subjects::count_remaining(&scope, "restored", 1, 1).await?[..2], [0, 0]);
     assert_eq!(
-        people::count_remaining(&scope, "restored", 2, SUBJECT_COUNT).await?[..2],
+        subjects::count_remaining(&scope, "restored", 2, SUBJECT_COUNT).await?[..2],
         [SUBJECT_COUNT - 1, (SUBJECT_COUNT - 1) * 4]
     );
 

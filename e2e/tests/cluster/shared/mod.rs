@@ -1,13 +1,16 @@
-//! What changes neither a node nor the operator, and is judged by what becomes of it, not by when: several at a time.
+//! Tests that can run concurrently, because they change neither nodes nor the operator, and assert
+//! on outcomes rather than timing.
 
 mod backups;
 mod certificates;
 mod declared;
-mod endings;
+mod drill_spike;
+mod drills;
+mod erasure_outcomes;
 mod external;
-mod life;
+mod lifecycle;
 mod parameters;
 mod pooler;
 mod rights;
-mod room;
+mod volume_growth;
 mod scaling;

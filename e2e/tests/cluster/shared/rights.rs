@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, condition, wait_for_deletion, wait_for};
-use e2e::rights::desk::{GatewayClient, GatewayEndpoint};
+use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use e2e::rights::surge::{self, LoadProfile};
 use e2e::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
-use e2e::rights::{people, sessions};
+use e2e::rights::{subjects, sessions};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, Patch, PatchParams};
@@ -22,7 +22,7 @@ use crate::{DEFAULT_PLACEMENT, shared_store};
 
 /// Creates a workflow for the `consumers` store, waits until it is ready, and returns its gateway.
 async fn create_workflow(scope: &TestNamespace) -> Result<GatewayEndpoint> {
-    let workflow = people::workflow_manifest(&scope.namespace, "consumers", POLICY, "us-west");
+    let workflow = subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, "us-west");
     scope.apply(&workflow).await?;
     wait_for_workflow_condition(scope, "consumers", "Ready", "True").await?;
     GatewayEndpoint::for_workflow(scope, "consumers").await
@@ -84,7 +84,7 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     sessions::start(&scope, "us-west-2").await?;
     scope.wait_for_ready("consumers").await?;
     scope.start_client("app", "us-east-1", "consumers").await?;
-    people::populate(&scope, "app", SUBJECT_COUNT).await?;
+    subjects::populate(&scope, "app", SUBJECT_COUNT).await?;
     exhaust_connection_slots(&scope).await?;
     let gateway = create_workflow(&scope).await?;
 
@@ -92,7 +92,7 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     let started_at = Instant::now();
     let mut client = gateway.client();
     let first = client
-        .submit("first", &people::erasure_request(1), Duration::from_secs(30))
+        .submit("first", &subjects::erasure_request(1), Duration::from_secs(30))
         .await?;
     wait_for_closed(
         &gateway,
@@ -110,12 +110,12 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     while scope.client_sql("app", "SELECT 1").await.is_err() {
         ensure!(started_at.elapsed() < DEFAULT_TIMEOUT, "the abandoned sessions were not closed");
     }
-    assert_eq!(people::count_remaining(&scope, "app", 1, 1).await?, [0, 0, 0]);
+    assert_eq!(subjects::count_remaining(&scope, "app", 1, 1).await?, [0, 0, 0]);
 
     // Reusing an idempotency key returns the same request. Reusing it with a different body is a
     // conflict.
     let repeated = client
-        .submit("first", &people::erasure_request(1), Duration::from_secs(30))
+        .submit("first", &subjects::erasure_request(1), Duration::from_secs(30))
         .await?;
     assert_eq!(repeated, first);
     let conflict = client
@@ -123,7 +123,7 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
             "POST",
             "/v1/requests",
             Some("first"),
-            Some(&people::erasure_request(2)),
+            Some(&subjects::erasure_request(2)),
         )
         .await?;
     assert_eq!(conflict.status, 409, "{}", conflict.body);
@@ -153,10 +153,10 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     );
 
     // Verify in the targets themselves, not in Domicile's responses.
-    assert_eq!(people::count_remaining(&scope, "app", 1, erased).await?, [0, 0, 0]);
+    assert_eq!(subjects::count_remaining(&scope, "app", 1, erased).await?, [0, 0, 0]);
     let remaining = SUBJECT_COUNT - erased;
     assert_eq!(
-        people::count_remaining(&scope, "app", erased + 1, SUBJECT_COUNT).await?,
+        subjects::count_remaining(&scope, "app", erased + 1, SUBJECT_COUNT).await?,
         [remaining, remaining * 4, remaining * 2],
         "another data subject's data was deleted"
     );
@@ -266,16 +266,16 @@ async fn blocked_requests_stay_open_and_spare_other_subjects() -> Result<()> {
     let id = client
         .submit(
             &format!("early-{run}"),
-            &people::erasure_request(7),
+            &subjects::erasure_request(7),
             Duration::from_secs(30),
         )
         .await?;
     let erased = |s: &Value| s["target"] == "sessions" && s["outcome"].is_string();
     wait_for_step(&mut client, &id, erased).await?;
-    people::populate(&scope, "app", 20).await?;
+    subjects::populate(&scope, "app", 20).await?;
     wait_for_closed(&gateway, std::slice::from_ref(&id), "closed", DEFAULT_TIMEOUT).await?;
     // Sessions that were created after the Redis step finished are not covered by the request.
-    assert_eq!(people::count_remaining(&scope, "app", 7, 7).await?[..2], [0, 0]);
+    assert_eq!(subjects::count_remaining(&scope, "app", 7, 7).await?[..2], [0, 0]);
 
     let hostile = ["4'; DROP TABLE customer; --", "*", "?", "[0-9]", "5 OR 1=1"];
     let mut ids = Vec::new();
@@ -294,13 +294,13 @@ async fn blocked_requests_stay_open_and_spare_other_subjects() -> Result<()> {
         )
         .await?;
     wait_for_step(&mut client, &id, |s| s["lastFailure"] == "identifier").await?;
-    assert_eq!(people::count_remaining(&scope, "app", 1, 6).await?, [6, 24, 12]);
-    assert_eq!(people::count_remaining(&scope, "app", 8, 20).await?, [13, 52, 26]);
+    assert_eq!(subjects::count_remaining(&scope, "app", 1, 6).await?, [6, 24, 12]);
+    assert_eq!(subjects::count_remaining(&scope, "app", 8, 20).await?, [13, 52, 26]);
 
     // Tokens that the API server does not recognize are rejected.
     for token in ["", "not.a.token"] {
         let mut unauthenticated = gateway.with_token(token).client();
-        let request = people::erasure_request(3);
+        let request = subjects::erasure_request(3);
         let response = unauthenticated
             .request("POST", "/v1/requests", None, Some(&request))
             .await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
-use e2e::rights::desk::{GatewayClient, GatewayEndpoint};
+use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
 use e2e::run::wait_until;
 use k8s_openapi::api::apps::v1::Deployment;

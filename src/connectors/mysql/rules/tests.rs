@@ -1,6 +1,6 @@
 //! Tests rule validation, its error messages and the erasure order.
 
-use super::super::catalogue::ForeignKeyRows;
+use super::super::catalog::ForeignKeyRows;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 use domicile_erasure::rule_graph::KeyConstraint;

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::super::fields::{FieldLookup, lookup_field};
+use super::super::mappings::{FieldLookup, lookup_field};
 use super::*;
 
 fn rule(fields: &[(&str, &str)]) -> IndexErasure {

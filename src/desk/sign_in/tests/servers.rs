@@ -15,8 +15,8 @@ use axum::{Form, Json, Router};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use domicile_api::rights_desk::files;
-use domicile_ledger::sealing::Keyring;
-use domicile_rights::gateway::{serve, tls};
+use domicile_ledger::encryption::Keyring;
+use domicile_rights::gateway::{server, tls};
 use jiff::Timestamp;
 use rcgen::{KeyPair, SigningKey as _};
 use serde_json::{Value, json};
@@ -92,7 +92,7 @@ impl ProviderState {
 pub struct IdentityProvider {
     pub issuer: String,
     state: Mutex<ProviderState>,
-    _serving: watch::Sender<serve::ServerPhase>,
+    _serving: watch::Sender<server::ServerPhase>,
 }
 
 impl IdentityProvider {
@@ -116,7 +116,7 @@ impl IdentityProvider {
         };
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (phase_tx, phase) = watch::channel(serve::ServerPhase::Serving);
+        let (phase_tx, phase) = watch::channel(server::ServerPhase::Serving);
         // Auth0 sends `updated_at` as a string, contrary to the standard.
         let user = json!({
             "sub": "7", "email": "ada@example.com", "email_verified": true, "groups": ["staff", "team"],
@@ -137,11 +137,11 @@ impl IdentityProvider {
             .route("/realm/token", post(token))
             .route("/realm/userinfo", get(userinfo))
             .with_state(provider.clone());
-        let server = serve::HttpServer {
+        let server = server::HttpServer {
             listener,
             tls: Some(tls::load_and_watch(files).unwrap()),
             app,
-            limits: serve::ConnectionLimits {
+            limits: server::ConnectionLimits {
                 max_connections: 32,
                 max_age: Duration::from_secs(60),
             },

@@ -4,7 +4,7 @@
 //! subject, only the columns that refer to the requesting subject are exported.
 
 use super::{EQ, ParameterLayout, StatementBuilder, qualified_table};
-use crate::plain::CHUNK_SIZE;
+use crate::export_values::CHUNK_SIZE;
 use crate::postgresql::rules::ResolvedRule;
 use crate::postgresql::statements::quote_ident;
 
@@ -144,8 +144,8 @@ pub fn export_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, group: &
 mod tests {
     use super::super::tests::{column, rule};
     use super::*;
-    use crate::postgresql::following::{TableJoin, ColumnPair};
-    use crate::postgresql::values::MatchableType;
+    use crate::postgresql::table_joins::{TableJoin, ColumnPair};
+    use crate::postgresql::column_types::MatchableType;
 
     fn joined_rule(oid: u32, column: &str, clear: &[&str]) -> ResolvedRule {
         let pair = ColumnPair {

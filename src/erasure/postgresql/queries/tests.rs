@@ -1,9 +1,9 @@
 //! Tests the text of the generated statements. The tests in `tests/rights/connectors` run them
 //! against PostgreSQL.
 
-use super::super::comparing::ColumnComparison;
-use super::super::following::ColumnPair;
-use super::super::values::MatchableType;
+use super::super::comparison::ColumnComparison;
+use super::super::table_joins::ColumnPair;
+use super::super::column_types::MatchableType;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 

@@ -1,6 +1,6 @@
 //! Tests which rules are rejected, and the error messages.
 
-use super::super::catalogue::KeyConstraint;
+use super::super::catalog::KeyConstraint;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 

@@ -24,8 +24,8 @@ use nix::sys::timer::{Expiration, TimerSetTimeFlags};
 use nix::sys::timerfd::{ClockId, TimerFd, TimerFlags};
 
 use super::RECORD_SIZE;
-use crate::postgres::kill::ProcessTree;
-use crate::postgres::proc::ProcessId;
+use crate::postgres::process_tree::ProcessTree;
+use crate::postgres::procfs::ProcessId;
 use domicile_shared::clock::boottime_ms;
 
 /// How long one attempt to kill PostgreSQL lasts before its result is reported.

@@ -35,12 +35,12 @@
 //! For a nearby upstream, the relay would save a few milliseconds per failover and add two hops to
 //! every commit ([`super::wal_receiver`]). For a distant one, those hops are negligible.
 
-mod passage;
+mod proxy;
 #[cfg(test)]
-mod scripted;
+mod proxy_tests;
 mod session;
 mod slot_sync;
-mod wire;
+mod protocol;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -64,8 +64,8 @@ use crate::peers;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::wal;
 use domicile_shared::tls::{self, Certificate};
-pub use passage::LocalWalEnd;
-use passage::RouteState;
+pub use proxy::LocalWalEnd;
+use proxy::RouteState;
 use session::RelaySession;
 
 /// Interval between RTT measurements and session health checks.
@@ -427,7 +427,7 @@ async fn accept_loop(
             let result = match session {
                 Ok(session) => {
                     let incoming = async { receiver.await.context("no WAL receiver connected") };
-                    passage::serve(incoming, session, &route_state, &shared.config.pgdata).await
+                    proxy::serve(incoming, session, &route_state, &shared.config.pgdata).await
                 }
                 // PostgreSQL will start another WAL receiver.
                 Err(e) => Err(e.context("failed to connect to the upstream")),

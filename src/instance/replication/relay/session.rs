@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::wire::{self, Frame};
+use super::protocol::{self, Frame};
 use crate::peers::socket;
 use crate::postgres::conninfo::Upstream;
 use domicile_api::names;
@@ -45,7 +45,7 @@ pub async fn connect_tls(
     socket::configure_keepalive(&socket, connection_timeout)?;
     let mut stream = socket.connect(address).await?;
     // No direct TLS, unlike a WAL receiver from PostgreSQL 17 on: the extra round trip rarely delays a failover here.
-    stream.write_all(&wire::SSL_REQUEST).await?;
+    stream.write_all(&protocol::SSL_REQUEST).await?;
     ensure!(
         stream.read_u8().await? == b'S',
         "the server does not offer TLS"
@@ -66,13 +66,13 @@ impl RelaySession {
     ) -> anyhow::Result<Self> {
         let mut stream = connect_tls(upstream, tls, connection_timeout).await?;
         stream
-            .write_all(&wire::encode_startup(names::REPLICATION_ROLE, application_name))
+            .write_all(&protocol::encode_startup(names::REPLICATION_ROLE, application_name))
             .await?;
         stream.flush().await?;
         let mut buffer = BytesMut::new();
         let mut parameters = Vec::new();
         loop {
-            let frame = wire::read_frame(&mut stream, &mut buffer).await?;
+            let frame = protocol::read_frame(&mut stream, &mut buffer).await?;
             let frame = frame.context("the upstream closed the connection during startup")?;
             match frame.kind() {
                 b'R' => ensure!(
@@ -93,7 +93,7 @@ impl RelaySession {
             system_identifier: String::new(),
         };
         session.send_commands(&["IDENTIFY_SYSTEM"]).await?;
-        let (system_identifier, _) = wire::parse_first_two_columns(&session.read_response().await?)
+        let (system_identifier, _) = protocol::parse_first_two_columns(&session.read_response().await?)
             .context("the upstream returned no system identifier")?;
         session.system_identifier = String::from_utf8(system_identifier)?;
         Ok(session)
@@ -115,14 +115,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
 
     /// Sends `commands` in one write, without waiting for responses.
     pub async fn send_commands(&mut self, commands: &[&str]) -> std::io::Result<()> {
-        let bytes: Vec<u8> = commands.iter().flat_map(|c| wire::encode_query(c)).collect();
+        let bytes: Vec<u8> = commands.iter().flat_map(|c| protocol::encode_query(c)).collect();
         self.stream.write_all(&bytes).await?;
         self.stream.flush().await
     }
 
     /// Reads the next frame. Fails at EOF.
     pub async fn read_frame(&mut self) -> anyhow::Result<Frame> {
-        wire::read_frame(&mut self.stream, &mut self.buffer)
+        protocol::read_frame(&mut self.stream, &mut self.buffer)
             .await?
             .context("the upstream closed the connection")
     }
@@ -135,7 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
             let frame = self.read_frame().await?;
             response.extend_from_slice(frame.as_bytes());
             ensure!(
-                response.len() <= wire::MAX_FRAME_SIZE,
+                response.len() <= protocol::MAX_FRAME_SIZE,
                 "the response of the upstream exceeds the size limit"
             );
             if frame.kind() == b'Z' {

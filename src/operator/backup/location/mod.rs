@@ -5,8 +5,8 @@
 //! immediately if the location, its Region or its Secrets change, or if the access key is rejected.
 //! An unresponsive bucket never blocks another location or a store.
 
-pub mod look;
-pub mod verdict;
+pub mod probe;
+pub mod assessment;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,7 @@ use serde_json::json;
 use super::BackupReconcileError;
 use crate::common::context::{Context, ReconcileTrigger, backoff, call_api, with_reconcile_span, format_error};
 use crate::common::events::readiness_event;
-use crate::common::unreadable;
+use crate::common::unparsable;
 use domicile_api::backup_location::BackupLocationStatus;
 use domicile_api::{BackupLocation, conditions, names};
 
@@ -91,7 +91,7 @@ async fn reconcile(object: Arc<GuardedLocation>, controller: Arc<LocationControl
         Err(error) => {
             let error = error.to_string();
             // Locations have no finalizer to remove.
-            unreadable::report_parse_error::<BackupLocation>(ctx, &namespace, &name, &error, "", |_| false)
+            unparsable::report_parse_error::<BackupLocation>(ctx, &namespace, &name, &error, "", |_| false)
                 .await?;
             return Ok(Action::await_change());
         }
@@ -116,16 +116,16 @@ pub async fn reconcile_location(controller: &LocationController, location: &Back
         .iter()
         .find(|r| r.name_any() == location.spec.region);
     let region = region.map(AsRef::as_ref);
-    let request = look::prepare_probe(ctx, location, region).await?;
+    let request = probe::prepare_probe(ctx, location, region).await?;
     let fingerprint = request.fingerprint();
     let last = controller.last_probes().get(&uid).cloned();
     let unchanged = last.as_ref().is_some_and(|last| last.fingerprint == fingerprint);
     let fresh = last.is_some_and(|last| last.ready && last.probed_at.elapsed() < REPROBE_INTERVAL);
-    if unchanged && fresh && look::accepts_credentials(&request).await {
+    if unchanged && fresh && probe::accepts_credentials(&request).await {
         return Ok(());
     }
-    let result = look::probe_bucket(&request, !unchanged).await;
-    let draft = verdict::assess_location(location, region, result);
+    let result = probe::probe_bucket(&request, !unchanged).await;
+    let draft = assessment::assess_location(location, region, result);
     let ready = draft.is_ready();
     update_status(ctx, location, draft, Timestamp::now()).await?;
     let last_probe = LastProbe {
@@ -141,7 +141,7 @@ pub async fn reconcile_location(controller: &LocationController, location: &Back
 async fn update_status(
     ctx: &Context,
     location: &BackupLocation,
-    draft: verdict::LocationStatusDraft,
+    draft: assessment::LocationStatusDraft,
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let old = location.status.clone().unwrap_or_default();

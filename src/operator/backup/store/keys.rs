@@ -12,14 +12,14 @@ use anyhow::Context as _;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::layout::{day_from_key_name, key_suffix, key_name};
 use domicile_backup::retention::{self, format_day};
-use domicile_shared::sealing::{KeyPair, derive_public_key};
+use domicile_shared::encryption::{KeyPair, derive_public_key};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::PostParams;
 
-use super::contents::AvailableKeys;
+use super::inventory::AvailableKeys;
 use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
 use crate::store::build;

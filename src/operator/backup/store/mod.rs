@@ -17,21 +17,21 @@
 //!
 //! A slow bucket never blocks the store controller or the backups of another store.
 
-pub mod adoption;
-pub mod beside;
-pub mod catalogue;
-pub mod contents;
-pub mod drill;
-pub mod drill_volume;
+pub mod target_adoption;
+pub mod source_journal;
+pub mod catalog;
+pub mod inventory;
+pub mod restore_test;
+pub mod restore_test_volume;
 pub mod keys;
-pub mod report;
+pub mod backup_status;
 pub mod restore;
-pub mod safe;
+pub mod key_escrow;
 pub mod secret;
 pub mod spans;
 pub mod target;
-pub mod trouble;
-pub mod wanted;
+pub mod health;
+pub mod scheduling;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -49,23 +49,23 @@ use super::BackupReconcileError;
 use crate::common::context::{Context, backoff, call_api, with_reconcile_span, format_error};
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::owned_objects::{OwnedObjects, is_conflict};
-use crate::common::policy_use::Problem;
-use crate::geography::ReferenceCaches;
-use crate::workflow::workflows::WorkflowControllerState;
-use catalogue::BackupCatalog;
-use contents::InventoryParams;
+use crate::common::effective_policy::Problem;
+use crate::topology::ReferenceCaches;
+use crate::workflow::controller_state::WorkflowControllerState;
+use catalog::BackupCatalog;
+use inventory::InventoryParams;
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Backup, BackupStatus, Restore};
 use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::place::{RECIPIENTS_FILE, format_recipients};
+use domicile_backup::mounted_secret::{RECIPIENTS_FILE, format_recipients};
 use domicile_backup::retention;
 use domicile_ledger::failure::TargetError;
 use domicile_rules::schedule::longest_interval_days;
 use keys::{BackupKeys, PrivateKeys};
-use report::BackupStatusFields;
+use backup_status::BackupStatusFields;
 use restore::RestoreProgress;
-use safe::WorkflowKeySet;
+use key_escrow::WorkflowKeySet;
 use target::BackupTarget;
 
 /// A watched store that may have failed to deserialize.
@@ -198,7 +198,7 @@ pub async fn reconcile_backups(controller: &BackupController, store: &PrivacyDat
     if let Some(restore) = &store.spec.restore {
         if !is_initialized {
             reconcile_restore(controller, &owned, store, restore, &mut status_update).await?;
-            report::write(ctx, store, &status_update).await?;
+            backup_status::write(ctx, store, &status_update).await?;
             return Ok(RESTORE_POLL_INTERVAL);
         }
         if status_update.restored.is_none() {
@@ -219,13 +219,13 @@ pub async fn reconcile_backups(controller: &BackupController, store: &PrivacyDat
                     reason: reasons::APPLY_FAILED,
                     message: format_error(error),
                 }));
-                report::write(ctx, store, &status_update).await?;
+                backup_status::write(ctx, store, &status_update).await?;
             }
             result?;
         }
         None => {
             secret::suspend_uploads(&owned, store, &names::backup_secret(owned.name()), None).await?;
-            drill::cancel(&owned).await?;
+            restore_test::cancel(&owned).await?;
             controller.evict_keys(owned.namespace(), owned.name());
             // Existing backups stay in the bucket and can still be restored.
             let with_backups = status_update.backup.filter(|existing| !existing.backups.is_empty());
@@ -235,7 +235,7 @@ pub async fn reconcile_backups(controller: &BackupController, store: &PrivacyDat
                 message: None,
                 ..existing
             });
-            report::write(ctx, store, &status_update).await?;
+            backup_status::write(ctx, store, &status_update).await?;
         }
     }
     Ok(RESYNC_INTERVAL)
@@ -252,7 +252,7 @@ async fn reconcile_restore(
     let state = restore::cancel_outdated(owned, store, restore).await?;
     let references = &controller.references;
     let (namespace, name) = (owned.namespace(), owned.name());
-    let pending = adoption::find_pending_adoption(&controller.workflows, references, namespace, name);
+    let pending = target_adoption::find_pending_adoption(&controller.workflows, references, namespace, name);
     if let Some(problem) = pending.await? {
         status_update.set_problem(Some(problem));
         return Ok(());
@@ -315,14 +315,14 @@ async fn reconcile_enabled_backups(
                 secret::suspend_uploads(owned, store, &secret, Some(until)).await?;
                 status_update.backup.get_or_insert_default().wanted = None;
             }
-            drill::collect_result(owned, None, status_update.backup.get_or_insert_default()).await?;
+            restore_test::collect_result(owned, None, status_update.backup.get_or_insert_default()).await?;
             status_update.set_problem(Some(refusal.problem));
-            return report::write(ctx, store, &status_update).await;
+            return backup_status::write(ctx, store, &status_update).await;
         }
     };
     let mut keys = BackupKeys::ensure(owned, store, &controller.cached_keys(owned), now).await?;
     controller.cache_keys(owned, keys.private_keys());
-    let workflows = safe::read_workflow_keys(owned, &controller.references.workflows.state()).await?;
+    let workflows = key_escrow::read_workflow_keys(owned, &controller.references.workflows.state()).await?;
     let uid = store.uid().unwrap_or_default();
     let mut catalog = controller.take_catalog(&uid).for_folder(&target.folder);
     let mut status = status_update.backup.clone().unwrap_or_default();
@@ -357,10 +357,10 @@ async fn reconcile_enabled_backups(
     };
     update_instance_secret(owned, store, spec, &target, &keys, &catalog, now).await?;
     if let Some(inventory) = &catalog.inventory {
-        report::fill_from_inventory(&mut status, inventory);
+        backup_status::fill_from_inventory(&mut status, inventory);
     }
     if let (Ok(refreshed), Some(inventory)) = (&refreshed, &catalog.inventory) {
-        let inputs = wanted::SchedulingInputs {
+        let inputs = scheduling::SchedulingInputs {
             schedule: &spec.schedule,
             instances,
             region: &target.region,
@@ -373,23 +373,23 @@ async fn reconcile_enabled_backups(
         let keys_propagating = now.duration_since(keys.created_at()) < KEY_PROPAGATION_DELAY;
         status.wanted = match inventory.undecryptable {
             Some(_) if keys_propagating => inputs.current.cloned(),
-            _ => wanted::desired_backup(&inputs, now),
+            _ => scheduling::desired_backup(&inputs, now),
         };
     }
     // A restore test that cannot start, for example because of a quota, is reported but does not
     // block backups.
     let test_started = match &catalog.inventory {
         Some(inventory) if refreshed.is_ok() => {
-            let test_inputs = drill::RestoreTestInputs {
+            let test_inputs = restore_test::RestoreTestInputs {
                 spec: spec.drill.as_ref(),
                 requested: annotation == Some("drill"),
                 target: &target,
                 inventory,
             };
-            drill::reconcile(owned, store, &test_inputs, &mut status, now).await
+            restore_test::reconcile(owned, store, &test_inputs, &mut status, now).await
         }
         inventory => {
-            let collected = drill::collect_result(owned, inventory.as_ref(), &mut status);
+            let collected = restore_test::collect_result(owned, inventory.as_ref(), &mut status);
             collected.await.map(|_| false)
         }
     };
@@ -411,7 +411,7 @@ async fn reconcile_enabled_backups(
         }
         _ => false,
     };
-    let health_inputs = trouble::HealthInputs {
+    let health_inputs = health::HealthInputs {
         namespace: owned.namespace(),
         store: owned.name(),
         spec,
@@ -421,14 +421,14 @@ async fn reconcile_enabled_backups(
         bucket_problem: target.problem.clone().or(bucket_error.map(bucket_problem)),
         bucket_config: &target.observed,
     };
-    let problem = trouble::find_problem(&health_inputs, now).or_else(|| test_started.err().map(restore_test_problem));
-    let note = trouble::warning_message(&health_inputs, now);
+    let problem = health::find_problem(&health_inputs, now).or_else(|| test_started.err().map(restore_test_problem));
+    let note = health::warning_message(&health_inputs, now);
     status_update.backup = Some(status);
     match problem {
         None => status_update.set_healthy(note),
         problem => status_update.set_problem(problem),
     }
-    report::write(ctx, store, &status_update).await?;
+    backup_status::write(ctx, store, &status_update).await?;
     if let Some(value) = annotation.filter(|_| annotation_handled) {
         owned.remove_annotation(labels::BACKUP, value).await?;
     }
@@ -470,7 +470,7 @@ fn restore_test_problem(error: anyhow::Error) -> Problem {
 }
 
 struct RefreshResult {
-    progress: catalogue::BaseBackupProgress,
+    progress: catalog::BaseBackupProgress,
     /// Whether the whole directory was listed.
     fully_listed: bool,
 }
@@ -486,10 +486,10 @@ async fn refresh_catalog(
     let bucket = BackupBucket::open(&target.folder, &target.credentials.access)?;
     let progress = match &status.wanted {
         Some(requested) => {
-            let late = wanted::is_late(requested, now);
-            catalogue::base_backup_progress(&bucket, params.uid, requested, late).await?
+            let late = scheduling::is_late(requested, now);
+            catalog::base_backup_progress(&bucket, params.uid, requested, late).await?
         }
-        None => catalogue::BaseBackupProgress::default(),
+        None => catalog::BaseBackupProgress::default(),
     };
     let fully_listed = catalog
         .refresh(&bucket, params, progress.completed, now)

@@ -6,9 +6,9 @@
 use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Restore, RestoreRecord};
 use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, names};
-use domicile_backup::backups::RecoveryTarget;
-use domicile_backup::erased::{JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE};
-use domicile_backup::order::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_backup::base_backup::RecoveryTarget;
+use domicile_backup::erasure_journal::{JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE};
+use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, Pod, Secret,
@@ -19,13 +19,13 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::adoption::targets_for_store;
-use super::{beside, secret, target};
+use super::target_adoption::targets_for_store;
+use super::{source_journal, secret, target};
 use crate::backup::credentials;
 use crate::common::context::{call_api, format_error};
 use crate::common::owned_objects::OwnedObjects;
-use crate::common::policy_use::Problem;
-use crate::store::restoring::{RESTORE_CONTAINER, NO_EVICTION_ANNOTATIONS, has_outdated_keys_secret, keys_secret_name};
+use crate::common::effective_policy::Problem;
+use crate::store::restore_container::{RESTORE_CONTAINER, NO_EVICTION_ANNOTATIONS, has_outdated_keys_secret, keys_secret_name};
 
 /// The key in the restore Secret that holds the name of the `BackupLocation`.
 const LOCATION_KEY: &str = "location";
@@ -190,7 +190,7 @@ pub async fn prepare(
         true => Ok(saved_entries),
         // Keep the saved entries: the source store was their only other holder and may have been
         // deleted.
-        false => match beside::read_unarchived_entries(&owned.ctx.client, (source_namespace, source_store)).await? {
+        false => match source_journal::read_unarchived_entries(&owned.ctx.client, (source_namespace, source_store)).await? {
             Ok(rows) => Ok(merge_journal_entries(saved_entries, rows)?),
             Err(problem) => Err(problem),
         },
@@ -393,7 +393,7 @@ mod tests {
             serde_json::from_value(json!({ "locationRef": { "name": "l" }, "store": store }))
                 .unwrap()
         };
-        let volumes = crate::store::restoring::volumes("new-restore", "old-backup-keys");
+        let volumes = crate::store::restore_container::volumes("new-restore", "old-backup-keys");
         let pod: Pod =
             serde_json::from_value(json!({ "spec": { "containers": [], "volumes": volumes } }))
                 .unwrap();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::rights_targets::files;
-use domicile_backup::place::{BackupDestination, DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
+use domicile_backup::mounted_secret::{BackupDestination, DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;

@@ -3,8 +3,8 @@
 //! A listing has upload times, not commit times. After a backlog, the segments before a hole were uploaded later than the commits inside
 //! the hole were made, and a listing cannot tell that case from any other. Upload times therefore never bound a range before a hole.
 
-use domicile_backup::backups::BaseBackup;
-use domicile_backup::extent::WalSummary;
+use domicile_backup::base_backup::BaseBackup;
+use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::layout::Lsn;
 use jiff::Timestamp;
 

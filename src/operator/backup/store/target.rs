@@ -11,15 +11,15 @@ use domicile_api::conditions::{self, reasons};
 use domicile_api::residency_policy::Data;
 use domicile_api::{BackupLocation, PrivacyDataStore, labels};
 use domicile_backup::layout::store_dir;
-use domicile_backup::place::BackupDestination;
+use domicile_backup::mounted_secret::BackupDestination;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, ResourceExt};
 
 use crate::backup::credentials::{self, ResolvedCredentials};
-use crate::backup::location::look;
+use crate::backup::location::probe;
 use crate::common::context::{Context, call_api};
-use crate::common::policy_use::{Problem, PolicyUsage};
+use crate::common::effective_policy::{Problem, PolicyUsage};
 
 /// A bucket that is permitted to hold a store's backups.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ pub async fn resolve(
 /// Returns a store's directory in a location's bucket.
 #[must_use]
 pub fn folder_for_store(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupDestination> {
-    look::location_folder(location, &store_dir(None, namespace, store))
+    probe::location_folder(location, &store_dir(None, namespace, store))
 }
 
 fn transient_rejection(reason: &'static str, message: String) -> TargetRejection {

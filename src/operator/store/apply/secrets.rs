@@ -18,7 +18,7 @@ use crate::common::owned_objects::NameConflictError;
 use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY};
 use crate::store::build;
 use crate::store::observe::{referenced_role_password, referenced_password, get_shared_secret};
-use crate::store::other_ways::VariantSecret;
+use crate::store::connection_variants::VariantSecret;
 use crate::store::{role_secrets, shared_secret, witness_secret};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{labels, names};

@@ -6,7 +6,7 @@ use kube::ResourceExt;
 
 use crate::common::pods::is_pod_ready;
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances};
-use crate::store::elsewhere;
+use crate::store::remote_clusters;
 use crate::store::observe::ObservedState;
 use crate::store::primary::instance_name;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -22,7 +22,7 @@ pub(crate) fn available_condition(observed: &ObservedState, primary: Option<&str
             "the store has no primary yet",
         );
     };
-    if elsewhere::is_remote(&observed.store, primary) {
+    if remote_clusters::is_remote(&observed.store, primary) {
         return remote_primary_condition(observed, primary);
     }
     let pod = observed.pods.iter().find(|p| p.name_any() == primary);
@@ -67,7 +67,7 @@ pub(crate) fn available_condition(observed: &ObservedState, primary: Option<&str
 /// Returns the `Available` condition for a primary in a remote cluster, based on what the local
 /// instances last received from it.
 fn remote_primary_condition(observed: &ObservedState, primary: &str) -> ConditionDraft {
-    let primary_status = elsewhere::remote_status(&observed.store, primary);
+    let primary_status = remote_clusters::remote_status(&observed.store, primary);
     let serving = primary_status.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
     let (is_available, reason, message) = match serving {
         Some(e) if e.commits_wait == Some(true) => (
@@ -123,7 +123,7 @@ pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>)
     });
     let primary_pod_ready =
         primary.is_some_and(|p| is_pod_ready(observed.pods.iter().find(|pod| pod.name_any() == p)));
-    let remote = primary.and_then(|p| elsewhere::remote_status(&observed.store, p));
+    let remote = primary.and_then(|p| remote_clusters::remote_status(&observed.store, p));
     let remote = remote
         .filter(|e| e.ready == Some(true))
         .and_then(|e| e.durable);

@@ -11,23 +11,23 @@
 //! dead instance leaves a stale report.
 
 pub mod available;
-mod entries;
+mod instance_statuses;
 mod ready;
-mod resting;
+mod on_hold;
 
 use jiff::Timestamp;
 
 use super::declared;
-use super::elsewhere;
-use super::in_force::{PendingChange, pending_change};
+use super::remote_clusters;
+use super::pending_changes::{PendingChange, pending_change};
 use super::instances::Instance;
-use super::kept_volumes::retained_volumes;
+use super::retained_volumes::retained_volumes;
 use super::lifecycle::instance_status;
 use super::observe::ObservedState;
-use super::outside_copies::ResidencyViolations;
+use super::residency_violations::ResidencyViolations;
 use super::pool_capacity;
 use super::primary::Leader;
-use super::retirement::InstanceRemovals;
+use super::removal::InstanceRemovals;
 use super::storage;
 use super::validate::ValidatedSpec;
 use crate::common::pods::is_pod_ready;
@@ -37,7 +37,7 @@ use domicile_api::conditions::ConditionDraft;
 use domicile_api::privacy_data_store::{InstanceStatus, RefusedImage};
 use domicile_rules::placement::Placement;
 
-pub use resting::{deleting, set_deletion_blocked, paused, stalled, waiting_for_predecessor, waiting_for_node};
+pub use on_hold::{deleting, set_deletion_blocked, paused, stalled, waiting_for_predecessor, waiting_for_node};
 
 /// The operator's part of the store status, without timestamps.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,7 +105,7 @@ impl AssessmentInput<'_> {
     /// Returns the operator's fields of each entry in `status.instances`.
     #[must_use]
     pub fn instance_statuses(&self) -> Vec<InstanceStatus> {
-        entries::instance_statuses(self)
+        instance_statuses::instance_statuses(self)
     }
 }
 
@@ -138,11 +138,11 @@ pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
         system_identifier: identifier
             .or_else(|| instance_status(observed, leader.name)?.system_identifier.clone())
             .or_else(|| {
-                elsewhere::remote_status(&observed.store, leader.name)?
+                remote_clusters::remote_status(&observed.store, leader.name)?
                     .system_identifier
                     .clone()
             })
-            .or_else(|| elsewhere::bootstrap_system_identifier(&observed.store)),
+            .or_else(|| remote_clusters::bootstrap_system_identifier(&observed.store)),
         instances: input.instance_statuses(),
     }
 }

@@ -7,9 +7,9 @@ use crate::common::pods::{container_error, unschedulable_reason};
 use crate::common::progress::Progress;
 use crate::store::annotations::is_fenced;
 use crate::store::declared;
-use crate::store::elsewhere;
+use crate::store::remote_clusters;
 use crate::store::external;
-use crate::store::in_force::{PendingChange, pending_change};
+use crate::store::pending_changes::{PendingChange, pending_change};
 use crate::store::instances::{Instance, is_bound};
 use crate::store::lifecycle::{is_pvc_terminating, instance_status, is_creation_permitted, is_primary_volume_lost};
 use crate::store::observe::ObservedState;
@@ -102,7 +102,7 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         ..StoreIssue::new(Severity::Minor, None, external_issue.message)
     }));
     issues.extend(
-        elsewhere::workflow_conflict_message(&input.observed.store).map(|message| StoreIssue {
+        remote_clusters::workflow_conflict_message(&input.observed.store).map(|message| StoreIssue {
             needs_user_action: true,
             ..StoreIssue::new(Severity::Minor, reasons::INVALID, message)
         }),
@@ -142,7 +142,7 @@ fn durability_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     let (observed, primary) = (input.observed, input.leader.name);
     let durable = match instance_status(observed, primary) {
         Some(local) => local.durable,
-        None => elsewhere::remote_status(&observed.store, primary)?.durable,
+        None => remote_clusters::remote_status(&observed.store, primary)?.durable,
     };
     let missing = observed.store.spec.durability == Durability::Required && durable == Some(false);
     missing.then(|| {
@@ -236,7 +236,7 @@ pub(super) fn ready_conditions(input: &AssessmentInput<'_>, issues: &[StoreIssue
     if complete && issues.is_empty() {
         let mut instances = input.instances.iter();
         let local = instances.find(|i| i.name == primary);
-        let remote = elsewhere::remote_status(&input.observed.store, primary);
+        let remote = remote_clusters::remote_status(&input.observed.store, primary);
         let region = local
             .map(|i| i.placement.region.as_str())
             .or_else(|| remote?.region.as_deref())
@@ -309,8 +309,8 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
     let mut messages: Vec<String> = unusable
         .map(|u| format!("{}; the store keeps its current password", u.message))
         .collect();
-    messages.extend(elsewhere::secret_mismatch_message(observed));
-    messages.extend(elsewhere::missing_witness_message(&observed.store));
+    messages.extend(remote_clusters::secret_mismatch_message(observed));
+    messages.extend(remote_clusters::missing_witness_message(&observed.store));
     for instance in instances {
         let (name, region) = (&instance.name, &instance.placement.region);
         if instance.pvc.is_some_and(is_pvc_terminating) {

@@ -12,18 +12,18 @@ use kube::ResourceExt;
 
 use super::super::assess::desired_instances;
 use super::super::child_kinds::ChildKind;
-use super::super::elsewhere;
+use super::super::remote_clusters;
 use super::super::observe::ObservedState;
 use super::super::primary;
 use super::super::validate::validate;
-use super::ask::fetch_status;
+use super::status_client::fetch_status;
 use domicile_api::instance_status::Status;
 use domicile_api::names;
 use domicile_api::privacy_data_store::InstanceRole;
 use domicile_rules::residency::attestation::evidence::{
     ObservedEndpoint, StoreEvidence, ReplicationReport, ObservedVolume,
 };
-use domicile_rules::residency::attestation::judge::evaluate_evidence;
+use domicile_rules::residency::attestation::evaluate::evaluate_evidence;
 use domicile_rules::residency::attestation::{AttestedKind, AttestationContent, Unobserved};
 
 /// The report of each instance, or the reason why it is unavailable, by instance name.
@@ -114,12 +114,12 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
     // Each cluster attests its own instances. A client chooses its own name, so only instances that their cluster has reported are
     // left out.
     let is_remote = |name: &str| {
-        elsewhere::is_remote(&observed.store, name)
-            && elsewhere::remote_status(&observed.store, name).is_some()
+        remote_clusters::is_remote(&observed.store, name)
+            && remote_clusters::remote_status(&observed.store, name).is_some()
     };
     let reports = reports.into_iter().map(|(name, report)| {
         let report = report.map(|mut report| {
-            let remote_slots: BTreeSet<String> = elsewhere::replication_slots(&observed.store);
+            let remote_slots: BTreeSet<String> = remote_clusters::replication_slots(&observed.store);
             report.slots.retain(|slot, _| !remote_slots.contains(slot));
             if let Some(streams) = &mut report.clients {
                 streams.retain(|name| !is_remote(name));

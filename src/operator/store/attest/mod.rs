@@ -11,9 +11,9 @@
 //! - If the stored chain was modified externally, its entries are discarded and the next
 //!   attestation records that.
 
-mod ask;
+mod status_client;
 pub(super) mod evidence;
-mod kept;
+mod stored_chain;
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -23,7 +23,7 @@ use kube::runtime::events::{Event, EventType};
 use kube::{Api, Resource, ResourceExt};
 
 use super::observe::ObservedState;
-use super::stores::StoreControllerState;
+use super::controller_state::StoreControllerState;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::envelopes::{EnvelopeConfigMap, StoredEnvelopes, ForeignConfigMapError, entry_key, is_concurrent_write};
 use crate::common::keyring::{self, Keyring};
@@ -31,9 +31,9 @@ use crate::common::owned_objects::truncate_note;
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::{labels, names};
 use domicile_rules::residency::attestation::chain::{self, ChainTail, StatementMetadata};
-use domicile_rules::residency::attestation::seal::{Envelope, NamedKey, PublicKey};
+use domicile_rules::residency::attestation::signing::{Envelope, NamedKey, PublicKey};
 use domicile_rules::residency::attestation::{AttestationContent, StoreRef};
-use kept::{ResumePoint, append_patch, find_resume_point};
+use stored_chain::{ResumePoint, append_patch, find_resume_point};
 
 /// The in-memory state of the attestation chains.
 #[derive(Default)]

@@ -5,16 +5,16 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 
-use crate::common::object_parts;
+use crate::common::manifests;
 use crate::common::settings::Settings;
 use crate::store::app_secret::AppSecret;
 use crate::store::build;
 use crate::store::child_kinds::ChildKind;
-use crate::store::elsewhere;
+use crate::store::remote_clusters;
 use crate::store::external;
 use crate::store::lifecycle::ensure_certificate;
 use crate::store::observe::ObservedState;
-use crate::store::other_ways::{ConnectionVariant, VariantSecret};
+use crate::store::connection_variants::{ConnectionVariant, VariantSecret};
 use crate::store::pooler;
 use crate::store::role_secrets;
 use crate::store::step::{ObjectKind, Step};
@@ -40,13 +40,13 @@ pub(super) fn ensure_children(
         &observed.store,
         placed,
         settings,
-        elsewhere::allows_eviction(observed, now),
+        remote_clusters::allows_eviction(observed, now),
     );
     for (kind, desired) in store_objects.into_iter().chain(poolers).chain(external) {
         match observed.children.get(&(kind, desired.name_any())) {
             None => steps.push(Step::Create(
                 ObjectKind::Child(kind),
-                Box::new(object_parts::with_type_meta(&kind.resource(), &desired)),
+                Box::new(manifests::with_type_meta(&kind.resource(), &desired)),
             )),
             Some(existing) if existing.metadata.deletion_timestamp.is_some() => {}
             Some(existing) if external::needs_recreation(&desired, existing) => {
@@ -135,8 +135,8 @@ fn delete_network_policies(observed: &ObservedState) -> impl Iterator<Item = Ste
 fn needs_update(kind: ChildKind, desired: &DynamicObject, existing: &DynamicObject) -> bool {
     if kind == ChildKind::EndpointSlice {
         // Once the EndpointSlice exists, the primary maintains its endpoints.
-        object_parts::is_outdated(desired, existing)
+        manifests::is_outdated(desired, existing)
     } else {
-        object_parts::needs_update(desired, existing)
+        manifests::needs_update(desired, existing)
     }
 }

@@ -17,13 +17,13 @@ use serde_json::{Value, json};
 
 use super::super::attest::{Attestor, attest};
 use super::super::observe::ObservedState;
-use super::super::stores::StoreControllerState;
+use super::super::controller_state::StoreControllerState;
 use super::world::{World, node, sample_world, settings, store};
 use crate::common::context::{Context, Metrics};
 use crate::common::envelopes::StoredEnvelopes;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_rules::residency::attestation::chain::{VerifiedAttestation, AttestationExport, TrustAnchors, verify_chain};
-use domicile_rules::residency::attestation::seal::PublicKey;
+use domicile_rules::residency::attestation::signing::PublicKey;
 use domicile_rules::residency::attestation::{
     AttestedFinding, AttestedKind, ResidencyVerdict, StatementBody as Said,
 };
@@ -183,7 +183,7 @@ impl FakeApiServer {
             let pem = STANDARD.decode(secret.as_str().unwrap()).unwrap();
             let pem = String::from_utf8(pem).unwrap();
             let key =
-                domicile_rules::residency::attestation::seal::SigningKey::from_pem(&pem).unwrap();
+                domicile_rules::residency::attestation::signing::SigningKey::from_pem(&pem).unwrap();
             let id = key.public_key().id();
             let public = published[format!("{id}.pem")].as_str().unwrap();
             assert_eq!(PublicKey::from_pem(public).unwrap(), key.public_key());

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::super::build;
 use super::super::child_kinds::ChildKind;
-use super::super::elsewhere::{allows_disruption, select_local_cluster};
+use super::super::remote_clusters::{allows_disruption, select_local_cluster};
 use super::super::shared_secret::SharedSecretInfo;
 use super::world::World;
 use domicile_api::conditions::{AVAILABLE, DECLARED, READY, STALLED};

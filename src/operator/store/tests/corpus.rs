@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::super::lost_volumes::VolumeInfo;
 use super::world::World;
 use crate::common::context::node_facts;
-use crate::geography::plan as geography;
+use crate::topology::plan as geography;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
 use drifts::{Drift, Request, Task};

@@ -9,11 +9,11 @@ use kube::ResourceExt;
 use proptest::prelude::*;
 
 use super::super::lost_volumes::VolumeInfo;
-use super::super::outside_copies::FENCE_GRACE_PERIOD;
+use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::primary;
 use super::super::step::{ObjectKind, Step};
 use super::world::{World, node, volume_on_node, policy, region, sample_world};
-use crate::geography::affected::{self, Topology};
+use crate::topology::affected::{self, Topology};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::residency_policy::OnViolation;

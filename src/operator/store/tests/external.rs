@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::super::child_kinds::ChildKind;
-use super::super::other_ways::ConnectionVariant;
+use super::super::connection_variants::ConnectionVariant;
 use super::world::{World, sample_world};
 use domicile_api::conditions::READY;
 use domicile_api::privacy_data_store::Cluster;

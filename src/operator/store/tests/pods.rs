@@ -8,7 +8,7 @@ use super::super::app_secret::{AppSecret, UnusablePassword};
 use super::super::build;
 use super::super::child_kinds::ChildKind;
 use super::super::instances::sites;
-use super::super::nodes::NodeRequirements;
+use super::super::node_affinity::NodeRequirements;
 use super::world::{World, sample_world, store};
 use crate::common::settings::Settings;
 use domicile_api::conditions::{self, reasons};

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::super::build;
-use super::super::nodes::NodeRequirements;
+use super::super::node_affinity::NodeRequirements;
 use super::world::{settings, store};
 use domicile_rules::placement::SlotAssignment;
 

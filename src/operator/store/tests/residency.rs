@@ -8,7 +8,7 @@ use super::super::observe::ObservedStorageClass;
 use super::world::{World, policy, sample_world};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{ResidencyPolicy, labels};
-use domicile_rules::residency::volumes::StorageClassFacts;
+use domicile_rules::residency::storage_class::StorageClassFacts;
 
 /// Limits the store's namespace to the ResidencyPolicy `name`. `None` means that this policy does
 /// not exist.

@@ -9,7 +9,7 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::elsewhere;
+use super::super::remote_clusters;
 use super::super::instances::is_bound;
 use super::super::lost_volumes::VolumeInfo;
 use super::super::observe::ObservedState;
@@ -18,7 +18,7 @@ use super::super::primary::{self, Leader};
 use super::super::report;
 use super::super::role_secrets::RoleSecrets;
 use super::super::step::{ObjectKind, Step};
-use super::super::tolerated_copies::ViolationMark;
+use super::super::tolerated_violations::ViolationMark;
 use crate::common::certificates::{CaSet, CertificateInfo, CaInfo};
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
@@ -509,7 +509,7 @@ impl World {
             return;
         };
         let (old, term) = (name.to_owned(), term.max(2));
-        let has_remote_primary = elsewhere::is_remote(&self.observed.store, &old);
+        let has_remote_primary = remote_clusters::is_remote(&self.observed.store, &old);
         let certificates = self.observed.certificates.clone();
         let stale_tls = self.stale_tls.clone();
         self.update_store(|s| {

@@ -1,7 +1,7 @@
 //! Tests of when a ledger is polled and which results trigger a reconciliation.
 
 use super::*;
-use crate::workflow::tally::FAILURE_THRESHOLD;
+use crate::workflow::ledger_summary::FAILURE_THRESHOLD;
 
 fn summary(open: i64) -> LedgerSummary {
     LedgerSummary {

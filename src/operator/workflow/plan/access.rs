@@ -3,7 +3,7 @@
 
 use kube::ResourceExt;
 
-use crate::common::policy_use::Problem;
+use crate::common::effective_policy::Problem;
 use crate::workflow::observe::{ObservedBinding, ObservedState};
 use crate::workflow::step::{Frontend, Step};
 use crate::workflow::validate::ValidatedSpec;

@@ -8,7 +8,7 @@ use kube::ResourceExt;
 
 use super::PlanFindings;
 use crate::common::certificates::{CertificateUsage, service_dns_names};
-use crate::store::rotation;
+use crate::store::ca_rotation;
 use crate::workflow::desk;
 use crate::workflow::observe::{ObservedState, referenced_stores};
 use crate::workflow::step::{Step, DesiredCertificate};
@@ -88,7 +88,7 @@ pub(super) fn ensure_certificates(
             continue;
         };
         let active = &ca.info.active.id;
-        let trusted = rotation::is_trusted_by_all(store, active);
+        let trusted = ca_rotation::is_trusted_by_all(store, active);
         match facts {
             None if may_create => steps.push(Step::IssueCertificate(desired)),
             None => complete = false,

@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use super::access::{stores_with_access, delete_binding};
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{Frontend, Step};
-use crate::workflow::tally::LedgerState;
+use crate::workflow::ledger_summary::LedgerState;
 use domicile_api::labels;
 
 /// Returns whether requests were open according to the latest available information. Some requests

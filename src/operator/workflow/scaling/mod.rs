@@ -13,8 +13,8 @@
 //! The loop never scales down because the ledger is unreachable, and does not override a replica
 //! count that another field manager has set.
 
-pub mod known_workflows;
-pub mod ledger_calls;
+pub mod state;
+pub mod ledger_client;
 pub mod pools;
 pub mod reasons;
 pub mod scale;
@@ -29,13 +29,13 @@ use kube::ResourceExt;
 use kube::runtime::reflector::{ObjectRef, Store};
 use tokio::task::AbortHandle;
 
-use self::known_workflows::{PoolScalingState, WorkflowScalingState};
-use self::ledger_calls::LedgerClient;
+use self::state::{PoolScalingState, WorkflowScalingState};
+use self::ledger_client::LedgerClient;
 use self::pools::ObservedPool;
 use self::scale::ScaleOutcome;
 use super::backlog::WorkflowRef;
-use crate::geography::ReferenceCaches;
-use crate::workflow::workflows::WorkflowControllerState;
+use crate::topology::ReferenceCaches;
+use crate::workflow::controller_state::WorkflowControllerState;
 use domicile_api::rights_workflow::Scaling;
 use domicile_api::{RightsWorkflow, labels};
 use domicile_ledger::demand::STATEMENT_TIMED_OUT;

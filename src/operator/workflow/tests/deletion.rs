@@ -5,7 +5,7 @@ use kube::ResourceExt;
 
 use super::super::build::GATEWAY;
 use super::super::step::Step;
-use super::world::FakeCluster;
+use super::fake_cluster::FakeCluster;
 use super::{sample_cluster, cluster_with_requests};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;

@@ -5,7 +5,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt;
 
 use super::super::lost_keys::current_confirmation_code;
-use super::world::FakeCluster;
+use super::fake_cluster::FakeCluster;
 use super::{workflow_config, cluster_with_requests};
 use domicile_api::conditions::{KEYS_PRESENT, READY, RECONCILING, STALLED, reasons};
 use domicile_api::labels;

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use super::super::tally::TargetFailure;
+use super::super::ledger_summary::TargetFailure;
 use super::settled_cluster;
-use super::world::FakeCluster;
+use super::fake_cluster::FakeCluster;
 use domicile_api::conditions::{READY, STALLED, TARGETS_READY, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, RightsTrouble};
 

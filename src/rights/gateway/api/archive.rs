@@ -16,7 +16,7 @@ use crate::gateway::archive::ArchiveContents;
 use crate::gateway::auth::{Caller, Verb};
 use crate::gateway::limits::RequestLimiter;
 use crate::gateway::problem::{Problem, ProblemKind};
-use crate::gateway::sending::stream_archive;
+use crate::gateway::archive_stream::stream_archive;
 use crate::log_fields::record_request_id;
 use domicile_ledger::RequestAction;
 use domicile_ledger::model::{PrivacyRequestKind as Asked, RequestState as Stand};

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, with_ledger, request_not_found};
-use crate::gateway::answers::{self, Entry, Page, Tally};
+use crate::gateway::api_types::{self, Entry, Page, Tally};
 use crate::gateway::auth::Verb;
 use crate::gateway::backlog;
 use crate::gateway::limits::RequestLimiter;
@@ -35,7 +35,7 @@ pub type CountsCache = Mutex<Option<(Instant, Tally)>>;
     get, path = "/v1/requests/{id}", tag = "requests", operation_id = "readRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
-        (status = 200, description = "The request, with its state and the evidence for each completed step", body = answers::Request),
+        (status = 200, description = "The request, with its state and the evidence for each completed step", body = api_types::Request),
         (status = 401, description = "The caller is not authenticated", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
         (status = 403, description = "The caller is not authorized", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
         (status = 404, description = "The request does not exist", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
@@ -48,7 +48,7 @@ pub async fn one(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Result<Json<answers::Request>, Problem> {
+) -> Result<Json<api_types::Request>, Problem> {
     gateway
         .admit(request.headers(), request.extensions().get(), Verb::Get)
         .await?;

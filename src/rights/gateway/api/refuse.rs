@@ -5,16 +5,16 @@ use axum::Json;
 use axum::extract::{Path, Request as HttpRequest, State};
 use serde_json::Value;
 
-use super::change::action_response;
+use super::actions::action_response;
 use super::{SharedGateway, apply_action, parse_request_id};
-use crate::gateway::answers::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
+use crate::gateway::api_types::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
 use crate::gateway::auth::Verb;
 use crate::gateway::limits::MAX_BODY_BYTES;
 use crate::gateway::problem::{Fault, Problem, ProblemKind};
 use crate::gateway::strict_json::FieldReader;
 use crate::gateway::validate::parse_wire_name;
 use domicile_ledger::RequestAction;
-use domicile_ledger::acts::{Refusal, RefusalReason, is_legal_citation};
+use domicile_ledger::actions::{Refusal, RefusalReason, is_legal_citation};
 
 /// Refuse a request.
 ///
@@ -24,9 +24,9 @@ use domicile_ledger::acts::{Refusal, RefusalReason, is_legal_citation};
 #[utoipa::path(
     post, path = "/v1/requests/{id}/refuse", tag = "requests", operation_id = "refuseRequest",
     params(("id" = Uuid, Path, description = "The request ID")),
-    request_body = answers::Refusal,
+    request_body = api_types::Refusal,
     responses(
-        (status = 200, description = "The request is refused", body = answers::Request),
+        (status = 200, description = "The request is refused", body = api_types::Request),
         (status = 400, description = "The body is not valid JSON", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
         (status = 401, description = "The caller is not authenticated", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
         (status = 403, description = "The caller is not authorized", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
@@ -44,7 +44,7 @@ pub async fn refuse(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
-) -> Result<Json<answers::Request>, Problem> {
+) -> Result<Json<api_types::Request>, Problem> {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;

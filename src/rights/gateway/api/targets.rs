@@ -8,7 +8,7 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use tokio::time::Instant;
 
 use super::{SharedGateway, with_ledger};
-use crate::gateway::answers::{self, RETIREMENT_FIELDS, RETIREMENT_REASONS};
+use crate::gateway::api_types::{self, RETIREMENT_FIELDS, RETIREMENT_REASONS};
 use crate::gateway::auth::Verb;
 use crate::gateway::limits::MAX_BODY_BYTES;
 use crate::gateway::problem::{Problem, ProblemKind};
@@ -26,10 +26,10 @@ const PROPAGATION_RETRY_AFTER: Duration = Duration::from_secs(10);
 #[utoipa::path(
     post, path = "/v1/targets/{name}/retire", tag = "targets", operation_id = "retireTarget",
     params(("name" = String, Path, description = "The name that the target had in the workflow")),
-    request_body = answers::Retirement,
+    request_body = api_types::Retirement,
     responses(
         (status = 200, description = "The target's pending steps were canceled with outcome `retired`. If `complete` \
-            is false, some steps remain: repeat the call", body = answers::Retired),
+            is false, some steps remain: repeat the call", body = api_types::Retired),
         (status = 400, description = "The body is not valid JSON", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
         (status = 401, description = "The caller is not authenticated", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
         (status = 403, description = "The caller is not authorized", body = crate::gateway::problem::Document, content_type = "application/problem+json"),
@@ -47,7 +47,7 @@ pub async fn retire(
     State(gateway): State<SharedGateway>,
     Path(name): Path<String>,
     request: HttpRequest,
-) -> Result<Json<answers::Retired>, Problem> {
+) -> Result<Json<api_types::Retired>, Problem> {
     let caller = gateway
         .admit(request.headers(), request.extensions().get(), Verb::Update)
         .await?;
@@ -90,7 +90,7 @@ pub async fn retire(
         requests += retired;
         let complete = retired == 0;
         if complete || started_at.elapsed() > RETIRE_TIME_BUDGET {
-            return Ok(Json(answers::Retired { requests, complete }));
+            return Ok(Json(api_types::Retired { requests, complete }));
         }
     }
 }

@@ -12,9 +12,9 @@
 //! Memory use is limited to one chunk, one record and the list of files. The caller provides all
 //! I/O.
 
-mod files;
-mod names;
-mod pages;
+mod zip_writer;
+mod paths;
+mod html;
 
 use std::io::{self, Write};
 
@@ -25,12 +25,12 @@ use serde_json::Value;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::pieces::{Frame, FrameDecoder, malformed_export};
+use crate::export_format::{Frame, FrameDecoder, malformed_export};
 use domicile_ledger::ArchivePart;
 use domicile_ledger::export_omissions::ExportOmission;
 use domicile_shared::html::escape_html;
-use files::{ArchiveWriter, ManifestEntry};
-use pages::{HtmlTable, link};
+use zip_writer::{ArchiveWriter, ManifestEntry};
+use html::{HtmlTable, link};
 
 /// A new HTML page starts once this many bytes of records are on the current one. Browsers render
 /// large tables slowly.
@@ -248,7 +248,7 @@ fn write_html_pages<W: Write>(
             let path = archive.paths.allocate(dir, &target, ".html");
             archive.start_file(path.clone(), None)?;
             summary.pages.push(path);
-            pages::start_page(archive, &target)?;
+            html::start_page(archive, &target)?;
             if let Some(name) = &collection {
                 write_heading(archive, name)?;
             }
@@ -285,7 +285,7 @@ fn write_heading(out: &mut impl Write, name: &str) -> io::Result<()> {
 }
 
 fn write_index(out: &mut impl Write, contents: &ArchiveContents, targets: &[TargetSummary]) -> io::Result<()> {
-    pages::start_page(out, "Your data")?;
+    html::start_page(out, "Your data")?;
     writeln!(
         out,
         "<p>On {}, you asked for a copy of your data. This archive contains the data that we found as of {}.</p>\n<table>\n\

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 
 use super::*;
-use crate::pieces::{self, FrameTag};
+use crate::export_format::{self, FrameTag};
 use domicile_ledger::model::Evidence;
 use ring::digest::{SHA256, digest};
 use serde_json::json;
@@ -38,7 +38,7 @@ fn build_input(targets: &[(&str, Vec<Frame>)]) -> (ArchiveContents, InMemoryChun
                 Frame::File(name) => (FrameTag::File, name.as_bytes()),
                 Frame::Bytes(bytes) => (FrameTag::Bytes, &bytes[..]),
             };
-            pieces::write_frame(&mut stream, tag, content);
+            export_format::write_frame(&mut stream, tag, content);
         }
         let chunks: Vec<Vec<u8>> = stream.chunks(700).map(<[u8]>::to_vec).collect();
         parts.push(ArchivePart {

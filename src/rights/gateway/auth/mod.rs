@@ -7,9 +7,9 @@
 //! Tokens, token hashes and user names must never be logged. User names are email addresses in many
 //! clusters.
 
-pub mod memory;
-pub mod questions;
-pub mod reviews;
+pub mod cache;
+pub mod review_client;
+pub mod token_auth;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, header};
 
 use super::problem::{Problem, ProblemKind};
-use reviews::TokenAuthenticator;
+use token_auth::TokenAuthenticator;
 
 /// An RBAC verb on the subresource `rightsworkflows/requests`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -15,7 +15,7 @@ use crate::gateway::problem::{Fault, ProblemKind};
 use crate::gateway::strict_json::{FieldReader, json_type_name};
 use domicile_connectors::check_combination_limit;
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
-use domicile_ledger::spelling::trim;
+use domicile_ledger::identifier_variants::trim;
 use domicile_ledger::workflow_file::Workflow;
 
 pub const MAX_VALUE_BYTES: usize = 512;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::super::calendar::{CALIFORNIA, CALIFORNIA_BUSINESS, US_FEDERAL};
 use super::super::rules::{DeletionScope, Verification};
 use super::super::{
-    ExtensionError, DeadlineError, clocks, extend_deadline, may_require_approval, rules, strictest_verification,
+    ExtensionError, DeadlineError, compute_deadlines, extend_deadline, may_require_approval, rules, strictest_verification,
 };
 use super::examples::{EXAMPLES, Example};
 use super::*;

@@ -8,10 +8,10 @@ use proptest::sample::select;
 use std::collections::BTreeSet;
 
 use super::super::calendar::{CALIFORNIA_BUSINESS, BusinessCalendar, FirstDay, WEEKDAYS};
-use super::super::clocks::last_day;
+use super::super::compute_deadlines::last_day;
 use super::super::rules::{Period, PeriodUnit, Verification};
 use super::super::{
-    RequestDeadlines, ExtensionError, DeadlineError, clocks, extend_deadline, may_require_approval, rules, strictest_verification,
+    RequestDeadlines, ExtensionError, DeadlineError, compute_deadlines, extend_deadline, may_require_approval, rules, strictest_verification,
 };
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Tests the verification of drill report files.
 
 use super::*;
-use crate::residency::attestation::seal::SigningKey;
+use crate::residency::attestation::signing::SigningKey;
 use domicile_api::drill_progress::Second;
 use serde_json::json;
 

@@ -8,7 +8,7 @@ use domicile_api::labels;
 use kube::ResourceExt;
 
 use super::*;
-use crate::drill::{RunEnd, victims, end_after_start_timeout};
+use crate::drill::{RunEnd, affected_instances, end_after_start_timeout};
 
 fn forecast(store: &PrivacyDataStore, kind: FaultKind) -> Result<String, String> {
     let fault = DrillFault {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::seal::{Envelope, NamedKey, PublicKey, SigningError};
+use super::signing::{Envelope, NamedKey, PublicKey, SigningError};
 use super::{ResidencyVerdict, StatementBody, AttestationContent, EntryRef, AttestationStatement, StoreRef};
 
 /// The age at which a new entry is due. Reconciliation runs every minute and takes time, so this

@@ -11,8 +11,8 @@
 
 pub mod chain;
 pub mod evidence;
-pub mod judge;
-pub mod seal;
+pub mod evaluate;
+pub mod signing;
 
 use std::fmt;
 
@@ -46,7 +46,7 @@ pub struct AttestationStatement {
     pub store: StoreRef,
     /// Announces the key that signs the next entry, during a key rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub introduces: Option<seal::NamedKey>,
+    pub introduces: Option<signing::NamedKey>,
     pub content: StatementBody,
 }
 

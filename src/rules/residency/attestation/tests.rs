@@ -5,7 +5,7 @@ mod chains;
 use serde_json::json;
 
 use super::evidence::{ObservedEndpoint, StoreEvidence, ReplicationReport, ObservedVolume};
-use super::judge::evaluate_evidence;
+use super::evaluate::evaluate_evidence;
 use super::*;
 use crate::residency::violations::Requirement;
 use crate::residency::{NodeFacts, ResidencyPermissions};

@@ -3,7 +3,7 @@
 //! `kube-cel` evaluates the CEL rules. Whether the API server accepts their estimated cost is left
 //! to the end-to-end tests.
 
-mod amounts;
+mod quantities;
 mod clusters;
 mod declared;
 mod drills;

@@ -6,10 +6,10 @@
 //! screenshot of each page at both widths.
 
 pub mod driver;
-pub mod scene;
+pub mod scenario;
 mod screenshots;
 mod sign_in;
-mod stories;
+mod user_journeys;
 
 use std::sync::OnceLock;
 
@@ -18,13 +18,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use self::driver::{Browser, ENTER, ESCAPE, TAB};
-use self::scene::{SampleRequests, DeskServer, sample_targets};
-use super::bed::{CANARY, new_desk, read_only_user};
+use self::scenario::{SampleRequests, DeskServer, sample_targets};
+use super::fixture::{CANARY, new_desk, read_only_user};
 use crate::with_timeout;
-use crate::ledger::desk::LedgerFixture as Ledger;
+use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
 use crate::log::captured_logs;
 use crate::servers::wait_until;
-use domicile::desk::visitor::User;
+use domicile::desk::user::User;
 
 /// The source of axe-core, if `DOMICILE_AXE` is set.
 static AXE_SCRIPT: OnceLock<String> = OnceLock::new();
@@ -264,7 +264,7 @@ async fn script_formats_times_like_the_server() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn form_input_survives_error_response_without_form() {
     with_timeout(async {
-        let fixture = BrowserFixture::with_user(super::bed::team_lead("ada")).await;
+        let fixture = BrowserFixture::with_user(super::fixture::team_lead("ada")).await;
         fixture.navigate("/file").await;
         let submit_script = "
             const form = document.getElementById('file')

@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::acts::{Letter, Refusal, RefusalReason};
+use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
 use domicile::ledger::model::{Channel, Evidence, Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
 use domicile::ledger::{RequestAction, AttemptResult};
-use domicile::rules::deadlines::clocks;
+use domicile::rules::deadlines::compute_deadlines;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::driver::Browser;
-use super::scene::{DeskServer, CORRECTION_MESSAGE, sample_targets};
+use super::scenario::{DeskServer, CORRECTION_MESSAGE, sample_targets};
 use crate::with_timeout;
-use crate::desk::bed::{team_lead, named_desk};
-use crate::ledger::bed::{new_deletion, now};
-use crate::ledger::desk::LedgerFixture as Ledger;
+use crate::desk::fixture::{team_lead, named_desk};
+use crate::ledger::fixture::{new_deletion, now};
+use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
 
 const WORKFLOW: &str = "consumers";
 const DESKTOP_WIDTH: u32 = 1440;

@@ -7,21 +7,21 @@ mod oidc;
 
 use std::sync::Arc;
 
-use domicile::desk::front::{AllowedHosts, with_security_layer};
+use domicile::desk::http_security::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
 use domicile::ledger::model::{Submission, RequestState};
-use domicile::rights::gateway::auth::questions::ReviewScope;
+use domicile::rights::gateway::auth::review_client::ReviewScope;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::driver::Browser;
-use super::stories::activate;
+use super::user_journeys::activate;
 use crate::with_timeout;
-use crate::desk::bed::desk_with_authenticator;
-use crate::ledger::bed::new_deletion;
-use crate::ledger::desk::{LedgerFixture as Ledger, two_targets};
+use crate::desk::fixture::desk_with_authenticator;
+use crate::ledger::fixture::new_deletion;
+use crate::ledger::ledger_fixture::{LedgerFixture as Ledger, two_targets};
 use crate::servers::{temp_dir, wait_until};
 use oidc::{ApiServer, IdentityProvider};
 

@@ -7,7 +7,7 @@ use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 
 use super::chain::{ChainTail, VerifiedAttestation, AttestationExport, TrustAnchors, StatementMetadata, is_entry_due, next_statement, count_to_prune, verify_chain};
-use super::seal::{Envelope, NamedKey, PublicKey, SigningKey};
+use super::signing::{Envelope, NamedKey, PublicKey, SigningKey};
 use super::*;
 
 const START: Timestamp = Timestamp::UNIX_EPOCH;

@@ -1,0 +1,69 @@
+//! Runs failover drills on the test bed, as an administrator would.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use e2e::drill::failover_drill::FailoverDrill;
+use e2e::drill::leftovers::{inventory, find};
+use e2e::harness::{Harness, instances};
+use serde_json::{Value, json};
+
+use crate::DEFAULT_PLACEMENT;
+
+/// Allows for queuing behind other tests' drills, and for the 30 seconds that the store must be
+/// healthy beforehand.
+const DRILL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Kills the primary. No commit may be lost, and the drill must leave nothing behind in PostgreSQL.
+#[tokio::test]
+async fn pod_kill_drill_loses_no_commits_and_cleans_up() -> Result<()> {
+    run_passing_drills("e2e-drills", &[("killed", json!({ "type": "PodKilled" }))]).await
+}
+
+#[tokio::test]
+#[ignore = "make soak: switchover, freeze and zone loss drills take minutes"]
+async fn other_drill_faults_lose_no_commits_and_clean_up() -> Result<()> {
+    let faults = [
+        ("handed-over", json!({ "type": "HandOver" })),
+        ("frozen", json!({ "type": "Frozen", "seconds": 15 })),
+        ("zone-lost", json!({ "type": "ZoneLost", "seconds": 15 })),
+    ];
+    run_passing_drills("e2e-all-drills", &faults).await
+}
+
+async fn run_passing_drills(namespace: &str, faults: &[(&str, Value)]) -> Result<()> {
+    let harness = Harness::attach().await?;
+    let scope = harness.fresh_namespace(namespace).await?;
+    scope
+        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, |_| {}))
+        .await?;
+    scope.wait_for_ready("consumers").await?;
+    for (name, fault) in faults {
+        let before = scope.primary("consumers").await?;
+        let baseline = inventory(&scope, "consumers").await?;
+        // Use a generous limit. Test machines are shared, so the benchmarks measure the actual
+        // time.
+        let spec = json!({
+            "storeRef": { "name": "consumers" }, "fault": fault, "expect": { "writesAgainSeconds": 120 },
+        });
+        let drill = FailoverDrill::create(&scope, name, &spec).await?;
+        let status = drill.wait_for_end(DRILL_TIMEOUT).await?;
+        ensure!(status.verdict == "Passed", "{name}: {status:?}");
+        let commits = status.measured.context("nothing was measured")?;
+        ensure!(commits.lost == 0 && commits.doubled == 0, "{commits:?}");
+        ensure!(commits.acknowledged > 200, "{commits:?}");
+        assert_eq!(status.broken.as_ref(), Some(&before));
+        let after = scope.primary("consumers").await?;
+        assert_eq!(commits.primary, after);
+        ensure!(after != before, "{before} is still the primary");
+
+        let leftovers = find(&scope, "consumers", &baseline).await?;
+        ensure!(leftovers.is_empty(), "left behind: {leftovers:?}");
+        let store = scope.stores().get("consumers").await?;
+        ensure!(
+            instances(&store)?.iter().all(|i| i.ready),
+            "an instance is not ready"
+        );
+    }
+    scope.remove_in_background().await
+}

@@ -1,0 +1,126 @@
+//! Defines the format of the erasure journal in the bucket, and detects missing journal objects.
+//!
+//! Each object holds unmodified rows of `domicile.erased`. A row that is in the bucket but not in
+//! the restored table was written after the recovery target, so its erasure must be replayed. No
+//! timestamps, LSNs or timelines are compared, which ensures that a data subject who became a
+//! customer again before the recovery target is not erased.
+
+use std::collections::BTreeSet;
+
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+pub use domicile_ledger::erasure_journal::ErasureJournalEntry;
+
+/// The journal table in the application database.
+pub const JOURNAL_TABLE: &str = "domicile.erased";
+/// The PostgreSQL setting that holds the public key to which workers encrypt journal rows. Empty or
+/// unset if the store has no backups.
+pub const RECIPIENT_SETTING: &str = "domicile.sealed_for";
+
+/// The object in a lineage's directory that holds the [`JournalWatermark`]. Without it, the loss of
+/// the last journal objects could not be detected. Its name sorts last in the directory, so a copy
+/// of a live directory never has a watermark that is older than its journal.
+pub const WATERMARK_FILE: &str = "written.json";
+/// The file next to the restore request that holds the [`JournalBatch`] of rows that the source
+/// store has not yet uploaded.
+pub const UNARCHIVED_ROWS_FILE: &str = "unwritten.json";
+
+/// How far a lineage's erasure journal has been uploaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct JournalWatermark {
+    /// Sequence number of the last journal object.
+    pub erased: u64,
+    /// When that object was written.
+    pub at: Timestamp,
+}
+
+/// The content of one journal object.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalBatch {
+    /// The rows, in no particular order.
+    pub rows: Vec<JournalRow>,
+}
+
+/// The erasures of one transaction.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalRow {
+    /// The row's ID in the journal table.
+    pub id: Uuid,
+    /// An encrypted [`ErasureJournalEntry`].
+    #[serde(with = "base64_text")]
+    pub sealed: Vec<u8>,
+}
+
+/// Returns the first missing sequence number after `last_restored`, the last one that the restored
+/// table knows (0 if none).
+///
+/// The journal table assigns sequence numbers without gaps. `last`, if known, is the number up to
+/// which objects must exist.
+#[must_use]
+pub fn first_missing_object(numbers: &BTreeSet<u64>, last_restored: u64, last: Option<u64>) -> Option<u64> {
+    let last = last.max(numbers.last().copied())?;
+    let mut expected = last_restored.saturating_add(1)..=last;
+    expected.find(|number| !numbers.contains(number))
+}
+
+mod base64_text {
+    use base64::Engine as _;
+    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
+
+    use super::STANDARD;
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(bytes))
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        STANDARD
+            .decode(text)
+            .map_err(|_| D::Error::custom("invalid base64"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batch_round_trips_as_plain_json() {
+        let text = r#"{"rows":[{"id":"01938e5a-0000-7000-8000-000000000001","sealed":"AAEC"}]}"#;
+        let rows: JournalBatch = serde_json::from_str(text).unwrap();
+        assert_eq!(rows.rows[0].sealed, [0, 1, 2]);
+        assert_eq!(serde_json::to_string(&rows).unwrap(), text);
+    }
+
+    #[test]
+    fn detects_gap_in_sequence_numbers() {
+        let missing =
+            |numbers: &[u64], last_restored| first_missing_object(&numbers.iter().copied().collect(), last_restored, None);
+        assert_eq!(missing(&[], 0), None);
+        assert_eq!(missing(&[1, 2, 3], 0), None);
+        assert_eq!(missing(&[2, 3], 0), Some(1));
+        assert_eq!(missing(&[1, 3], 0), Some(2));
+        // Objects that the restored table already covers may have been deleted from the bucket.
+        assert_eq!(missing(&[5, 8, 9], 7), None);
+        assert_eq!(missing(&[5, 9], 7), Some(8));
+        assert_eq!(missing(&[5], 7), None);
+    }
+
+    #[test]
+    fn detects_missing_objects_at_end_of_journal() {
+        let missing = |numbers: &[u64], last_restored, last| {
+            first_missing_object(&numbers.iter().copied().collect(), last_restored, Some(last))
+        };
+        assert_eq!(missing(&[1, 2, 3], 0, 3), None);
+        assert_eq!(missing(&[1, 2], 0, 3), Some(3));
+        assert_eq!(missing(&[], 2, 3), Some(3));
+        // One object was written after the watermark.
+        assert_eq!(missing(&[1, 2, 3, 4], 0, 3), None);
+        assert_eq!(missing(&[], 3, 3), None);
+    }
+}

@@ -1,0 +1,313 @@
+//! `kubectl domicile file TABLE --workflow WORKFLOW`: submits a privacy request for each row of a
+//! spreadsheet.
+//!
+//! The command parses the spreadsheet with `domicile-table`, prints a preview, asks for
+//! confirmation, submits the requests, and writes a copy of the spreadsheet with the result of each
+//! row. It submits nothing while an ambiguity is unresolved, and prints no row values in an
+//! unattended run.
+
+pub mod submission;
+mod json;
+mod preview;
+
+use std::io::{IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use kube::Client;
+use tokio_util::sync::CancellationToken;
+
+use super::gateway_session::GatewaySession;
+use super::output::{OutputArgs, OutputFormat, json_text};
+use super::{ClusterArgs, requests};
+use domicile_api::names::rights::FRONT_DESK;
+use domicile_api::rights_workflow::RightsWorkflow;
+use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
+use domicile_rules::deadlines::PrivacyRequestKind;
+use domicile_table::grid::MAX_FILE_BYTES;
+use domicile_table::file_format::file_too_large;
+use domicile_table::settings::{self, DateOrder, DigitCount, WorkflowContext, RowAction, ImportSettings};
+use domicile_table::{SpreadsheetError, results, parse_spreadsheet};
+
+/// Exit status if some rows were not submitted.
+const EXIT_PARTIAL_IMPORT: u8 = 3;
+
+/// What to file, and how the table is to be understood.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ImportArgs {
+    /// Name of the RightsWorkflow.
+    #[arg(short, long)]
+    pub workflow: String,
+    /// ServiceAccount to submit the requests as. It must be bound to the role domicile-desk or domicile-requests.
+    #[arg(long = "as-account", value_name = "NAME", default_value = FRONT_DESK)]
+    pub account: String,
+    /// Submit the requests without asking for confirmation.
+    #[arg(long)]
+    pub yes: bool,
+    /// The output format.
+    #[command(flatten)]
+    pub output: OutputArgs,
+    /// Path of the results file, a copy of the spreadsheet with the result for each row. Defaults to TABLE.results.csv.
+    #[arg(long, value_name = "FILE")]
+    pub results: Option<PathBuf>,
+    /// Channel through which the requests were received.
+    #[arg(long, default_value = "operator", value_parser = ["api", "operator", "agent", "registry"])]
+    pub channel: String,
+    /// Request type for all rows: deletion, access, correction or opt-out. To map a value in the spreadsheet to a type instead, use
+    /// VALUE=TYPE, for example "Suppression=deletion".
+    #[arg(long, value_name = "[WORD=]KIND", value_parser = settings::parse_kind_setting, help_heading = SPREADSHEET_HEADING)]
+    pub kind: Vec<(Option<String>, PrivacyRequestKind)>,
+    /// Privacy law for all rows, such as us-ca-ccpa. Defaults to the law in each row. Rows without one get all of the workflow's laws.
+    #[arg(long, value_name = "LAW", value_delimiter = ',', help_heading = SPREADSHEET_HEADING)]
+    pub regime: Vec<String>,
+    /// Date of receipt for rows that have none, such as 2026-12-31.
+    #[arg(long, value_name = "DATE", help_heading = SPREADSHEET_HEADING)]
+    pub received: Option<Date>,
+    /// Map a column, by name or letter, to a field: "E-Mail=email", "C=received", "D=kind", "E=law", "F=message" or "G=status". "H="
+    /// ignores the column.
+    #[arg(long, value_name = "COLUMN=FIELD", value_parser = settings::parse_column_mapping, help_heading = SPREADSHEET_HEADING)]
+    pub column: Vec<(String, String)>,
+    /// How to read ambiguous dates such as 03/04/2026: day-first or month-first.
+    #[arg(long, value_name = "ORDER", value_parser = settings::parse_date_order, help_heading = SPREADSHEET_HEADING)]
+    pub dates: Option<DateOrder>,
+    /// Pad an identifier to N digits, to restore leading zeros that the spreadsheet removed: "customerId=8". Use "customerId=any" if no
+    /// zeros were removed.
+    #[arg(long, value_name = "IDENTIFIER=N", value_parser = settings::parse_digit_count, help_heading = SPREADSHEET_HEADING)]
+    pub digits: Vec<(String, DigitCount)>,
+    /// What to do with rows that are hidden by a filter: `file` submits them, and `leave-out` skips them.
+    #[arg(long, value_name = "ACTION", value_parser = settings::parse_row_action, help_heading = SPREADSHEET_HEADING)]
+    pub hidden_rows: Option<RowAction>,
+    /// What to do with a group of rows: GROUP=file submits them, and GROUP=leave-out skips them. GROUP is "D:Rejected" for rows with
+    /// the status Rejected in column D, "struck" for struck-through rows, or "below:4" for rows below the heading in row 4. "D:*" and
+    /// "below:*" match any other status or heading.
+    #[arg(long, value_name = "GROUP=ACTION", value_parser = settings::parse_row_decision, help_heading = SPREADSHEET_HEADING)]
+    pub rows: Vec<(String, RowAction)>,
+    /// Number of the header row, or 0 if there is none. Detected by default.
+    #[arg(long, value_name = "ROW", help_heading = SPREADSHEET_HEADING)]
+    pub header: Option<u32>,
+    /// Worksheet to read from a workbook.
+    #[arg(long, value_name = "NAME", help_heading = SPREADSHEET_HEADING)]
+    pub sheet: Option<String>,
+    /// Character encoding of a CSV or TSV file, such as windows-1252.
+    #[arg(long, value_name = "NAME", help_heading = SPREADSHEET_HEADING)]
+    pub encoding: Option<String>,
+    /// Field separator of a CSV or TSV file. Detected by default.
+    #[arg(long, value_name = "CHAR", help_heading = SPREADSHEET_HEADING)]
+    pub separator: Option<char>,
+}
+
+const SPREADSHEET_HEADING: &str = "Spreadsheet options";
+
+impl ImportArgs {
+    fn settings(&self) -> ImportSettings {
+        let default_kind = self.kind.iter().find(|(cell_value, _)| cell_value.is_none());
+        let kind_mappings = self
+            .kind
+            .iter()
+            .filter_map(|(cell_value, kind)| Some((cell_value.clone()?, *kind)));
+        ImportSettings {
+            sheet: self.sheet.clone(),
+            encoding: self.encoding.clone(),
+            separator: self.separator,
+            header: self.header,
+            columns: self.column.clone(),
+            kind: default_kind.map(|(_, kind)| *kind),
+            kind_labels: kind_mappings.collect(),
+            laws: self.regime.clone(),
+            date_order: self.dates,
+            received: self.received,
+            hidden_rows: self.hidden_rows,
+            row_groups: self.rows.clone(),
+            digits: self.digits.clone(),
+        }
+    }
+}
+
+/// Returns the workflow's identifiers, laws and target requirements, which the spreadsheet parser
+/// validates rows against.
+#[must_use]
+pub fn import_context(workflow: &RightsWorkflow, now: Timestamp) -> WorkflowContext {
+    let targets = &workflow.spec.targets;
+    let requirements = targets.iter().filter_map(|target| {
+        let system = target.system::<()>(None, targets)?;
+        Some((target.name.clone(), system.requirements()))
+    });
+    WorkflowContext {
+        identifiers: workflow.spec.identifiers.clone(),
+        regimes: workflow.spec.regimes.clone(),
+        requirements: requirements.collect(),
+        max_age_days: i64::try_from(MAX_RECEIPT_AGE.as_secs() / 86_400).unwrap_or_default(),
+        now,
+    }
+}
+
+/// Previews a spreadsheet, and submits its requests after confirmation.
+pub async fn run(
+    client: Client,
+    namespace: &str,
+    spreadsheet: &Path,
+    args: &ImportArgs,
+    cluster: &ClusterArgs,
+    stop: CancellationToken,
+    print: impl Fn(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<ExitCode> {
+    let bytes = read_spreadsheet(spreadsheet)?;
+    let workflow = requests::get_workflow(&client, namespace, &args.workflow).await?;
+    let context = import_context(&workflow, Timestamp::now());
+    let parsed = parse_spreadsheet(&bytes, &args.settings(), &context).map_err(|SpreadsheetError(ambiguity)| {
+        anyhow::anyhow!("{}: {}", spreadsheet.display(), preview::format_ambiguity(&ambiguity))
+    })?;
+    drop(bytes);
+    // The output of an unattended run ends up in job logs, which must not hold personal data.
+    let with_samples = !args.yes || std::io::stdout().is_terminal();
+    let name = spreadsheet.display().to_string();
+    let requests = parsed.requests();
+    let as_json = args.output.format == OutputFormat::Json;
+    let will_submit = args.yes && parsed.ambiguities.is_empty() && !requests.is_empty();
+    if !as_json {
+        print(&preview::render(&name, &parsed, with_samples))?;
+    } else if !will_submit {
+        // JSON output is one document, so a run that submits prints the preview together with the result.
+        print(&json_text(&json::document(&name, &parsed, None)))?;
+    }
+    if !parsed.ambiguities.is_empty() {
+        bail!(
+            "no requests were submitted; resolve the ambiguities that the preview lists, then run the command again"
+        );
+    }
+    ensure!(
+        !requests.is_empty(),
+        "the spreadsheet contains no requests that can be submitted"
+    );
+    let results_path = resolve_results_path(spreadsheet, args.results.as_deref())?;
+    if !args.yes {
+        if as_json {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !(std::io::stdout().is_terminal() && std::io::stdin().is_terminal()) {
+            print(
+                "\nNo requests were submitted. To submit them, run the command again with --yes\n",
+            )?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if !confirm(requests.len())? {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
+    let open = || GatewaySession::open(&client, namespace, &args.workflow, &args.account, cluster);
+    let gateway = submission::ReconnectingSession::new(open);
+    let options = submission::SubmitOptions {
+        channel: &args.channel,
+        laws: &context.regimes,
+    };
+    let report = submission::submit_all(
+        &requests,
+        &options,
+        async |body| gateway.send(body).await,
+        &stop,
+    )
+    .await;
+    let unsent_reason = "the import stopped before this row was submitted; run the command again";
+    let outcomes = results::outcomes_by_row(&parsed, &report.outcomes, unsent_reason);
+    let separator = parsed.separator.unwrap_or(',');
+    let text = results::write_results(&parsed.grid, parsed.header, separator, &outcomes)?;
+    write_private_file(&results_path, &text)?;
+    let (summary, all_submitted) = preview::render_summary(&parsed, &report, &results_path);
+    if as_json {
+        print(&json_text(&json::document(
+            &name,
+            &parsed,
+            Some((&report, results_path.as_path())),
+        )))?;
+    } else {
+        print(&summary)?;
+    }
+    if let Some(error) = report.stopped {
+        bail!("{error}. Run the same command again to resume; no request is submitted twice");
+    }
+    Ok(if all_submitted {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_PARTIAL_IMPORT)
+    })
+}
+
+fn read_spreadsheet(spreadsheet: &Path) -> anyhow::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let context = || format!("failed to read {}", spreadsheet.display());
+    let file = std::fs::File::open(spreadsheet).with_context(context)?;
+    let size = file.metadata().with_context(context)?.len();
+    ensure!(
+        size <= MAX_FILE_BYTES as u64,
+        "{}: {}",
+        spreadsheet.display(),
+        file_too_large(Some(size))
+    );
+    let mut bytes = Vec::new();
+    // Read one byte past the limit, so that an oversized file is rejected and not silently
+    // truncated.
+    let read_limit = MAX_FILE_BYTES as u64 + 1;
+    file.take(read_limit)
+        .read_to_end(&mut bytes)
+        .with_context(context)?;
+    Ok(bytes)
+}
+
+fn confirm(count: usize) -> anyhow::Result<bool> {
+    print!("\nSubmit {count} requests? [y/N] ");
+    std::io::stdout().flush()?;
+    let mut input = String::new();
+    let result = std::io::stdin().read_line(&mut input);
+    result.context("failed to read the confirmation from standard input")?;
+    Ok(["y", "yes"].contains(&input.trim().to_lowercase().as_str()))
+}
+
+/// Returns the path of the results file. Fails if that would overwrite anything but the results of
+/// an earlier run.
+fn resolve_results_path(spreadsheet: &Path, requested: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let results_path = requested.map_or_else(
+        || {
+            let mut name = spreadsheet.as_os_str().to_owned();
+            name.push(".results.csv");
+            PathBuf::from(name)
+        },
+        Path::to_path_buf,
+    );
+    if let Ok(text) = std::fs::read(&results_path) {
+        let is_results_file = String::from_utf8_lossy(&text)
+            .lines()
+            .any(results::is_results_header);
+        ensure!(
+            is_results_file,
+            "{} already exists and is not the results file of an earlier run; specify a different path with --results",
+            results_path.display()
+        );
+    }
+    Ok(results_path)
+}
+
+/// Atomically writes a file that only the current user can read.
+fn write_private_file(path: &Path, text: &[u8]) -> anyhow::Result<()> {
+    use std::os::unix::fs::OpenOptionsExt as _;
+    let context = || format!("failed to write {}", path.display());
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".new");
+    let mut options = std::fs::OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temp_path)
+        .with_context(context)?;
+    file.write_all(text)
+        .and_then(|()| file.sync_all())
+        .with_context(context)?;
+    std::fs::rename(&temp_path, path).with_context(context)
+}
+
+#[cfg(test)]
+mod tests;

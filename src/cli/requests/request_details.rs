@@ -1,0 +1,117 @@
+//! Renders one privacy request with its state and evidence for each target.
+//!
+//! The gateway's response contains no personal data of the data subject.
+
+use jiff::Timestamp;
+
+use super::terminal_text::TerminalText;
+use super::{format_deadline, evidence};
+use domicile_rights::gateway::api_types::{Acceptance, Omission, Request, Step};
+
+/// Renders the request as text.
+#[must_use]
+pub fn render(request: &Request, now: Timestamp) -> String {
+    let mut out = TerminalText::default();
+    out.push_line(format!(
+        "{}  {}, {}",
+        request.id, request.kind, request.state
+    ));
+    out.push_line(format!("  laws      {}", request.regimes.join(", ")));
+    out.push_line(format!("  received  {}", format_time(request.received_at)));
+    match request.closed_at {
+        Some(at) => out.push_line(format!("  ended     {}", format_time(at))),
+        None => {
+            let due = request.extended_to.unwrap_or(request.answer_by);
+            out.push_line(format!("  due       {}", format_deadline(Some(due), now)));
+        }
+    }
+    if let Some(at) = request.fetch_by {
+        out.push_line(format!("  export    can be downloaded until {}", format_time(at)));
+    }
+    if let Some(decision) = &request.decision {
+        let outcome = decision.outcome.as_ref().map(|o| format!(": {o}"));
+        out.push_line(format!(
+            "  decided   by {}, {}{}",
+            decision.by,
+            format_time(decision.at),
+            outcome.unwrap_or_default()
+        ));
+    }
+    if let Some(blocker) = &request.held_up {
+        out.push_line(format!("  blocked   {}", blocker.detail));
+    }
+    for step in &request.steps {
+        out.push_line("");
+        out.push_line(format!("  {:<18} {}", step.target, describe_step(step)));
+        for line in step.evidence.iter().flat_map(evidence::render) {
+            out.push_line(format!("    {line}"));
+        }
+        for omission in &step.omissions {
+            out.push_line(format!("    not covered: {}", describe_omission(omission)));
+        }
+    }
+    out.into_string() + &secret_warnings(request)
+}
+
+/// Returns one warning line for each target whose export may contain secrets.
+#[must_use]
+pub fn secret_warnings(request: &Request) -> String {
+    let mut out = TerminalText::default();
+    for step in request
+        .steps
+        .iter()
+        .filter(|s| !s.possible_secrets.is_empty())
+    {
+        out.push_line(format!(
+            "warning: the export of target {} may contain secrets: {}. Remove these fields before you deliver the export, and add them to \
+             `withhold` in the target's configuration",
+            step.target,
+            step.possible_secrets.join(", ")
+        ));
+    }
+    out.into_string()
+}
+
+/// Describes data that the rules do not cover, and whether that omission is accepted.
+fn describe_omission(omission: &Omission) -> String {
+    let about = &omission.about;
+    match (&omission.accepted, &omission.detail) {
+        (Some(accepted), _) => format!("{about} ({})", format_acceptance(accepted)),
+        // An omission without a name uses its detail as `about`, so do not print it twice.
+        (None, Some(detail)) if detail != about => {
+            format!("{about} (omission not accepted): {detail}")
+        }
+        (None, _) => format!("{about} (omission not accepted)"),
+    }
+}
+
+/// Formats the reason code of an accepted omission, with the user's justification if there is one.
+pub(super) fn format_acceptance(accepted: &Acceptance) -> String {
+    match &accepted.because {
+        Some(justification) => format!("{}: {justification}", accepted.reason),
+        None => accepted.reason.clone(),
+    }
+}
+
+/// Describes the outcome of a step, or its state and last failure if it has not finished.
+fn describe_step(step: &Step) -> String {
+    match (&step.outcome, &step.last_failure) {
+        (Some(outcome), _) => {
+            let until = step.until.map(|at| format!(" until {}", format_time(at)));
+            let section = step.section.as_ref().map(|s| format!(" under {s}"));
+            [Some(outcome.clone()), until, section]
+                .into_iter()
+                .flatten()
+                .collect()
+        }
+        (None, Some(reason)) => {
+            let detail = step.detail.as_deref().unwrap_or("no details available");
+            format!("{}: {reason}: {detail}", step.state)
+        }
+        (None, None) => step.state.clone(),
+    }
+}
+
+fn format_time(at: Timestamp) -> String {
+    at.strftime("%Y-%m-%d %H:%M UTC").to_string()
+}

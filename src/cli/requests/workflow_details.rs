@@ -1,0 +1,234 @@
+//! Renders the requests of one workflow by state and by target, with the cause for each failing
+//! target.
+
+use jiff::Timestamp;
+use kube::ResourceExt;
+
+use super::terminal_text::TerminalText;
+use super::request_details::format_acceptance;
+use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
+use domicile_api::names;
+use domicile_rights::gateway::api_types::{HeldUp, Tally, TargetTally};
+
+/// Renders the snapshot as text. Falls back to the workflow's status if no gateway responded.
+#[must_use]
+pub fn render(snapshot: &RequestsSnapshot, now: Timestamp) -> String {
+    let workflow = &snapshot.workflow;
+    let mut out = TerminalText::default();
+    out.push_line(format!(
+        "{}/{}  ledger in store {}",
+        workflow.namespace().unwrap_or_default(),
+        workflow.name_any(),
+        workflow.spec.ledger_ref.name
+    ));
+    match &snapshot.counts {
+        Ok(counts) => {
+            write_counts(&mut out, counts, now);
+            for target in &counts.targets {
+                for line in target_problems(target, snapshot, now) {
+                    out.push_line(format!("  {line}"));
+                }
+            }
+            write_manual_actions(&mut out, counts);
+            write_findings(&mut out, counts);
+        }
+        Err(error) => {
+            out.push_line(format!(
+                "  failed to query a gateway ({error}); showing the counts from the workflow's status:"
+            ));
+            match workflow.status.as_ref().and_then(|s| s.backlog.as_ref()) {
+                Some(backlog) => {
+                    let next_deadline = backlog.nearest_deadline.as_ref().map(|t| t.0);
+                    out.push_line(format!("  open     {}", backlog.open));
+                    out.push_line(format!("  next due {}", format_deadline(next_deadline, now)));
+                    out.push_line(format!("  late     {}", backlog.projected_late));
+                }
+                None => out.push_line("  open     unknown: the operator has not read the ledger yet"),
+            }
+        }
+    }
+    for (kind, status, message) in unhealthy_conditions(workflow) {
+        out.push_line(format!("  {kind}={status}: {message}"));
+    }
+    out.into_string()
+}
+
+fn write_counts(out: &mut TerminalText, counts: &Tally, now: Timestamp) {
+    out.push_line(format!(
+        "  open     {}, next deadline {}",
+        counts.open,
+        format_deadline(counts.nearest_deadline, now)
+    ));
+    let ended = counts.ended.iter().filter(|e| e.count > 0);
+    let ended: Vec<String> = ended.map(|e| format!("{} {}", e.count, e.state)).collect();
+    if !ended.is_empty() {
+        out.push_line(format!(
+            "  ended    {} (in the last 24 hours)",
+            ended.join(", ")
+        ));
+    }
+    if !counts.requests.is_empty() {
+        out.push_line("");
+        out.push_line(format!(
+            "  {:<18} {:>9} {:>9} {:>9} {:>9} {:>9}",
+            "STATE", "REQUESTS", "< 30 D", "< 7 D", "< 1 D", "OVERDUE"
+        ));
+    }
+    for state in &counts.requests {
+        out.push_line(format!(
+            "  {:<18} {:>9} {:>9} {:>9} {:>9} {:>9}",
+            state.state,
+            state.count,
+            state.within_month,
+            state.within_week,
+            state.within_day,
+            state.overdue
+        ));
+    }
+    if !counts.targets.is_empty() {
+        out.push_line("");
+        out.push_line(format!(
+            "  {:<18} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9}",
+            "TARGET", "PENDING", "RUNNING", "SETTLING", "FAILING", "ESCALATED", "OVERDUE"
+        ));
+    }
+    for target in &counts.targets {
+        out.push_line(format!(
+            "  {:<18} {:>9} {:>9} {:>9} {:>9} {:>9} {:>9}",
+            target_label(target),
+            target.ready + target.waiting + target.parked,
+            target.leased,
+            target.settling,
+            target.failing,
+            target.raised,
+            target.overdue
+        ));
+    }
+}
+
+/// Returns the target's name, with a suffix for its export steps, which are counted separately.
+fn target_label(target: &TargetTally) -> String {
+    let exports = if target.exports { " (exports)" } else { "" };
+    format!("{}{exports}", target.target)
+}
+
+/// Describes why a target is failing. Returns no lines for a healthy target.
+fn target_problems(target: &TargetTally, snapshot: &RequestsSnapshot, now: Timestamp) -> Vec<String> {
+    let name = &target_label(target);
+    if target.retired {
+        let mut lines = vec![format!(
+            "target {name} was removed from the workflow, but requests are still waiting for it ({}). Add the target back, or retire it \
+             with the reason switched-off, renamed or erased-by-hand:",
+            target.pending_steps()
+        )];
+        lines.extend(retire_command(&target.target, snapshot));
+        return lines;
+    }
+    if let Some(HeldUp { reason, detail }) = &target.held_up {
+        let retry_note = match reason.as_str() {
+            "no-worker" => "",
+            _ => "; retrying every few seconds",
+        };
+        return vec![format!(
+            "target {name} is failing for all requests: {detail} (error category: {reason}{retry_note})"
+        )];
+    }
+    let Some(HeldUp { reason, detail }) = &target.last_failure else {
+        return Vec::new();
+    };
+    let next_retry = match target.next_try {
+        Some(at) if at > now => format!("; next retry in {}", format_duration(at.duration_since(now))),
+        Some(_) => "; retrying now".to_owned(),
+        None => String::new(),
+    };
+    vec![format!(
+        "target {name} is failing for {} request(s): {detail} (error category: {reason}{next_retry})",
+        target.failing
+    )]
+}
+
+/// Returns the curl command that retires a target. Users paste it into a shell, so it is `None`
+/// unless the name contains only characters that are valid in a target name.
+fn retire_command(target: &str, snapshot: &RequestsSnapshot) -> Option<String> {
+    let is_safe = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    let service = names::rights::gateway_service(&snapshot.workflow.name_any());
+    let namespace = snapshot.workflow.namespace().unwrap_or_default();
+    let port = names::rights::GATEWAY_PORT;
+    target.bytes().all(is_safe).then(|| {
+        format!(
+            "  curl --cacert ca.crt -H \"Authorization: Bearer $TOKEN\" -H 'Content-Type: application/json' \
+             https://{service}.{namespace}.svc:{port}/v1/targets/{target}/retire -d '{{\"reason\": \"switched-off\"}}'"
+        )
+    })
+}
+
+/// Lists the requests that need manual action, with instructions.
+fn write_manual_actions(out: &mut TerminalText, counts: &Tally) {
+    for (count, title, instructions) in [
+        (
+            counts.held,
+            "blocked by omissions",
+            "all targets are done, but some data is not covered by the rules (see below). Extend the rules, or accept each omission in \
+             the workflow's spec.acceptedOmissions",
+        ),
+        (
+            counts.awaiting_no_match_review(),
+            "in review",
+            "no target had data for the data subject. List these requests with GET /v1/requests?state=in-review, then close or retry \
+             each one",
+        ),
+        (
+            counts.awaiting_manual_execution(),
+            "manual action needed",
+            "corrections and opt-outs. List them with GET /v1/requests?state=in-review, then carry out and close each one",
+        ),
+        (
+            counts.count_in_state("ready"),
+            "ready for delivery",
+            "exports for access requests. List them with GET /v1/requests?state=ready, then download each one",
+        ),
+    ] {
+        if count > 0 {
+            out.push_line(format!("  {title} ({count}): {instructions}"));
+        }
+    }
+}
+
+fn write_findings(out: &mut TerminalText, counts: &Tally) {
+    for finding in &counts.findings {
+        let severity = match (finding.weight.as_str(), &finding.accepted, &finding.about) {
+            ("fails", ..) => "error".to_owned(),
+            ("leaves-out", _, Some(about)) if finding.is_pending_review() => {
+                format!(
+                    "omission {about} (pending review; blocks no request until the rules change)"
+                )
+            }
+            ("leaves-out", Some(accepted), _) => {
+                format!("accepted omission ({})", format_acceptance(accepted))
+            }
+            ("leaves-out", None, Some(about)) if *about != finding.detail => {
+                format!("omission {about}")
+            }
+            ("leaves-out", ..) => "omission".to_owned(),
+            _ => "advice".to_owned(),
+        };
+        out.push_line(format!(
+            "  rules of target {} ({}): {severity}: {}",
+            finding.target, finding.region, finding.detail
+        ));
+    }
+}
+
+/// Formats a deadline with the time that remains or has passed.
+pub fn format_deadline(at: Option<Timestamp>, now: Timestamp) -> String {
+    let Some(at) = at else {
+        return "none".to_owned();
+    };
+    let remaining = at.duration_since(now);
+    let formatted = at.strftime("%Y-%m-%d %H:%M UTC");
+    if remaining.is_negative() {
+        format!("{formatted} ({} ago)", format_duration(remaining))
+    } else {
+        format!("{formatted} (in {})", format_duration(remaining))
+    }
+}

@@ -1,0 +1,137 @@
+//! Checks a Kafka target's topics, their configuration and the user's ACLs, and reports findings.
+//! Writes nothing.
+
+use super::client::{KafkaClient, TopicMetadata};
+use super::reader::idle_partitions;
+use super::topic_rule::TopicRule;
+use super::{KafkaConnector, validate_cleanup_policy, release_client};
+use crate::legacy_text;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
+
+impl KafkaConnector {
+    /// Checks each topic separately, so that a missing or forbidden topic does not hide the
+    /// findings of the others.
+    pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
+        let mut client = self.acquire_client(&self.probe_client).await?;
+        let mut findings = Vec::new();
+        for rule in &self.rules {
+            let topics = client.describe_topics(&[&rule.topic]).await;
+            match topics {
+                Ok(topics) => {
+                    findings.extend(topic_findings(rule, &topics));
+                    for topic in topics.iter().filter(|_| !rule.is_retention_only()) {
+                        findings.extend(check_idle_partitions(&mut client, topic).await?);
+                    }
+                }
+                Err(e) if matches!(e.reason, FailureReason::Missing | FailureReason::Refused) => {
+                    findings.push(Finding::new(Severity::Blocking, e.detail));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        release_client(&self.probe_client, client);
+        Ok(findings)
+    }
+}
+
+/// Reports idle partitions, which Kafka does not compact.
+async fn check_idle_partitions(client: &mut KafkaClient, topic: &TopicMetadata) -> Result<Option<Finding>, TargetError> {
+    let idle = idle_partitions(client, topic, topic.config.idle_threshold()).await?;
+    let hours = topic.config.idle_threshold().as_secs() / 3600;
+    Ok((!idle.is_empty()).then(|| {
+        let idle: Vec<String> = idle.iter().map(usize::to_string).collect();
+        let message = format!(
+            "partition {} of topic {} has received no writes for {hours}h. Kafka does not compact idle partitions, so erased records \
+             there remain readable until the next write. Produce a record to every partition periodically",
+            idle.join(", "),
+            topic.name
+        );
+        Finding::new(Severity::Advice, message)
+    }))
+}
+
+fn topic_findings(rule: &TopicRule, topics: &[TopicMetadata]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for topic in topics {
+        let name = &topic.name;
+        if topic.config.unclean_leader_election && !rule.is_retention_only() {
+            let message = format!(
+                "Kafka topic {name} allows unclean leader election, so an out-of-sync replica can become the leader and restore erased \
+                 records. Set unclean.leader.election.enable to false"
+            );
+            let about = format!("{name}:unclean.leader.election.enable");
+            let finding = Finding::new(Severity::Omission, message).with_object(about);
+            findings.push(finding.with_legacy_detail(legacy_text::unclean_leader_election(name)));
+        }
+        if topic.config.retains_tombstones_forever() && !rule.is_retention_only() {
+            let message = format!(
+                "Kafka topic {name} retains tombstones indefinitely, and their keys contain the identifiers of erased data subjects. \
+                 Set a finite delete.retention.ms"
+            );
+            let about = format!("{name}:delete.retention.ms");
+            let finding = Finding::new(Severity::Omission, message).with_object(about);
+            findings.push(finding.with_legacy_detail(legacy_text::retained_tombstones(name)));
+        }
+        if let Err(error) = validate_cleanup_policy(rule, topic) {
+            findings.push(Finding::new(Severity::Blocking, error.detail));
+        } else if !rule.is_retention_only() && !topic.authorized {
+            let message = format!(
+                "the Kafka user is not authorized to read and write topic {name}; grant the ACLs listed in docs/targets/kafka.md"
+            );
+            findings.push(Finding::new(Severity::Blocking, message));
+        } else if !rule.is_retention_only() && topic.config.compaction_bound().is_none() {
+            let message = format!(
+                "Kafka topic {name} has no upper bound on the time until compaction removes erased records. Set max.compaction.lag.ms. \
+                 Without that setting, Domicile assumes that erased records remain for the target's residueDays ({DEFAULT_RESIDUE_DAYS} days by \
+                 default)"
+            );
+            findings.push(Finding::new(Severity::Advice, message));
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::super::topic_config::TopicConfig;
+    use super::*;
+    use domicile_api::rights_targets::{Topic as TopicSpec, TopicErasure};
+
+    fn findings_with_setting(setting: &str, value: &str) -> Vec<Finding> {
+        let mut settings = BTreeMap::from([
+            ("cleanup.policy", "compact"),
+            ("retention.ms", "604800000"),
+            ("segment.ms", "604800000"),
+            ("delete.retention.ms", "86400000"),
+        ]);
+        settings.insert(setting, value);
+        let topic = TopicMetadata {
+            name: "mails".into(),
+            config: TopicConfig::parse(&settings, "mails").unwrap(),
+            leaders: vec![0],
+            out_of_sync_replicas: 0,
+            authorized: true,
+        };
+        let spec = TopicSpec {
+            name: "mails".into(),
+            erased_by: TopicErasure::Tombstone,
+            key: Some("{email}".into()),
+        };
+        topic_findings(&TopicRule::new(&spec).unwrap(), &[topic])
+    }
+
+    #[test]
+    fn omissions_match_their_legacy_text() {
+        let finding = findings_with_setting("unclean.leader.election.enable", "true").remove(0);
+        let legacy = "a replica of topic mails may take over that lacks the last records, and bring erased people back: set \
+            unclean.leader.election.enable to false";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        let finding = findings_with_setting("delete.retention.ms", "-1").remove(0);
+        let legacy = "topic mails keeps tombstones for ever, and with them the keys of who was erased: set delete.retention.ms";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+    }
+}

@@ -1,0 +1,100 @@
+//! Exports a data subject's MongoDB documents, holding at most one cursor batch in memory.
+
+use mongodb::bson::{Document, doc};
+use mongodb::options::ReadConcern;
+
+use super::error::map_driver_error;
+use super::json::to_export_record;
+use super::queries::SubjectQuery;
+use super::count::simple_collation;
+use super::client::{MongoClient, with_timeout};
+use domicile_api::rights_targets::CollectionErasure;
+use domicile_erasure::connector::ConnectorLimits;
+use domicile_erasure::export::ExportWriter;
+use domicile_erasure::export_values::CHUNK_SIZE;
+use domicile_ledger::failure::{TargetError, FailureReason};
+
+impl MongoClient {
+    /// Exports a data subject's documents, and returns the number exported by each rule. `queries`
+    /// has one entry per rule.
+    pub async fn export(
+        &self,
+        rules: &[CollectionErasure],
+        queries: &[SubjectQuery],
+        writer: &mut dyn ExportWriter,
+        limits: &ConnectorLimits,
+    ) -> Result<Vec<u64>, TargetError> {
+        let mut counts: Vec<u64> = Vec::with_capacity(rules.len());
+        for (rule_index, (rule, query)) in rules.iter().zip(queries).enumerate() {
+            // Skip documents that an earlier rule exported from the same collection, unless that
+            // rule exported only array elements.
+            let earlier = rules.iter().zip(queries).take(rule_index);
+            let earlier = earlier.filter(|(other, _)| {
+                other.collection == rule.collection && other.take_out.is_none()
+            });
+            let earlier: Vec<Document> = earlier.map(|(_, query)| query.filter()).collect();
+            let mut filter = vec![query.filter()];
+            if !earlier.is_empty() {
+                filter.push(doc! {"$nor": earlier});
+            }
+            let exported = counts.iter().sum();
+            counts.push(
+                self.export_rule(rule, query, doc! {"$and": filter}, exported, writer, limits)
+                    .await?,
+            );
+        }
+        Ok(counts)
+    }
+
+    async fn export_rule(
+        &self,
+        rule: &CollectionErasure,
+        query: &SubjectQuery,
+        filter: Document,
+        exported: u64,
+        writer: &mut dyn ExportWriter,
+        limits: &ConnectorLimits,
+    ) -> Result<u64, TargetError> {
+        let action = format!("read collection {}", rule.collection);
+        let collection = self.database.collection::<Document>(&rule.collection);
+        let cursor = collection
+            .find(filter)
+            .collation(simple_collation())
+            .read_concern(ReadConcern::majority())
+            .into_future();
+        let mut cursor = with_timeout(limits.response, cursor, &action).await?;
+        let mut count = 0;
+        while with_timeout(limits.response, cursor.advance(), &action).await? {
+            let document = cursor.deserialize_current();
+            let mut document = document.map_err(|e| map_driver_error(&e, &action))?;
+            if let Some(selector) = query.element_selector() {
+                // The rest of the document belongs to other data subjects, or is shared.
+                let projected = selector.project(document);
+                document = projected.ok_or_else(|| unmatched_elements_error(rule))?;
+            }
+            let (record, files) = to_export_record(&rule.collection, exported + count + 1, document);
+            for file in files {
+                let field: Vec<&str> = file.field.iter().map(String::as_str).collect();
+                writer.start_value_file(&rule.collection, &field, &file.name).await?;
+                for chunk in file.bytes.chunks(CHUNK_SIZE) {
+                    writer.write_bytes(chunk).await?;
+                }
+            }
+            writer.write_record(&rule.collection, &record).await?;
+            count += 1;
+        }
+        Ok(count)
+    }
+}
+
+/// Returns the error for a document that the server matched, but in which the connector finds no
+/// matching element.
+fn unmatched_elements_error(rule: &CollectionErasure) -> TargetError {
+    let array_path = rule.take_out.as_deref().unwrap_or_default();
+    let message = format!(
+        "failed to export a document of collection {}: the data subject's elements in the array {array_path} cannot be distinguished from \
+         those of other data subjects; export the document manually",
+        rule.collection
+    );
+    TargetError::new(FailureReason::Refused, message)
+}

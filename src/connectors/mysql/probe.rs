@@ -1,0 +1,147 @@
+//! Verifies an erasure by reading back on the primary.
+//!
+//! A probe never reads from a replica, and fails if the server is not the one that ran the erasure.
+
+use jiff::{SignedDuration, Timestamp};
+use mysql_async::Row;
+use serde_json::{Map, json};
+
+use super::connection::{MySqlConnection, ServerVariables};
+use super::erase::{ERASED_AT_KEY, SERVER_KEY};
+use super::row_query::{SearchCriteria, rule_queries};
+use super::binlog::BinlogRetention;
+use super::shared_rows::Locking;
+use super::{MAX_BATCH_SIZE, MySqlConnector};
+use domicile_erasure::connector::{SubjectResults, Presence, Residue, Subject, residue_or_default};
+use domicile_erasure::bisection::{ConnectorError, BatchItem, finalize_results};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::Evidence;
+
+/// The time after which a commit is on disk, whatever `innodb_flush_log_at_trx_commit` is.
+const MAX_FLUSH_DELAY: SignedDuration = SignedDuration::from_secs(3);
+/// The residue period for binary logs that are never purged. It is the largest value that
+/// `residueDays` allows.
+const MAX_RESIDUE_DAYS: u32 = 3660;
+
+impl MySqlConnector {
+    pub(super) async fn probe_subjects(
+        &self,
+        subjects: &[Subject<'_>],
+        erasure_evidence: &[Evidence],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let (valid_subjects, mut results) = self.partition_subjects(subjects);
+        for batch in valid_subjects.chunks(MAX_BATCH_SIZE) {
+            let mut slot = self.probe_connection.lock().await;
+            let (variables, binlog, has_rows) = loop {
+                let acquired = self.acquire_connection(&mut slot, "domicile-rights-prober").await;
+                let (mut connection, reused) = acquired.map_err(|f| f.failure)?;
+                let result = Box::pin(self.probe_batch(&mut connection, batch)).await;
+                let error = result.as_ref().err();
+                if !self.release_connection(&mut slot, (connection, reused), error).await {
+                    break result.map_err(|f| f.failure)?;
+                }
+            };
+            let now = Timestamp::now();
+            for (subject, has_rows) in batch.iter().zip(has_rows) {
+                let presence = if has_rows {
+                    Ok(Presence::Present)
+                } else {
+                    self.absent_presence(&variables, &binlog, erasure_evidence.get(subject.index), now)
+                };
+                if let Some(entry) = results.get_mut(subject.index) {
+                    *entry = Some(presence);
+                }
+            }
+        }
+        Ok(finalize_results(results))
+    }
+
+    /// Returns the server's variables, its binary log retention, and whether each data subject has
+    /// unerased rows.
+    async fn probe_batch(
+        &self,
+        connection: &mut MySqlConnection,
+        batch: &[BatchItem<'_>],
+    ) -> Result<(ServerVariables, BinlogRetention, Vec<bool>), ConnectorError> {
+        let variables = connection.server_variables().await?;
+        variables.ensure_primary().map_err(ConnectorError::for_batch)?;
+        let binlog = connection.binlog_retention(&variables).await?;
+        let (rules, _) = self.load_rules(connection).await?;
+        let mut criteria = SearchCriteria::new(&rules, batch);
+        self.collect_unshared_rows(connection, &rules, &mut criteria, Locking::None)
+            .await?;
+        let mut has_rows = vec![false; batch.len()];
+        for (rule_index, rule) in rules.iter().enumerate() {
+            let action = format!("read {}", rule.name);
+            for query in rule_queries(&rules, &criteria, rule_index) {
+                let (sql, parameters) = query.to_sql(&[], &rule.cleared_columns);
+                let on_row = |row: Row| {
+                    for subject_index in query.owners(&row.unwrap()) {
+                        if let Some(has_rows) = has_rows.get_mut(subject_index) {
+                            *has_rows = true;
+                        }
+                    }
+                    true
+                };
+                let sql = format!("SELECT DISTINCT {sql}");
+                connection
+                    .for_each_row(&sql, parameters, self.query_timeout(), &action, on_row)
+                    .await?;
+            }
+        }
+        Ok((variables, binlog, has_rows))
+    }
+
+    /// Builds the probe result for a data subject without matching rows.
+    ///
+    /// The result always has a residue deadline, because erased bytes remain in table pages and
+    /// logs until the server overwrites them.
+    fn absent_presence(
+        &self,
+        variables: &ServerVariables,
+        binlog: &BinlogRetention,
+        erasure_evidence: Option<&Evidence>,
+        now: Timestamp,
+    ) -> Result<Presence, TargetError> {
+        let evidence_field = |name: &str| erasure_evidence.and_then(|e| e.0.get(name)?.as_str());
+        if evidence_field(SERVER_KEY).is_some_and(|id| id != variables.id()) {
+            let message = "failed to verify the erasure: the target's URL now leads to a different server than the one that ran the \
+             erasure. The erasure must be repeated";
+            return Err(TargetError::new(FailureReason::Protocol, message));
+        }
+        let mut evidence = Map::new();
+        evidence.insert("readAt".into(), json!(now));
+        evidence.insert("readFrom".into(), json!("primary"));
+        let replicas = if variables.is_semi_synchronous() {
+            "the erasure waited for replicas according to the server's own semi-synchronous replication settings"
+        } else {
+            "the erasure did not wait for replicas: a replica that is promoted within seconds of the erasure may still have the erased \
+             data"
+        };
+        evidence.insert("replicas".into(), json!(replicas));
+        let erased_at = evidence_field(ERASED_AT_KEY).and_then(|time| time.parse::<Timestamp>().ok());
+        let age = erased_at.map(|time| now.duration_since(time));
+        if !variables.is_durable() && age.is_some_and(|age| age < MAX_FLUSH_DELAY) {
+            // A crash of the host could still undo the erasure.
+            return Ok(Presence::NotDurable {
+                evidence: Evidence(evidence),
+                retry_after: MAX_FLUSH_DELAY.unsigned_abs(),
+            });
+        }
+        let days = residue_or_default(self.residue, &mut evidence).days;
+        evidence.extend(
+            binlog.description()
+                .map(|message| ("binaryLogs".into(), json!(message))),
+        );
+        let days = match binlog.residue_days() {
+            Some(binlog_days) => days.max(binlog_days),
+            // A configured `residueDays` implies that the logs are purged by other means.
+            None if self.residue.is_some() => days,
+            None => MAX_RESIDUE_DAYS,
+        };
+        Ok(Presence::Absent {
+            evidence: Evidence(evidence),
+            residue_until: Some(Residue { days }.expires_at(now)),
+        })
+    }
+}

@@ -1,0 +1,199 @@
+//! Checks a NATS target's configuration: the user's permissions, the stream's settings, and streams
+//! that mirror or source it.
+//!
+//! The checks never modify or delete a message.
+
+use super::NatsConnector;
+use super::connection::NatsConnection;
+use super::stream::StreamInfo;
+use crate::legacy_text;
+use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Finding, Severity};
+
+impl NatsConnector {
+    /// Runs all checks on a dedicated connection.
+    pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
+        let (connection, stream) = self.connect_and_validate(&mut None).await?;
+        if let Err(failure) = stream.erasure_methods() {
+            return Ok(vec![Finding::new(Severity::Blocking, failure.detail)]);
+        }
+        let unused_subject = format!("nobody.{}", rand::random::<u128>());
+        let denials = connection.check_permissions(&unused_subject).await?;
+        let failures = denials
+            .into_iter()
+            .map(|f| Finding::new(Severity::Blocking, f.detail));
+        let mut findings: Vec<Finding> = failures.collect();
+        if findings.is_empty() {
+            findings.extend(self.check_subjects_match(&connection, &stream).await?);
+        }
+        let warnings = self.subjects.overmatch_warnings().into_iter();
+        findings.extend(warnings.map(|message| Finding::new(Severity::Advice, message)));
+        match connection.list_streams().await {
+            Ok(streams) => findings.extend(check_related_streams(&stream, &streams, &self.target_streams)),
+            Err(failure) if failure.reason == FailureReason::Refused => {
+                findings.push(unlisted_streams(&self.stream, &failure));
+            }
+            Err(failure) => return Err(failure),
+        }
+        if stream.retains_erased_bytes() && self.residue.is_none() {
+            findings.push(Finding::new(
+                Severity::Advice,
+                format!(
+                    "stream {} sets deny_delete, as every key-value bucket does, so erased messages remain on disk until JetStream \
+                     removes their file block. Set residueDays to the number of days that this takes. Without residueDays, Domicile \
+                     assumes {DEFAULT_RESIDUE_DAYS} days",
+                    self.stream
+                ),
+            ));
+        }
+        Ok(findings)
+    }
+}
+
+impl NatsConnector {
+    /// Reports a finding if the stream has messages but no rule matches any of them. An account's
+    /// subject mappings can store messages under other subjects than they were published to, and
+    /// the server does not disclose these mappings.
+    async fn check_subjects_match(
+        &self,
+        connection: &NatsConnection,
+        stream: &StreamInfo,
+    ) -> Result<Option<Finding>, TargetError> {
+        if stream.message_count() == 0 {
+            return Ok(None);
+        }
+        for rule in &self.subjects.rules {
+            if connection.has_message(&rule.wildcard_filter).await? {
+                return Ok(None);
+            }
+            if let Some(filter) = rule.multi_token_filter() {
+                let last = connection.last_subject(&filter).await?;
+                if last.is_some_and(|subject| subject.contains('@')) {
+                    return Ok(None);
+                }
+            }
+        }
+        let rules = self.subjects.rules.iter().map(|rule| rule.text.as_str());
+        let rules: Vec<&str> = rules.collect();
+        Ok(Some(unmatched_subjects(&self.stream, &rules)))
+    }
+}
+
+/// Reports that the server refused to list the account's streams.
+pub(super) fn unlisted_streams(stream: &str, failure: &TargetError) -> Finding {
+    let message = format!(
+        "failed to check whether other streams mirror or source this stream: {}",
+        failure.detail
+    );
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{stream}:copies"))
+        .with_legacy_detail(legacy_text::unlisted_streams(stream, &failure.detail))
+}
+
+/// Reports that no message in the stream has one of these subjects.
+fn unmatched_subjects(stream: &str, subjects: &[&str]) -> Finding {
+    let message = format!(
+        "stream {stream} has messages, but none matches the NATS subject {}. A subject mapping may have added tokens. List the stored \
+         subjects with 'nats stream subjects' and correct the workflow",
+        subjects.join(" or ")
+    );
+    Finding::new(Severity::Omission, message)
+        .with_object(format!("{stream}:subjects"))
+        .with_legacy_detail(legacy_text::unmatched_subjects(stream, subjects))
+}
+
+/// Reports streams that retain erased messages or can redeliver them, and that are not `listed` as
+/// targets.
+fn check_related_streams(stream: &StreamInfo, streams: &[StreamInfo], listed: &[String]) -> Vec<Finding> {
+    let stream_name = &stream.config.name;
+    let is_unlisted = |name: &String| name != stream_name && !listed.contains(name);
+    let downstream = streams.iter().filter(|s| s.has_origin(stream_name));
+    let downstream = downstream.map(|s| &s.config.name).filter(|n| is_unlisted(n)).map(|name| {
+        let message = format!(
+            "stream {name} mirrors or sources stream {stream_name} and keeps its copies of erased messages. Add {name} as a target"
+        );
+        (name, message, legacy_text::downstream(stream_name, name))
+    });
+    let local_origins = stream.origins().filter(|o| o.is_local()).map(|o| &o.name);
+    let upstream = local_origins.filter(|n| is_unlisted(n)).map(|name| {
+        let message = format!(
+            "stream {stream_name} mirrors or sources stream {name}, which keeps the erased messages and can deliver them again. Add {name} as \
+             a target"
+        );
+        (name, message, legacy_text::upstream(stream_name, name))
+    });
+    downstream
+        .chain(upstream)
+        .map(|(name, message, legacy)| {
+            Finding::new(Severity::Omission, message)
+                .with_object(name)
+                .with_legacy_detail(legacy)
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::jetstream::map_api_error;
+    use super::super::connection::JetStreamApiError;
+    use super::super::stream::tests::stream;
+    use super::*;
+
+    #[test]
+    fn reports_related_streams_unless_they_are_targets() {
+        let stream_with_sources = |name: &str, from: &[&str]| {
+            let sources: Vec<_> = from.iter().map(|name| json!({"name": name})).collect();
+            stream(&json!({"name": name, "sources": sources}), &json!({}))
+        };
+        let target = stream_with_sources("S", &["IN"]);
+        let streams = [
+            target.clone(),
+            stream_with_sources("IN", &[]),
+            stream_with_sources("A", &["S"]),
+            stream_with_sources("B", &["X", "S"]),
+            stream_with_sources("C", &["A"]),
+        ];
+        let reported = |listed: &[&str]| {
+            let listed: Vec<String> = listed.iter().map(|l| (*l).to_owned()).collect();
+            let findings = check_related_streams(&target, &streams, &listed);
+            assert!(findings.iter().all(|f| f.severity == Severity::Omission));
+            let names = findings.into_iter().map(|f| {
+                let tokens: Vec<&str> = f.detail.split(' ').collect();
+                let about = f.about.unwrap();
+                tokens[1].to_owned() + tokens[6].trim_end_matches(',') + " " + &about
+            });
+            names.collect::<Vec<_>>()
+        };
+        assert_eq!(reported(&[]), ["AS A", "BS B", "SIN IN"]);
+        assert_eq!(reported(&["A", "IN"]), ["BS B"]);
+    }
+
+    #[test]
+    fn findings_match_their_legacy_text() {
+        let upstream = stream(&json!({"name": "IN"}), &json!({}));
+        let target = stream(&json!({"sources": [{"name": "IN"}]}), &json!({}));
+        let streams = [upstream.clone(), target.clone()];
+        let finding = check_related_streams(&upstream, &streams, &[]).remove(0);
+        let legacy =
+            "stream S copies stream IN, and keeps who is erased here: make it a target, too";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        let finding = check_related_streams(&target, &streams, &[]).remove(0);
+        let legacy = "stream S copies stream IN, which keeps who is erased here, and may bring them back: make it a target, too";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        let finding = unmatched_subjects("S", &["a.{id}", "b.{id}"]);
+        let legacy = "stream S has messages, and none of them has a subject such as a.{id} or b.{id}: see under which subjects they \
+            are kept (nats stream subjects), since a mapping may append something, and correct the workflow";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+        let error = JetStreamApiError {
+            code: 400,
+            err_code: 10003,
+        };
+        let finding = unlisted_streams("S", &map_api_error("S", error, "list streams"));
+        let legacy = "whether other streams copy this one can't be seen: JetStream refused something of stream S with error 10003 \
+            (while listing all streams)";
+        assert!(finding.matches_acceptance(legacy), "{finding:?}");
+    }
+}

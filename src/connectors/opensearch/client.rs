@@ -1,0 +1,377 @@
+//! HTTP client for the OpenSearch and Elasticsearch REST API.
+//!
+//! Every request carries a unique `X-Opaque-Id`, and a response with a different ID is rejected.
+
+use std::time::Duration;
+
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, RequestBuilder, Url};
+use serde_json::{Value, json};
+use tracing::debug;
+
+use super::responses::{ByQueryResult, ScrollPage, parse_counts, parse_by_query_result, parse_scroll_page, find_task_id};
+use super::error::{parse_response, unexpected_response};
+use domicile_buckets::http::{HttpClient, BufferedResponse};
+use domicile_erasure::connector::ConnectorLimits;
+use domicile_ledger::failure::{TargetError, FailureReason};
+
+/// Expands patterns to hidden and closed indices too, so that a search fails instead of silently
+/// skipping an index.
+const EXPAND_ALL_INDICES: &str =
+    "expand_wildcards=open,closed,hidden&allow_no_indices=false&ignore_unavailable=false";
+/// The index settings that determine whether an erasure is possible and verifiable.
+const RELEVANT_SETTINGS: &str = "index.uuid,index.blocks.*,index.translog.durability,index.soft_deletes.retention_lease.period,\
+                        index.replication.type,index.mapping.ignore_*,\
+                        index.mapping.total_fields.ignore_dynamic_beyond_limit,index.store.type,index.frozen,\
+                        index.search.throttled,index.xpack.ccr.following_index,index.plugins.replication.follower.*";
+/// Identifies a request in the server's task list and in the response.
+pub const OPAQUE_ID_HEADER: &str = "X-Opaque-Id";
+/// How long the server keeps a scroll context between two pages.
+const SCROLL_KEEP_ALIVE: &str = "5m";
+
+/// A client for one cluster, with the credentials that were current when it was created.
+#[derive(Clone)]
+pub struct OpenSearchClient {
+    /// The URL and CA bundle from which the client was created.
+    credentials: (String, Option<Vec<u8>>),
+    base_url: Url,
+    http: HttpClient,
+    /// Timeout for best-effort cleanup requests.
+    cleanup_timeout: Duration,
+}
+
+impl OpenSearchClient {
+    /// Creates a client without connecting.
+    pub fn new(url: String, ca: Option<Vec<u8>>, limits: &ConnectorLimits) -> Result<Self, TargetError> {
+        let credentials_failure = |message: &str| TargetError::new(FailureReason::Credentials, message);
+        let base_url = Url::parse(url.trim()).ok().filter(|base_url| {
+            matches!(base_url.scheme(), "http" | "https") && base_url.query().is_none() && base_url.has_host()
+        });
+        let base_url = base_url.ok_or_else(|| {
+            credentials_failure(
+                "failed to parse the OpenSearch URL: expected https://USER:PASSWORD@HOST:9200, with special characters in the password \
+                 percent-encoded",
+            )
+        })?;
+        let http = HttpClient::new(ca.as_deref(), limits.connect, limits.response)?;
+        Ok(Self {
+            credentials: (url, ca),
+            base_url,
+            http,
+            cleanup_timeout: limits.connect,
+        })
+    }
+
+    /// Returns whether the client was created from this URL and CA bundle.
+    #[must_use]
+    pub fn has_credentials(&self, url: &str, ca: Option<&[u8]>) -> bool {
+        self.credentials.0 == url && self.credentials.1.as_deref() == ca
+    }
+
+    fn build_request(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &str,
+        body: Option<&Value>,
+        opaque_id: &str,
+    ) -> RequestBuilder {
+        let mut url = self.base_url.clone();
+        if let Ok(mut segments) = url.path_segments_mut() {
+            segments.pop_if_empty().extend(path);
+        }
+        url.set_query((!query.is_empty()).then_some(query));
+        let request = self.http.client().request(method, url);
+        let request = request.header(OPAQUE_ID_HEADER, opaque_id);
+        match body {
+            None => request,
+            Some(body) => request
+                .header(CONTENT_TYPE, "application/json")
+                .body(body.to_string()),
+        }
+    }
+
+    /// Sends a request and returns the response regardless of its status.
+    async fn send(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &str,
+        body: Option<&Value>,
+    ) -> Result<BufferedResponse, TargetError> {
+        self.send_with_id(&new_opaque_id(), method, path, query, body).await
+    }
+
+    async fn send_with_id(
+        &self,
+        opaque_id: &str,
+        method: Method,
+        path: &[&str],
+        query: &str,
+        body: Option<&Value>,
+    ) -> Result<BufferedResponse, TargetError> {
+        let request = self.build_request(method, path, query, body, opaque_id);
+        let reply = self.http.send(request).await?;
+        verify_opaque_id(&reply, opaque_id)?;
+        Ok(reply)
+    }
+
+    /// Sends a request for the index that `path` starts with, and fails unless the response is
+    /// successful.
+    async fn index_request(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, TargetError> {
+        let reply = self.send(method, path, query, body).await?;
+        let index = path.first().copied().unwrap_or_default();
+        parse_response(reply.status, &reply.body, index)
+    }
+
+    /// Returns the relevant settings of each matching index, keyed by index name.
+    pub async fn settings(&self, index: &str) -> Result<Value, TargetError> {
+        let query = format!("flat_settings=true&{EXPAND_ALL_INDICES}");
+        self.index_request(Method::GET, &[index, "_settings", RELEVANT_SETTINGS], &query, None)
+            .await
+    }
+
+    /// Returns the mapping of each matching index, limited to fields that start with one of
+    /// `prefixes`.
+    pub async fn mappings(&self, index: &str, prefixes: &[&str]) -> Result<Value, TargetError> {
+        let mut filter_paths = vec!["*.mappings.dynamic,*.mappings.enabled".to_owned()];
+        let fields = prefixes.iter();
+        filter_paths.extend(fields.map(|b| format!("*.mappings.properties.{b}*,*.mappings.runtime.{b}*")));
+        let query = format!("filter_path={}&{EXPAND_ALL_INDICES}", filter_paths.join(","));
+        self.index_request(Method::GET, &[index, "_mapping"], &query, None)
+            .await
+    }
+
+    /// Runs a search and returns a single page. Hits from unavailable shards are missing.
+    pub async fn search(&self, index: &str, body: &Value) -> Result<Value, TargetError> {
+        self.index_request(Method::POST, &[index, "_search"], EXPAND_ALL_INDICES, Some(body))
+            .await
+    }
+
+    /// Calls an API that the server may not support or the user may not be allowed to use. Returns
+    /// `None` on any failure.
+    pub async fn try_request(
+        &self,
+        method: Method,
+        path: &[&str],
+        body: Option<&Value>,
+    ) -> Option<Value> {
+        let reply = self.send(method, path, "", body).await.ok()?;
+        let success = reply.status.is_success();
+        success
+            .then(|| serde_json::from_slice(&reply.body).ok())
+            .flatten()
+    }
+
+    /// Returns the aliases of each matching index, keyed by index name.
+    pub async fn aliases(&self, index: &str) -> Result<Value, TargetError> {
+        self.index_request(Method::GET, &[index, "_alias"], "", None).await
+    }
+
+    /// Makes all previous writes visible to searches.
+    pub async fn refresh(&self, index: &str) -> Result<(), TargetError> {
+        self.run_on_shards(index, "_refresh").await
+    }
+
+    /// Persists all previous writes to disk.
+    pub async fn flush(&self, index: &str) -> Result<(), TargetError> {
+        self.run_on_shards(index, "_flush").await
+    }
+
+    async fn run_on_shards(&self, index: &str, endpoint: &str) -> Result<(), TargetError> {
+        let response = self.index_request(Method::POST, &[index, endpoint], EXPAND_ALL_INDICES, None).await?;
+        let shards = |name: &str| response.pointer(&format!("/_shards/{name}"))?.as_u64();
+        // Unassigned shard copies count as neither successful nor failed.
+        match (shards("successful"), shards("failed")) {
+            (Some(1..), Some(0)) => Ok(()),
+            (Some(_), Some(_)) => Err(TargetError::new(
+                FailureReason::Unreachable,
+                format!("the {endpoint} request failed on a shard of index {index}"),
+            )),
+            _ => Err(unexpected_response(index, "it has no shard counts")),
+        }
+    }
+
+    /// Counts the documents that each query matches, across all shards. `primary_only` avoids
+    /// replicas, which may lag.
+    pub async fn count(
+        &self,
+        index: &str,
+        queries: &[&Value],
+        only: Option<&Value>,
+        primary_only: bool,
+    ) -> Result<Vec<u64>, TargetError> {
+        if queries.is_empty() {
+            return Ok(Vec::new());
+        }
+        // Request one hit without its source: with size 0, OpenSearch 3 always reports early
+        // termination.
+        let mut body = json!({
+            "size": 1,
+            "_source": false,
+            "track_total_hits": false,
+            "aggs": {"people": {"filters": {"filters": queries}}},
+        });
+        if let Some(only) = only {
+            body["query"] = json!({"bool": {"filter": [only]}});
+        }
+        let preference = if primary_only { "&preference=_primary" } else { "" };
+        let query =
+            format!("allow_partial_search_results=false&request_cache=false{preference}&{EXPAND_ALL_INDICES}");
+        let response = self
+            .index_request(Method::POST, &[index, "_search"], &query, Some(&body))
+            .await?;
+        parse_counts(&response, queries.len(), index)
+    }
+
+    /// Deletes up to `max_docs` matching documents. Documents that are updated concurrently are
+    /// skipped and counted as conflicts.
+    pub async fn delete_by_query(
+        &self,
+        index: &str,
+        query: &Value,
+        max_docs: u64,
+        primary_only: bool,
+    ) -> Result<ByQueryResult, TargetError> {
+        let body = json!({"query": query});
+        let endpoint = "_delete_by_query";
+        self.run_by_query(index, endpoint, &body, max_docs, primary_only).await
+    }
+
+    /// Runs a script on up to `max_docs` matching documents. Documents that are updated
+    /// concurrently are skipped and counted as conflicts.
+    pub async fn update_by_query(
+        &self,
+        index: &str,
+        query: &Value,
+        script: &Value,
+        max_docs: u64,
+        primary_only: bool,
+    ) -> Result<ByQueryResult, TargetError> {
+        let body = json!({"query": query, "script": script});
+        let endpoint = "_update_by_query";
+        self.run_by_query(index, endpoint, &body, max_docs, primary_only).await
+    }
+
+    async fn run_by_query(
+        &self,
+        index: &str,
+        endpoint: &str,
+        body: &Value,
+        max_docs: u64,
+        primary_only: bool,
+    ) -> Result<ByQueryResult, TargetError> {
+        let opaque_id = new_opaque_id();
+        let preference = if primary_only { "&preference=_primary" } else { "" };
+        let options = format!("conflicts=proceed&max_docs={max_docs}{preference}&{EXPAND_ALL_INDICES}");
+        let path = [index, endpoint];
+        let request = self.send_with_id(&opaque_id, Method::POST, &path, &options, Some(body));
+        match request.await {
+            Ok(reply) => parse_by_query_result(reply.status, &reply.body, index),
+            Err(failure) => {
+                if failure.reason == FailureReason::Timeout {
+                    // The task would otherwise keep running on the server.
+                    let canceled = tokio::time::timeout(self.cleanup_timeout, self.cancel_task(&opaque_id)).await;
+                    debug!(done = ?canceled.ok().flatten(), "requested cancellation of a timed-out OpenSearch task");
+                }
+                Err(failure)
+            }
+        }
+    }
+
+    /// Cancels a delete or update by query. Returns `None` if the task is not found or the user may
+    /// not cancel it.
+    async fn cancel_task(&self, opaque_id: &str) -> Option<()> {
+        let query = "actions=*/byquery";
+        let task_list = self.send(Method::GET, &["_tasks"], query, None).await;
+        let task_list: Value = serde_json::from_slice(&task_list.ok()?.body).ok()?;
+        let id = find_task_id(&task_list, opaque_id)?;
+        let path = ["_tasks", id, "_cancel"];
+        let request = self.send(Method::POST, &path, "", None);
+        request.await.ok()?.status.is_success().then_some(())
+    }
+
+    /// Starts a scroll search over a snapshot of the matching documents. Returns `None` if the
+    /// first page exceeds `max_bytes`.
+    pub async fn start_scroll(
+        &self,
+        index: &str,
+        query: &Value,
+        (page_size, max_bytes): (usize, usize),
+        primary_only: bool,
+    ) -> Result<Option<ScrollPage>, TargetError> {
+        let body = json!({"size": page_size, "sort": ["_doc"], "query": query});
+        let preference = if primary_only { "&preference=_primary" } else { "" };
+        let options = format!("scroll={SCROLL_KEEP_ALIVE}&allow_partial_search_results=false{preference}&{EXPAND_ALL_INDICES}");
+        self.fetch_page(&[index, "_search"], &options, &body, max_bytes, index)
+            .await
+    }
+
+    /// Returns the next page. Returns `None` if it exceeds `max_bytes`, in which case the scroll
+    /// has moved past that page.
+    pub async fn continue_scroll(
+        &self,
+        index: &str,
+        scroll_id: &str,
+        max_bytes: usize,
+    ) -> Result<Option<ScrollPage>, TargetError> {
+        let body = json!({"scroll": SCROLL_KEEP_ALIVE, "scroll_id": scroll_id});
+        self.fetch_page(&["_search", "scroll"], "", &body, max_bytes, index)
+            .await
+    }
+
+    async fn fetch_page(
+        &self,
+        path: &[&str],
+        options: &str,
+        body: &Value,
+        max_bytes: usize,
+        index: &str,
+    ) -> Result<Option<ScrollPage>, TargetError> {
+        let opaque_id = new_opaque_id();
+        let request = self.build_request(Method::POST, path, options, Some(body), &opaque_id);
+        let Some(reply) = self.http.send_with_size_limit(request, max_bytes).await? else {
+            return Ok(None);
+        };
+        verify_opaque_id(&reply, &opaque_id)?;
+        parse_scroll_page(reply.status, &reply.body, index).map(Some)
+    }
+
+    /// Releases a scroll context. Errors are ignored, because the context also expires by itself.
+    pub async fn clear_scroll(&self, scroll_id: &str) {
+        let body = json!({"scroll_id": [scroll_id]});
+        let path = ["_search", "scroll"];
+        let request = self.send(Method::DELETE, &path, "", Some(&body));
+        let result = tokio::time::timeout(self.cleanup_timeout, request).await;
+        debug!(
+            done = matches!(result, Ok(Ok(_))),
+            "cleared an OpenSearch scroll context"
+        );
+    }
+}
+
+fn new_opaque_id() -> String {
+    format!("domicile-{:032x}", rand::random::<u128>())
+}
+
+/// Fails if the response has the ID of another request, as a proxy may replay an earlier response.
+/// A missing header is accepted, because a proxy may strip it.
+fn verify_opaque_id(reply: &BufferedResponse, opaque_id: &str) -> Result<(), TargetError> {
+    match reply.headers.get(OPAQUE_ID_HEADER) {
+        Some(other) if other.as_bytes() != opaque_id.as_bytes() => {
+            let message = "the OpenSearch response belongs to a different request (X-Opaque-Id mismatch); check any proxy in front of the \
+                 cluster";
+            Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied())
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,159 @@
+//! Applies one rule to a batch of data subjects: deletes their documents, or removes their elements
+//! from an array.
+//!
+//! The server stops at the first document that it cannot delete and does not report which query
+//! matched it, so the remaining data subjects are then retried individually. A data subject counts
+//! as erased only when a search no longer finds their documents.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::responses::ByQueryResult;
+use super::array_elements::{ElementCondition, removal_script};
+use super::indices::ResolvedIndices;
+use super::queries::{SubjectQuery, any_of, subjects_per_query};
+use super::client::OpenSearchClient;
+use domicile_api::rights_targets::IndexErasure;
+use domicile_erasure::connector::ConnectorLimits;
+use domicile_ledger::failure::{TargetError, FailureReason};
+
+/// Keeps each request within the response timeout.
+const MAX_DOCS_PER_REQUEST: u64 = 10_000;
+/// Consecutive attempts without progress after which the erasure fails.
+const MAX_STALLED_ATTEMPTS: u32 = 3;
+/// Delay per stalled attempt before retrying documents that were updated concurrently.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+
+/// A data subject who still has documents that match the rule.
+pub struct PendingSubject<'a> {
+    /// Position of the data subject in the batch.
+    pub position: usize,
+    pub query: &'a SubjectQuery,
+    /// Number of matching documents.
+    pub count: u64,
+}
+
+/// Erases the documents that one rule matches.
+pub struct RuleEraser<'a> {
+    pub client: &'a OpenSearchClient,
+    pub rule: &'a IndexErasure,
+    pub indices: &'a ResolvedIndices,
+    pub limits: &'a ConnectorLimits,
+}
+
+impl RuleEraser<'_> {
+    /// Counts each data subject's current documents, restricted to those that match `only` if it is
+    /// set.
+    async fn count(&self, pending: &[PendingSubject<'_>], only: Option<&Value>) -> Result<Vec<u64>, TargetError> {
+        let queries: Vec<&Value> = pending.iter().map(|subject| &subject.query.filter).collect();
+        let primary_only = self.indices.segment_replication;
+        let request = self.client.count(&self.rule.index, &queries, only, primary_only);
+        request.await
+    }
+
+    async fn erase_group(&self, group: &[PendingSubject<'_>]) -> Result<ByQueryResult, TargetError> {
+        let queries: Vec<&Value> = group.iter().map(|subject| &subject.query.filter).collect();
+        let max_docs = group.iter().map(|subject| subject.count).sum::<u64>().min(MAX_DOCS_PER_REQUEST);
+        let (index, primary_only) = (&self.rule.index, self.indices.segment_replication);
+        let query = any_of(&queries);
+        if let Some(array) = &self.rule.take_out {
+            let conditions = group.iter().map(|subject| subject.query.element_conditions.as_slice());
+            let script = removal_script(array, &conditions.collect::<Vec<&[ElementCondition]>>());
+            let update = self.client.update_by_query(index, &query, &script, max_docs, primary_only);
+            return update.await;
+        }
+        let deletion = self.client.delete_by_query(index, &query, max_docs, primary_only);
+        deletion.await
+    }
+
+    /// Erases the documents of these data subjects. Returns the batch position and failure of each
+    /// one whose documents remain.
+    pub async fn run(&self, mut pending: Vec<PendingSubject<'_>>) -> Result<Vec<(usize, TargetError)>, TargetError> {
+        let started_at = Instant::now();
+        let mut failed = Vec::new();
+        if !self.indices.blocked.is_empty() && !pending.is_empty() {
+            // Fail early: the server would retry a blocked index for a minute.
+            let counts = self.count(&pending, Some(&self.indices.blocked_query())).await?;
+            let mut counts = counts.into_iter();
+            pending.retain(|subject| {
+                let blocked = counts.next().is_none_or(|count| count > 0);
+                if blocked {
+                    let failure = TargetError::new(FailureReason::Refused, self.indices.blocked_message());
+                    failed.push((subject.position, failure));
+                }
+                !blocked
+            });
+        }
+        let (mut stalled_attempts, mut individually) = (0, false);
+        while !pending.is_empty() {
+            let group_size = if individually {
+                1
+            } else {
+                subjects_per_query(self.rule)
+            };
+            let mut conflicts = 0;
+            let mut last_failure = None;
+            let mut abandoned = Vec::new();
+            for group in pending.chunks(group_size) {
+                if individually && started_at.elapsed() > self.limits.bisection {
+                    break;
+                }
+                let result = self.erase_group(group).await?;
+                conflicts += result.conflicts;
+                if let Some(failure) = result.failure {
+                    if let [subject] = group {
+                        abandoned.push((subject.position, failure.clone()));
+                    }
+                    last_failure = Some(failure);
+                }
+            }
+            self.client.refresh(&self.rule.index).await?;
+            let count_before: u64 = pending.iter().map(|subject| subject.count).sum();
+            let counts = self.count(&pending, None).await?;
+            for (subject, count) in pending.iter_mut().zip(counts) {
+                subject.count = count;
+            }
+            pending.retain(|subject| subject.count > 0);
+            abandoned.retain(|(position, _)| pending.iter().any(|subject| subject.position == *position));
+            pending.retain(|subject| abandoned.iter().all(|(position, _)| *position != subject.position));
+            failed.append(&mut abandoned);
+            let count_after: u64 = pending.iter().map(|subject| subject.count).sum();
+            stalled_attempts = if count_after < count_before { 0 } else { stalled_attempts + 1 };
+            let timed_out = started_at.elapsed() > self.limits.bisection;
+            if stalled_attempts >= MAX_STALLED_ATTEMPTS || individually && timed_out {
+                let failure = last_failure.unwrap_or_else(|| self.remaining_documents_failure(conflicts));
+                failed.extend(pending.iter().map(|subject| (subject.position, failure.clone())));
+                break;
+            }
+            individually |= last_failure.is_some();
+            tokio::time::sleep(RETRY_BACKOFF * stalled_attempts).await;
+        }
+        Ok(failed)
+    }
+
+    /// Explains why documents remain although the server reported no failure.
+    fn remaining_documents_failure(&self, conflicts: u64) -> TargetError {
+        let index = &self.rule.index;
+        if conflicts > 0 {
+            let message = format!(
+                "failed to erase documents in index {index}: concurrent updates keep causing version conflicts"
+            );
+            return TargetError::new(FailureReason::Locked, message);
+        }
+        if let Some(array) = &self.rule.take_out {
+            let message = format!(
+                "the data subject's elements are still in the array {array} of index {index} after the erasure. Either an application is \
+                 writing the elements again, or _source spells the identifier differently. Stop the writer, or submit the request again \
+                 with the spelling that _source uses"
+            );
+            return TargetError::new(FailureReason::StillThere, message);
+        }
+        TargetError::new(
+            FailureReason::StillThere,
+            format!(
+                "documents in index {index} reappeared after they were deleted; find and stop the application that writes them"
+            ),
+        )
+    }
+}

@@ -1,0 +1,177 @@
+//! Exports a data subject's documents from OpenSearch.
+//!
+//! Documents are read with a scroll search, which sees a consistent snapshot and reports the total.
+//! A result that falls short of the total is an error. A document that matches several rules is
+//! exported once.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
+
+use serde_json::Value;
+
+use super::OpenSearch;
+use super::responses::{Document, ScrollPage};
+use super::array_elements::extract_subject_elements;
+use super::error::unexpected_response;
+use super::queries::SubjectQuery;
+use super::client::OpenSearchClient;
+use domicile_api::rights_targets::IndexErasure;
+use domicile_buckets::http::MAX_RESPONSE_BYTES;
+use domicile_erasure::connector::Subject;
+use domicile_erasure::export::ExportWriter;
+use domicile_erasure::export_values::parse_json_lossless;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::Evidence;
+
+/// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
+/// read one at a time.
+const PAGE_LIMITS: [(usize, usize); 2] = [(100, 2 << 20), (1, MAX_RESPONSE_BYTES)];
+
+struct DocumentExporter<'a> {
+    client: &'a OpenSearchClient,
+    /// The documents exported so far, stored as hashes because there may be many.
+    exported: HashSet<u64>,
+    hasher: RandomState,
+    writer: &'a mut dyn ExportWriter,
+}
+
+impl OpenSearch {
+    /// Exports the documents that each rule matches.
+    pub(super) async fn export_subject(
+        &self,
+        subject: Subject<'_>,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<Evidence, TargetError> {
+        let client = self.client(&self.probe_client)?;
+        let all_indices = self.resolve_indices(&client).await?;
+        let (batch, failures) = self.prepare_batch(&all_indices, &[subject]);
+        if let Some(failure) = failures.into_iter().flatten().next() {
+            return Err(failure);
+        }
+        let mut exporter = DocumentExporter {
+            client: &client,
+            exported: HashSet::new(),
+            hasher: RandomState::new(),
+            writer,
+        };
+        let mut counts = Vec::with_capacity(self.rules.len());
+        let queries = batch.iter().flat_map(|member| &member.queries);
+        for ((rule, indices), query) in self.rules.iter().zip(&all_indices).zip(queries) {
+            client.refresh(&rule.index).await?;
+            let count = exporter.export_matches(rule, query, indices.segment_replication);
+            counts.push(count.await?);
+        }
+        Ok(self.evidence(&counts))
+    }
+}
+
+impl DocumentExporter<'_> {
+    /// Exports the documents that a query matches. Returns how many of them had not been exported
+    /// before.
+    async fn export_matches(
+        &mut self,
+        rule: &IndexErasure,
+        query: &SubjectQuery,
+        primary_only: bool,
+    ) -> Result<u64, TargetError> {
+        let (exported_before, index) = (self.exported.len(), &rule.index);
+        for (page_size, max_bytes) in PAGE_LIMITS {
+            let filter = &query.filter;
+            let first_page = self.client.start_scroll(index, filter, (page_size, max_bytes), primary_only);
+            let Some(mut page) = first_page.await? else {
+                continue;
+            };
+            let completed = self.export_pages(rule, query, &mut page, max_bytes).await;
+            self.client.clear_scroll(&page.scroll_id).await;
+            if completed? {
+                return Ok(u64::try_from(self.exported.len() - exported_before).unwrap_or(u64::MAX));
+            }
+        }
+        let message = format!(
+            "failed to export from index {index}: a document exceeds {} MiB; export it manually",
+            MAX_RESPONSE_BYTES >> 20
+        );
+        Err(TargetError::new(FailureReason::Refused, message))
+    }
+
+    /// Exports this page and all following pages. Returns `false` if a page exceeded `max_bytes`.
+    async fn export_pages(
+        &mut self,
+        rule: &IndexErasure,
+        query: &SubjectQuery,
+        page: &mut ScrollPage,
+        max_bytes: usize,
+    ) -> Result<bool, TargetError> {
+        let (total, mut received, index) = (page.total, 0, &rule.index);
+        while !page.documents.is_empty() {
+            for document in std::mem::take(&mut page.documents) {
+                received += 1;
+                self.export_document(rule, query, document).await?;
+            }
+            let next_page = self.client.continue_scroll(index, &page.scroll_id, max_bytes);
+            let Some(next_page) = next_page.await? else {
+                return Ok(false);
+            };
+            *page = next_page;
+        }
+        if received != total {
+            return Err(unexpected_response(
+                index,
+                "the number of documents returned differs from the reported total",
+            ));
+        }
+        Ok(true)
+    }
+
+    async fn export_document(
+        &mut self,
+        rule: &IndexErasure,
+        query: &SubjectQuery,
+        document: Document,
+    ) -> Result<(), TargetError> {
+        let Document {
+            index,
+            id,
+            routing,
+            source,
+        } = document;
+        // With custom routing, each shard can hold a document with the same ID.
+        let document_key = (&index, &id, &routing);
+        let array = rule.take_out.as_ref();
+        let hash = self.hasher.hash_one((document_key, array));
+        let exported_in_full = array.is_some()
+            && self
+                .exported
+                .contains(&self.hasher.hash_one((document_key, None::<&String>)));
+        if exported_in_full || !self.exported.insert(hash) {
+            return Ok(());
+        }
+        let source = source.and_then(|source| parse_json_lossless(source.get()));
+        let source = match (source, array) {
+            (Some(source), Some(array)) => {
+                // The rest of the document is shared or belongs to other data subjects.
+                let elements = extract_subject_elements(&source, array, &query.element_conditions);
+                Some(elements.ok_or_else(|| element_not_found(&index, array))?)
+            }
+            (source, _) => source,
+        };
+        let Some(Value::Object(mut record)) = source else {
+            let message = format!(
+                "failed to export from index {index}: _source is disabled; export the documents manually"
+            );
+            return Err(TargetError::new(FailureReason::Refused, message));
+        };
+        record.insert("_id".into(), id.into());
+        self.writer.write_record(&index, &record.into()).await
+    }
+}
+
+/// Reports that the search matched a document in whose `_source` the data subject's element cannot
+/// be found.
+fn element_not_found(index: &str, array: &str) -> TargetError {
+    let message = format!(
+        "failed to export a document of index {index}: the search matched it, but the array {array} in _source does not contain the \
+         identifier exactly as submitted. Export the document manually"
+    );
+    TargetError::new(FailureReason::Refused, message)
+}

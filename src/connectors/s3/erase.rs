@@ -1,0 +1,163 @@
+//! Deletes the object versions and incomplete multipart uploads of a batch of data subjects.
+//!
+//! An object's current delete marker is deleted last, because older versions would otherwise become
+//! visible again. A locked object gets a delete marker, so that it can only be read by version ID.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use super::replication::{ReplicationStatus, record_replication_status};
+use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
+use super::listing::{ListedVersion, SubjectObjects, VersionLister, record_error};
+use domicile_buckets::{ObjectStoreClient, ObjectVersion, is_retryable_code, is_not_found_code};
+use domicile_ledger::failure::{TargetError, FailureReason};
+
+/// The result of erasing one data subject.
+#[derive(Clone, Debug)]
+pub struct ErasureSummary {
+    /// Number of deleted versions and delete markers, per template.
+    pub versions: Vec<u64>,
+    /// Number of aborted multipart uploads.
+    pub uploads: u64,
+    /// Number of versions that remain until their retention period ends.
+    pub locked: u64,
+    pub replication: ReplicationStatus,
+}
+
+/// One result per data subject.
+pub type ErasureResults = Vec<Result<ErasureSummary, TargetError>>;
+
+/// Deletes everything at the locations of these data subjects.
+pub async fn erase_objects(
+    store: &ObjectStoreClient,
+    batch: &[SubjectObjects],
+    template_count: usize,
+    timeout: Duration,
+) -> Result<ErasureResults, TargetError> {
+    let empty = ErasureSummary {
+        versions: vec![0; template_count],
+        uploads: 0,
+        locked: 0,
+        replication: ReplicationStatus::NotReplicated,
+    };
+    let mut results = vec![Ok(empty); batch.len()];
+    let mut lister = VersionLister::new(batch, timeout);
+    let mut markers: Vec<ListedVersion> = Vec::new();
+    // Objects that retain a version, and therefore also their delete marker.
+    let mut retained: HashSet<String> = HashSet::new();
+    while let Some(entries) = lister.next_entries(store, &mut results).await? {
+        let (latest, versions): (Vec<_>, Vec<_>) = entries
+            .into_iter()
+            .partition(|f| f.entry.is_delete_marker && f.entry.is_latest);
+        markers.extend(latest);
+        if store.is_aws {
+            record_replication_status(store, &versions, &mut results).await?;
+        }
+        let locked = delete_versions(store, &versions, &mut results, &mut retained).await?;
+        let has_marker: HashSet<&str> = markers.iter().map(object_key).collect();
+        let needs_marker: BTreeSet<ObjectVersion> = locked
+            .into_iter()
+            .filter(|object| !has_marker.contains(object.as_str()))
+            .map(|object| ObjectVersion { object, id: None })
+            .collect();
+        let needs_marker: Vec<&ObjectVersion> = needs_marker.iter().collect();
+        if !store.delete_versions(&needs_marker).await?.is_empty() {
+            let message = "failed to add delete markers to objects retained by Object Lock; grant the access key s3:DeleteObject";
+            return Err(TargetError::new(FailureReason::Refused, message).mark_maybe_applied());
+        }
+        let (deferred, mut deletable): (Vec<_>, Vec<_>) = markers
+            .into_iter()
+            .partition(|m| lister.unfinished.contains(object_key(m)));
+        deletable.retain(|marker| !retained.contains(object_key(marker)));
+        delete_versions(store, &deletable, &mut results, &mut retained).await?;
+        markers = deferred;
+        retained.retain(|object| lister.unfinished.contains(object));
+    }
+    for (owner, upload) in lister.list_uploads(store).await? {
+        if !store.upload_exists(&upload).await? {
+            continue;
+        }
+        match store.abort_upload(&upload).await {
+            Ok(()) => {
+                if let Some(Ok(erased)) = results.get_mut(owner) {
+                    erased.uploads += 1;
+                }
+            }
+            Err(error) if error.is_not_found() => {}
+            Err(error) if error.failure.reason == FailureReason::Refused => {
+                record_error(&mut results, owner, error.failure);
+            }
+            Err(error) => return Err(error.failure),
+        }
+    }
+    Ok(results)
+}
+
+fn object_key(listed: &ListedVersion) -> &str {
+    &listed.entry.version.object
+}
+
+/// Deletes these versions. Adds objects that retain a version to `retained`, and returns the locked
+/// ones that were not in it yet.
+async fn delete_versions(
+    store: &ObjectStoreClient,
+    listed: &[ListedVersion],
+    results: &mut ErasureResults,
+    retained: &mut HashSet<String>,
+) -> Result<Vec<String>, TargetError> {
+    let versions: Vec<&ObjectVersion> = listed.iter().map(|f| &f.entry.version).collect();
+    let errors = store.delete_versions(&versions).await?;
+    let mut undeleted = Vec::new();
+    for listed in listed {
+        match errors.get(&listed.entry.version) {
+            None => {
+                if let Some(Ok(erased)) = results.get_mut(listed.owner)
+                    && let Some(count) = erased.versions.get_mut(listed.template_index)
+                {
+                    *count += 1;
+                }
+            }
+            Some(code) if is_not_found_code(code) => {}
+            Some(code) if is_retryable_code(code) => {
+                let message = "failed to delete some of the data subject's objects: the object store is overloaded or throttling \
+                    requests";
+                record_error(
+                    results,
+                    listed.owner,
+                    TargetError::new(FailureReason::Unreachable, message).mark_maybe_applied(),
+                );
+                retained.insert(object_key(listed).to_owned());
+            }
+            Some(_) => undeleted.push(listed),
+        }
+    }
+    let versions: Vec<&ObjectVersion> = undeleted.iter().map(|f| &f.entry.version).collect();
+    let locks = read_locks(store, &versions)
+        .await
+        .map_err(TargetError::mark_maybe_applied)?;
+    let mut locked = Vec::new();
+    for (listed, lock) in undeleted.into_iter().zip(locks) {
+        let is_new = retained.insert(object_key(listed).to_owned());
+        match lock {
+            LockStatus::RetainedUntil(_) => {
+                if let Some(Ok(erased)) = results.get_mut(listed.owner) {
+                    erased.locked += 1;
+                }
+                if is_new {
+                    locked.push(object_key(listed).to_owned());
+                }
+            }
+            LockStatus::LegalHold => record_error(results, listed.owner, legal_hold_failure().mark_maybe_applied()),
+            LockStatus::Unlocked => {
+                let message = "the object store refused to delete some of the data subject's objects although they are not locked; grant \
+                    the access key s3:DeleteObject and s3:DeleteObjectVersion";
+                record_error(
+                    results,
+                    listed.owner,
+                    TargetError::new(FailureReason::Refused, message).mark_maybe_applied(),
+                );
+            }
+        }
+    }
+    Ok(locked)
+}

@@ -1,0 +1,164 @@
+//! Lists the object versions of a batch of data subjects, several pages at a time.
+//!
+//! Concurrency and total time are bounded, and at most one page of each listing is held in memory.
+
+use std::collections::{HashSet, VecDeque};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+
+use super::key_templates::ObjectLocation;
+use domicile_buckets::{VersionEntry, ListCursor, ObjectStoreClient, MultipartUpload};
+use domicile_ledger::failure::{TargetError, FailureReason};
+
+pub const MAX_CONCURRENT_REQUESTS: usize = 16;
+
+/// The locations of one data subject's objects.
+pub struct SubjectObjects {
+    pub locations: Vec<ObjectLocation>,
+}
+
+/// A listed version or delete marker and its owner.
+pub struct ListedVersion {
+    /// Position of the data subject in the batch.
+    pub owner: usize,
+    /// Index of the template that matched.
+    pub template_index: usize,
+    pub entry: VersionEntry,
+}
+
+struct Cursor<'p> {
+    owner: usize,
+    location: &'p ObjectLocation,
+    next: Option<ListCursor>,
+}
+
+/// Pages through all locations of a batch.
+pub struct VersionLister<'p> {
+    batch: &'p [SubjectObjects],
+    cursors: VecDeque<Cursor<'p>>,
+    started_at: Instant,
+    timeout: Duration,
+    /// Objects whose versions may continue on the next page.
+    pub unfinished: HashSet<String>,
+}
+
+impl<'p> VersionLister<'p> {
+    /// Creates a lister that gives up after `timeout`.
+    pub fn new(batch: &'p [SubjectObjects], timeout: Duration) -> Self {
+        let cursors = batch.iter().enumerate().flat_map(|(owner, member)| {
+            let cursors = member.locations.iter();
+            cursors.map(move |location| Cursor {
+                owner,
+                location,
+                next: None,
+            })
+        });
+        Self {
+            batch,
+            cursors: cursors.collect(),
+            started_at: Instant::now(),
+            timeout,
+            unfinished: HashSet::new(),
+        }
+    }
+
+    /// Stops listing for the data subjects whose result is already an error.
+    pub fn skip_finished<T, E>(&mut self, results: &[Result<T, E>]) {
+        let is_undecided = |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);
+        self.cursors.retain(is_undecided);
+    }
+
+    /// Returns the entries of the next pages, or `None` at the end. A data subject whose listing is
+    /// rejected or times out gets a failure in `results`.
+    pub async fn next_entries<T, E: From<TargetError>>(
+        &mut self,
+        store: &ObjectStoreClient,
+        results: &mut [Result<T, E>],
+    ) -> Result<Option<Vec<ListedVersion>>, TargetError> {
+        if self.started_at.elapsed() > self.timeout {
+            for cursor in self.cursors.drain(..) {
+                let message = format!(
+                    "timed out after {}s processing the data subject's objects; the next attempt continues with the remaining objects",
+                    self.timeout.as_secs()
+                );
+                let failure = TargetError::new(FailureReason::Timeout, message).mark_maybe_applied();
+                record_error(results, cursor.owner, failure);
+            }
+        }
+        self.unfinished.clear();
+        if self.cursors.is_empty() {
+            return Ok(None);
+        }
+        let active: Vec<Cursor<'_>> = self
+            .cursors
+            .drain(..MAX_CONCURRENT_REQUESTS.min(self.cursors.len()))
+            .collect();
+        let pages = active
+            .iter()
+            .map(|c| store.list_versions(&c.location.path, c.next.as_ref()));
+        let pages = join_all(pages).await;
+        let mut listed = Vec::new();
+        for (cursor, page) in active.into_iter().zip(pages) {
+            let page = match page {
+                Ok(page) => page,
+                // The failure may be specific to this data subject: the key is too long, or the
+                // policy allows only some prefixes.
+                Err(error) if error.failure.reason == FailureReason::Refused => {
+                    record_error(results, cursor.owner, error.failure);
+                    continue;
+                }
+                Err(error) => return Err(error.failure),
+            };
+            let (owner, template_index) = (cursor.owner, cursor.location.template_index);
+            if let Some(next) = page.next {
+                let last = page.entries.last();
+                self.unfinished
+                    .extend(last.map(|entry| entry.version.object.clone()));
+                self.cursors.push_front(Cursor {
+                    next: Some(next),
+                    ..cursor
+                });
+            }
+            let entries = page.entries.into_iter();
+            listed.extend(entries.map(|entry| ListedVersion { owner, template_index, entry }));
+        }
+        Ok(Some(listed))
+    }
+
+    /// Returns the incomplete multipart uploads of the batch, each with its owner.
+    pub async fn list_uploads(&self, store: &ObjectStoreClient) -> Result<Vec<(usize, MultipartUpload)>, TargetError> {
+        let mut owned_uploads = Vec::new();
+        let mut next = None;
+        loop {
+            let (uploads, next_page) = store.list_uploads(next.as_ref()).await?;
+            for upload in uploads {
+                let batch = self.batch.iter().enumerate();
+                let owners =
+                    batch.filter(|(_, p)| p.locations.iter().any(|p| p.path.matches(&upload.object)));
+                owned_uploads.extend(owners.map(|(owner, _)| (owner, upload.clone())));
+            }
+            next = next_page;
+            if next.is_none() {
+                return Ok(owned_uploads);
+            }
+            if self.started_at.elapsed() > self.timeout {
+                let message = format!(
+                    "timed out after {}s listing the bucket's incomplete multipart uploads; add a lifecycle rule with \
+                     AbortIncompleteMultipartUpload to remove them",
+                    self.timeout.as_secs()
+                );
+                return Err(TargetError::new(FailureReason::Timeout, message));
+            }
+        }
+    }
+}
+
+/// Records an error for a data subject, unless there already is one.
+pub fn record_error<T, E>(results: &mut [Result<T, E>], owner: usize, error: impl Into<E>) {
+    if let Some(result) = results.get_mut(owner)
+        && result.is_ok()
+    {
+        *result = Err(error.into());
+    }
+}

@@ -1,0 +1,219 @@
+//! Describes audit log events for display.
+//!
+//! Events that this release does not recognize are still shown.
+
+use domicile_ledger::actions::AuditEvent;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::dates::format_timestamp;
+use crate::pages::short_reference;
+use crate::ui_text;
+
+/// Returns the name under which the audit log records a signed-in user.
+#[must_use]
+pub fn actor_id(user: &str) -> String {
+    format!("{USER_PREFIX}{user}")
+}
+
+const USER_PREFIX: &str = "user/";
+
+/// Stands for the user in entries that earlier releases wrote without one.
+pub const UNKNOWN_USER: &str = "An unknown user";
+
+/// Strips the prefixes that distinguish users from certificates (`user/`) and desk users from other
+/// users (`desk:`).
+#[must_use]
+pub fn display_name(actor: &str) -> &str {
+    let actor = actor.strip_prefix(USER_PREFIX).unwrap_or(actor);
+    actor.strip_prefix("desk:").unwrap_or(actor)
+}
+
+/// Returns whether `user` submitted the request and therefore cannot approve it. Ignores
+/// submissions that allow self-approval.
+#[must_use]
+pub fn is_submitted_by(user: &str, history: &[AuditEvent]) -> bool {
+    let actor = actor_id(user);
+    let is_own_submission = |event: &AuditEvent| event.action == "file" && event.by.as_ref() == Some(&actor);
+    let self_approval = |event: &AuditEvent| event.details["selfApproval"] == true;
+    history.iter().any(|event| is_own_submission(event) && !self_approval(event))
+}
+
+/// Returns the actor's display name, or `You` if the actor is `viewer`.
+#[must_use]
+pub fn describe_actor(event: &AuditEvent, viewer: &str) -> String {
+    match &event.by {
+        Some(actor) if *actor == actor_id(viewer) => "You".to_owned(),
+        Some(actor) => display_name(actor).to_owned(),
+        None => UNKNOWN_USER.to_owned(),
+    }
+}
+
+/// Describes the action as a phrase that follows the actor's name.
+#[must_use]
+pub fn describe_action(event: &AuditEvent) -> String {
+    let detail = |name: &str| event.details.get(name).and_then(Value::as_str);
+    let text = match &*event.action {
+        "file" => "submitted the request",
+        "approve" => "approved the request",
+        "refuse" => "denied the request",
+        "withdraw" => "recorded that the requester withdrew the request",
+        "extend" => "extended the response deadline",
+        "retry" => "retried the request",
+        "close" if detail("outcome") == Some("refused") => "denied the request",
+        "close" => "closed the request",
+        "supersede" => "marked the request as replaced",
+        "permit" => "reset the lookup limit of another user",
+        "fetch" => "downloaded the export",
+        "look" if event.details.get("found").is_some() => "searched for a data subject",
+        "look" => "viewed the identifiers of the data subject",
+        "retire" => "closed the pending work for a removed system",
+        "letter" => match detail("letter") {
+            Some("receipt") => "sent the acknowledgment",
+            Some("extension") => "sent the extension notice",
+            Some("refusal") => "sent the denial notice",
+            _ => "sent the final response",
+        },
+        other => {
+            return format!("performed an action that this release does not recognize: {other}");
+        }
+    };
+    text.to_owned()
+}
+
+/// Returns the details of an audit entry as labels and values. Details that this release does not know keep their stored value.
+#[must_use]
+pub fn describe_details(event: &AuditEvent) -> Vec<(String, String)> {
+    match &event.details {
+        Value::Null => Vec::new(),
+        Value::Object(fields) => fields
+            .iter()
+            .filter_map(|(key, value)| describe_detail(&event.action, key, value))
+            .collect(),
+        other => vec![("Details".to_owned(), other.to_string())],
+    }
+}
+
+/// Returns `None` for a detail that [`describe_action`] already states.
+fn describe_detail(action: &str, key: &str, value: &Value) -> Option<(String, String)> {
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    let (label, text) = match (action, key, text.as_str()) {
+        ("letter", "letter", "receipt" | "extension" | "refusal" | "answer")
+        | ("close", "outcome", "refused") => return None,
+        ("close", "outcome", "done") => ("Outcome", "Fulfilled".to_owned()),
+        ("close", "outcome", "nobody-found") => ("Outcome", "No match".to_owned()),
+        ("file", "selfApproval", "true") => ("Two-person approval", "Not required".to_owned()),
+        ("refuse", "reason", code) => ("Reason", ui_text::capitalize(denial_reason_label(code))),
+        ("refuse", "section", section) => ("Legal provision", section.to_owned()),
+        ("extend", "reason", code) => ("Reason", ui_text::extension_reason_label(code)),
+        ("extend", "to", at) => (
+            "New deadline",
+            at.parse().map_or_else(|_| at.to_owned(), format_timestamp),
+        ),
+        ("permit", "user", user) => ("User", display_name(user).to_owned()),
+        ("look", "found", _) => ("Requests found", format_references(value)),
+        ("retire", "target", target) => ("System", target.to_owned()),
+        ("retire", "reason", code) => ("Reason", ui_text::humanize_name(code)),
+        ("retire", "requests", count) => ("Requests affected", count.to_owned()),
+        (_, _, other) => return Some((ui_text::humanize_name(key), other.to_owned())),
+    };
+    Some((label.to_owned(), text))
+}
+
+/// Lists the short references of a JSON array of request IDs.
+fn format_references(ids: &Value) -> String {
+    let ids = ids.as_array().into_iter().flatten();
+    let references: Vec<String> = ids
+        .filter_map(|id| id.as_str()?.parse().ok())
+        .map(short_reference)
+        .collect();
+    if references.is_empty() {
+        "None".to_owned()
+    } else {
+        references.join(", ")
+    }
+}
+
+#[must_use]
+pub fn denial_reason_label(code: &str) -> &str {
+    match code {
+        "not-verifiable" => "identity could not be verified",
+        "not-the-person" => "requester is not the data subject",
+        "exempt" => "legal exemption",
+        _ => "other reason",
+    }
+}
+
+/// Formats `at` relative to `now` if it is less than an hour ago, and as a timestamp otherwise.
+#[must_use]
+pub fn format_relative_time(at: Timestamp, now: Timestamp) -> String {
+    match now.duration_since(at).as_mins() {
+        ..1 => "just now".to_owned(),
+        1 => "1 minute ago".to_owned(),
+        minutes @ 2..60 => format!("{minutes} minutes ago"),
+        _ => format!("on {}", format_timestamp(at)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn describes_actor_action_and_time() {
+        let now: Timestamp = "2026-12-24T09:14:00Z".parse().unwrap();
+        let event = json!({
+            "act": "refuse", "at": "2026-12-24T09:12:00Z", "by": "user/desk:ben@example.com",
+            "details": {"reason": "exempt", "section": "Civ. Code 1798.105(d)(8)"},
+        });
+        let event: AuditEvent = serde_json::from_value(event).unwrap();
+        assert_eq!(describe_actor(&event, "desk:ada@example.com"), "ben@example.com");
+        assert_eq!(describe_actor(&event, "desk:ben@example.com"), "You");
+        assert_eq!(describe_action(&event), "denied the request");
+        assert_eq!(format_relative_time(event.at, now), "2 minutes ago");
+        assert_eq!(format_relative_time(now, event.at), "just now", "clock skew");
+        let unknown_event = AuditEvent {
+            action: "hold".to_owned(),
+            ..event
+        };
+        assert!(describe_action(&unknown_event).ends_with("hold"));
+    }
+
+    #[test]
+    fn details_are_labeled_and_unknown_ones_are_kept() {
+        let id = "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11";
+        for (action, stored, expected) in [
+            ("approve", json!(null), vec![]),
+            ("letter", json!({"letter": "receipt"}), vec![]),
+            (
+                "refuse",
+                json!({"reason": "exempt", "section": "Art. 12(5)"}),
+                vec!["Legal provision: Art. 12(5)", "Reason: Legal exemption"],
+            ),
+            (
+                "extend",
+                json!({"to": "2027-02-01T22:59:59Z"}),
+                vec!["New deadline: 1 Feb 2027, 22:59 UTC"],
+            ),
+            ("look", json!({"found": []}), vec!["Requests found: None"]),
+            (
+                "look",
+                json!({"found": [id]}),
+                vec!["Requests found: 2f7f6a1f3c11"],
+            ),
+            ("hold", json!({"caseId": 7}), vec!["Case ID: 7"]),
+            ("hold", json!([1]), vec!["Details: [1]"]),
+        ] {
+            let entry = json!({"act": action, "at": "2026-12-24T09:12:00Z", "details": stored});
+            let mut lines: Vec<String> = describe_details(&serde_json::from_value(entry).unwrap())
+                .iter()
+                .map(|(label, value)| format!("{label}: {value}"))
+                .collect();
+            lines.sort();
+            assert_eq!(lines, expected, "{action}");
+        }
+    }
+}

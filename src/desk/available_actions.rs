@@ -1,0 +1,158 @@
+//! Determines which actions a user can take on a request, and their button labels.
+//!
+//! This module applies no action. Another user or a worker may change the request first, so the
+//! ledger makes the final decision.
+
+use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::deadline_extension::extended_deadline;
+use domicile_ledger::model::{Evidence, PrivacyRequestKind, RequestState};
+use domicile_ledger::{RequestView, StepState, StepView};
+use jiff::Timestamp;
+
+use crate::dates::DeadlineContext;
+use crate::letters::extension_notice_time;
+use crate::user::Permissions;
+
+/// A button that closes a request that is waiting for a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CloseAction {
+    /// The last path segment of the form's URL.
+    pub action: &'static str,
+    /// The outcome to record in the audit log. Empty if the request's state implies it.
+    pub outcome: &'static str,
+    /// The button label.
+    pub label: &'static str,
+}
+
+/// The actions that the request page offers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AvailableActions {
+    pub approve: bool,
+    pub download_export: bool,
+    pub close: Vec<CloseAction>,
+    /// Submit a replacement request with the identifier that a target needs.
+    pub resubmit: bool,
+    /// Mark the request as replaced by another one.
+    pub supersede: bool,
+    /// Retry failed steps. Holds the button label.
+    pub retry: Option<&'static str>,
+    /// Extend the deadline. Holds the new deadline, formatted.
+    pub extend: Option<String>,
+    /// Record that the requester withdrew the request.
+    pub withdraw: bool,
+    pub refuse: bool,
+}
+
+impl AvailableActions {
+    /// Returns the actions that are available to a user with these permissions.
+    #[must_use]
+    pub fn new(details: &RequestDetails, task: Option<TaskKind>, permissions: Permissions, now: Timestamp) -> Self {
+        let view = &details.view;
+        if view.state.is_terminal() {
+            return Self::default();
+        }
+        let untouched = has_erased_nothing(view);
+        Self {
+            approve: permissions.approve && task == Some(TaskKind::Approve),
+            download_export: permissions.fetch && task == Some(TaskKind::DeliverExport),
+            close: close_actions(view.kind, task, permissions),
+            resubmit: permissions.create && task == Some(TaskKind::Resubmit),
+            supersede: permissions.update && task == Some(TaskKind::Resubmit),
+            retry: retry_label(view, task).filter(|_| permissions.update),
+            extend: extended_due_date(details, now).filter(|_| permissions.update),
+            withdraw: permissions.update && untouched,
+            refuse: permissions.approve && untouched,
+        }
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+fn close_actions(kind: PrivacyRequestKind, task: Option<TaskKind>, permissions: Permissions) -> Vec<CloseAction> {
+    let close = |outcome, label| CloseAction {
+        action: "close",
+        outcome,
+        label,
+    };
+    match task {
+        Some(TaskKind::ReviewNoMatch) if permissions.update => vec![close("", "Close as no match")],
+        Some(TaskKind::ExecuteManually) if permissions.update => vec![
+            match kind {
+                PrivacyRequestKind::OptOut => close("done", "Mark opt-out as completed"),
+                _ => close("done", "Mark correction as completed"),
+            },
+            close("nobody-found", "Close as no match"),
+        ],
+        Some(TaskKind::DeliverExport) if permissions.fetch => vec![CloseAction {
+            action: "hand-over",
+            ..close("", "Mark export as delivered")
+        }],
+        _ => Vec::new(),
+    }
+}
+
+fn retry_label(view: &RequestView, task: Option<TaskKind>) -> Option<&'static str> {
+    let is_waiting = |step: &StepView| step.state == StepState::Waiting && !step.settling;
+    match task {
+        Some(TaskKind::ReviewNoMatch) => Some("Search all systems again"),
+        _ if view.state == RequestState::Open && view.steps.iter().any(is_waiting) => Some("Retry now"),
+        _ => None,
+    }
+}
+
+/// Returns the formatted deadline after an extension, or `None` if the deadline cannot be extended.
+fn extended_due_date(details: &RequestDetails, now: Timestamp) -> Option<String> {
+    let (view, notified_at) = (&details.view, extension_notice_time(&details.history, now));
+    if view.extended_to.is_some() {
+        return None;
+    }
+    let new_deadline = extended_deadline(view, notified_at, notified_at).ok()?;
+    let context = DeadlineContext {
+        kind: view.kind,
+        regimes: &view.regimes,
+        received_at: view.received_at,
+        extended: true,
+    };
+    Some(context.due_date(new_deadline, now).day)
+}
+
+/// Returns whether no data has been erased yet, as far as `view` shows.
+fn has_erased_nothing(view: &RequestView) -> bool {
+    let untouched = |step: &StepView| match step.state {
+        StepState::Leased => false,
+        StepState::Done => {
+            let found = step.evidence.as_ref().map(|e| e.0.get(Evidence::FOUND));
+            found.flatten() == Some(&false.into())
+        }
+        _ => !step.settling,
+    };
+    view.kind != PrivacyRequestKind::Deletion || view.steps.iter().all(untouched)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// The law requires only that the notice is sent in time, and the audit log shows when it was
+    /// sent.
+    #[test]
+    fn allows_late_extension_if_notice_was_sent_in_time() {
+        let can_extend = |history: Value| {
+            let details = json!({
+                "id": "019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11", "kind": "deletion", "regimes": ["eu-gdpr"], "channel": "api", "state": "open",
+                "received_at": "2026-11-02T10:00:00Z", "answer_by": "2026-12-02T21:59:59Z", "steps": [], "deeds": history, "last_entry": 0,
+            });
+            let now = "2026-12-10T10:00:00Z".parse().unwrap();
+            extended_due_date(&serde_json::from_value(details).unwrap(), now).is_some()
+        };
+        let notice_at =
+            |at: &str| json!([{ "at": at, "act": "letter", "details": { "letter": "extension" } }]);
+        assert!(can_extend(notice_at("2026-11-20T10:00:00Z")));
+        assert!(!can_extend(notice_at("2026-12-09T10:00:00Z")));
+        assert!(!can_extend(json!([])));
+    }
+}

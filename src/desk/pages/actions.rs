@@ -1,0 +1,377 @@
+//! Handles the forms that apply an action to one request.
+//!
+//! Each form carries the version of the request that the page showed, and the action is rejected if
+//! the request has changed since. Afterwards the user sees the next task, or the reason why nothing
+//! changed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::rejection::FormRejection;
+use axum::extract::{Path, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::{Extension, Form};
+use domicile_ledger::actions::{ConditionalOutcome, AuditEvent, Refusal, RefusalReason, RequestVersion, is_legal_citation};
+use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::deadline_extension::extended_deadline;
+use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::{RequestAction, ActionOutcome, Cursor, LedgerError, retry_while_unavailable};
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tracing::warn;
+use uuid::Uuid;
+
+use super::notice::Notice;
+use super::{UserExtension, ledger_unavailable, closing_checks, forbidden, page_not_found, encode_cursor, decode_cursor, request};
+use crate::audit_events;
+use crate::letters::extension_notice_time;
+use crate::state::Desk;
+use crate::user::{Permissions, User};
+use crate::ui_text;
+
+/// How long an action waits for the ledger. The gateway uses the same timeout.
+pub(super) const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ActionForm {
+    /// The version of the request that the page showed. See [`encode_version`].
+    #[serde(rename = "seen")] version: String,
+    /// The request's position in the task list. See [`encode_task_position`].
+    #[serde(rename = "among")] task_position: Option<String>,
+    reason: Option<String>,
+    section: Option<String>,
+    outcome: Option<String>,
+    letter: Option<String>,
+    /// The reference of the request that replaces this one.
+    replacement: Option<String>,
+    /// Present if the user confirmed the deletion of an export that was never downloaded.
+    confirmed: Option<String>,
+}
+
+/// Encodes a request's version for a hidden form field.
+pub(super) fn encode_version(version: RequestVersion) -> String {
+    format!("{}.{}", to_wire_name(&version.state), version.last_entry_id)
+}
+
+fn decode_version(text: &str) -> Option<RequestVersion> {
+    let (state, entry) = text.split_once('.')?;
+    Some(RequestVersion {
+        state: from_wire_name(state)?,
+        last_entry_id: entry.parse().ok().filter(|entry| *entry >= 0)?,
+    })
+}
+
+/// Encodes a request's position in the task list, so that the next task can open after the action.
+pub(super) fn encode_task_position(task: TaskKind, details: &RequestDetails) -> String {
+    let cursor = Cursor {
+        at: details.view.deadline(),
+        id: details.view.id,
+    };
+    format!("{}.{}", to_wire_name(&task), encode_cursor(cursor))
+}
+
+/// Returns the name under which serde serializes a unit variant.
+pub(super) fn to_wire_name<T: serde::Serialize>(value: &T) -> String {
+    let value = serde_json::to_value(value).unwrap_or_default();
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+pub(super) fn from_wire_name<T: DeserializeOwned>(name: &str) -> Option<T> {
+    serde_json::from_value(name.into()).ok()
+}
+
+/// Returns the RBAC verb that an action requires, and whether the user has it. Returns `None` for
+/// an unknown action.
+fn required_verb(action_name: &str, permissions: Permissions) -> Option<(&'static str, bool)> {
+    match action_name {
+        "approve" | "refuse" => Some(("approve", permissions.approve)),
+        "withdraw" | "extend" | "retry" | "close" | "supersede" | "letter" => {
+            Some(("update", permissions.update))
+        }
+        "hand-over" => Some(("fetch", permissions.fetch)),
+        _ => None,
+    }
+}
+
+pub(super) async fn apply_action(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    Path((id, action_name)): Path<(String, String)>,
+    submitted: Result<Form<ActionForm>, FormRejection>,
+) -> Response {
+    let (Some((verb, is_allowed)), Ok(id)) = (required_verb(&action_name, user.permissions), id.parse::<Uuid>()) else {
+        return page_not_found().await;
+    };
+    if !is_allowed {
+        return forbidden(&desk, &user, verb);
+    }
+    let Ok(Form(form)) = submitted else {
+        return invalid_form(
+            id,
+            "The form is incomplete. Reload the request and try again.",
+        );
+    };
+    let Some(version) = decode_version(&form.version) else {
+        return invalid_form(
+            id,
+            "The form is missing the status of the request. Reload the request and try again.",
+        );
+    };
+    // Closing a ready request deletes its export, whichever route is used.
+    if action_name == "close" && version.state == Stand::Ready && !user.permissions.fetch {
+        return forbidden(&desk, &user, "fetch");
+    }
+    let action = match &*action_name {
+        "extend" => match build_extension(&desk, id, &form).await {
+            Ok(action) => action,
+            Err(rejection) => return *rejection,
+        },
+        _ => match parse_action(&action_name, &form) {
+            Ok(action) => action,
+            Err(message) if action_name == "refuse" && form.reason.as_deref() == Some("exempt") => {
+                let section = form.section.unwrap_or_default();
+                return request::page_with_invalid_section(&desk, &user, id, section, message).await;
+            }
+            Err(message) => return invalid_form(id, message),
+        },
+    };
+    let checked = match action {
+        RequestAction::Supersede => {
+            closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
+        }
+        // The `close` route also closes a request whose export is ready.
+        RequestAction::Close { .. } if version.state == Stand::Ready && form.confirmed.is_none() => {
+            closing_checks::check_downloaded(&desk, id, &form.version, form.task_position.as_deref()).await
+        }
+        _ => Ok(()),
+    };
+    if let Err(rejection) = checked {
+        return *rejection;
+    }
+    let actor = audit_events::actor_id(&user.name);
+    let (ledger, actor, action) = (&desk.writer, &*actor, &action);
+    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.apply_action_if_unchanged(id, actor, action, version)).await;
+    match outcome {
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied | ActionOutcome::AlreadyApplied)) => {
+            if matches!(action, RequestAction::Approve | RequestAction::Retry) {
+                desk.notifier.notify();
+            }
+            redirect_to_next_task(&desk, &user, id, form.task_position.as_deref()).await
+        }
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => too_late(id),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request::request_not_found(),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => conflict(id, ui_text::NEEDS_OTHER_APPROVER),
+        Ok(ConditionalOutcome::Conflict(last_event)) => version_conflict(id, last_event.as_ref(), &user, Timestamp::now()),
+        Err(e) => outcome_unknown(id, &e),
+    }
+}
+
+/// Parses an action that depends only on the form, not on the stored request.
+fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &'static str> {
+    // Treat an empty field as missing.
+    let non_empty = |field: &Option<String>| {
+        let text = field.as_deref().map(str::trim);
+        text.filter(|text| !text.is_empty()).map(str::to_owned)
+    };
+    Ok(match action_name {
+        "approve" => RequestAction::Approve,
+        "withdraw" => RequestAction::Withdraw,
+        "retry" => RequestAction::Retry,
+        "supersede" => RequestAction::Supersede,
+        "hand-over" => RequestAction::Close { outcome: None },
+        "letter" => {
+            let letter = form.letter.as_deref().and_then(from_wire_name);
+            RequestAction::Letter {
+                letter: letter.ok_or("The form does not specify which letter you sent.")?,
+            }
+        }
+        "close" => {
+            let outcome = non_empty(&form.outcome);
+            let is_valid = outcome
+                .as_deref()
+                .is_none_or(|o| ["done", "nobody-found"].contains(&o));
+            if !is_valid {
+                return Err("The form does not specify a valid outcome for the request.");
+            }
+            RequestAction::Close { outcome }
+        }
+        _ => {
+            let reason = form.reason.as_deref().and_then(from_wire_name);
+            let reason: RefusalReason = reason.ok_or("Select a reason for the denial.")?;
+            let section = non_empty(&form.section).filter(|_| reason == RefusalReason::Exempt);
+            if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_legal_citation) {
+                return Err(
+                    "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
+                );
+            }
+            RequestAction::Refuse(Refusal { reason, section })
+        }
+    })
+}
+
+/// Builds an extension to the latest deadline that the request's laws permit.
+async fn build_extension(desk: &Desk, id: Uuid, form: &ActionForm) -> Result<RequestAction, Box<Response>> {
+    let reason = form.reason.as_deref();
+    let reason = reason.filter(|r| ["complexity", "number-of-requests", "other"].contains(r));
+    let reason =
+        reason.ok_or_else(|| Box::new(invalid_form(id, "Select a reason for the extension.")))?;
+    let details = match desk.reader.get_request(id).await {
+        Ok(result) => result.value.ok_or_else(|| Box::new(request::request_not_found()))?,
+        Err(e) => return Err(Box::new(ledger_unavailable(&e))),
+    };
+    // The audit log may show that the extension notice was sent earlier.
+    let notified_at = extension_notice_time(&details.history, Timestamp::now());
+    let new_deadline = match details.view.extended_to {
+        // The ledger distinguishes a resubmitted form from a second extension.
+        Some(new_deadline) => new_deadline,
+        None => extended_deadline(&details.view, notified_at, notified_at).map_err(|error| {
+            let error = format!("The response deadline cannot be extended: {error}.");
+            Box::new(conflict(id, error))
+        })?,
+    };
+    Ok(RequestAction::Extend {
+        to: new_deadline,
+        reason: reason.to_owned(),
+    })
+}
+
+/// Redirects to the next request with the same kind of task, or back to this request if there is
+/// none.
+async fn redirect_to_next_task(desk: &Desk, user: &User, id: Uuid, task_position: Option<&str>) -> Response {
+    let position = task_position.and_then(|task_position| {
+        let (task, cursor) = task_position.split_once('.')?;
+        Some((from_wire_name::<TaskKind>(task)?, decode_cursor(cursor)?))
+    });
+    let Some((task, after)) = position.filter(|_| user.permissions.list) else {
+        return redirect(&format!("/requests/{id}?done={id}"));
+    };
+    // Try later tasks first, then wrap around to those that were skipped.
+    for after in [Some(after), None] {
+        let Ok(list) = desk.reader.list_tasks(&[task], after, 2).await else {
+            break;
+        };
+        // A lagging standby may still list the completed task.
+        if let Some(next) = list.value.entries.iter().find(|entry| entry.id != id) {
+            return redirect(&format!("/requests/{}?done={id}", next.id));
+        }
+    }
+    redirect(&format!("/requests/{id}?done={id}"))
+}
+
+/// Handles a GET of an action's URL, which happens when the user opens the URL of a form's result
+/// page.
+pub(super) async fn redirect_to_request(Path((id, _)): Path<(String, String)>) -> Response {
+    match id.parse::<Uuid>() {
+        Ok(id) => redirect(&format!("/requests/{id}")),
+        Err(_) => page_not_found().await,
+    }
+}
+
+/// Handles a GET of the bulk action URL.
+pub(super) async fn redirect_to_tasks() -> Response {
+    redirect("/")
+}
+
+pub(super) fn redirect(location: &str) -> Response {
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
+}
+
+/// Reports that the request changed after the page was loaded.
+fn version_conflict(id: Uuid, last_event: Option<&AuditEvent>, user: &User, now: Timestamp) -> Response {
+    let message = match last_event {
+        Some(event) => {
+            let actor = audit_events::describe_actor(event, &user.name);
+            format!("{actor} {} {}.", audit_events::describe_action(event), audit_events::format_relative_time(event.at, now))
+        }
+        None => "The status of the request changed after you opened the page.".to_owned(),
+    };
+    conflict(id, message)
+}
+
+fn too_late(id: Uuid) -> Response {
+    let message = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
+    conflict(id, message)
+}
+
+pub(super) fn invalid_form(id: Uuid, message: &str) -> Response {
+    with_back_links(id, Notice::new("No changes were made").paragraph(message)).respond(StatusCode::BAD_REQUEST)
+}
+
+fn conflict(id: Uuid, message: impl Into<String>) -> Response {
+    with_back_links(id, Notice::new("No changes were made").paragraph(message)).respond(StatusCode::CONFLICT)
+}
+
+fn outcome_unknown(id: Uuid, e: &LedgerError) -> Response {
+    warn!(error = %e, "failed to confirm an action on a request");
+    let notice = Notice::new("The action could not be confirmed").paragraph(
+        "The ledger did not respond in time, so the action may or may not have been applied. Go back and try again. The action \
+         is never applied twice.",
+    );
+    with_back_links(id, notice).respond(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+fn with_back_links(id: Uuid, notice: Notice) -> Notice {
+    notice
+        .link(format!("/requests/{id}"), "View the request")
+        .link("/", "Go to tasks")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn denial_form(reason: &str, section: &str) -> ActionForm {
+        ActionForm {
+            version: String::new(),
+            task_position: None,
+            reason: Some(reason.to_owned()),
+            section: Some(section.to_owned()),
+            outcome: None,
+            letter: None,
+            replacement: None,
+            confirmed: None,
+        }
+    }
+
+    #[test]
+    fn request_version_round_trips() {
+        let version = RequestVersion {
+            state: Stand::AwaitingApproval,
+            last_entry_id: 17,
+        };
+        assert_eq!(encode_version(version), "awaiting-approval.17");
+        assert_eq!(decode_version(&encode_version(version)), Some(version));
+        for invalid in ["", "open", "open.", "open.-1", "nothing.0", "open.0.1"] {
+            assert_eq!(decode_version(invalid), None, "{invalid}");
+        }
+    }
+
+    #[test]
+    fn denial_requires_known_reason_and_rejects_free_text() {
+        let refused = |reason, section| parse_action("refuse", &denial_form(reason, section));
+        let exempt = Refusal {
+            reason: RefusalReason::Exempt,
+            section: Some("Civ. Code 1798.105(d)(8)".to_owned()),
+        };
+        assert_eq!(
+            refused("exempt", " Civ. Code 1798.105(d)(8) "),
+            Ok(RequestAction::Refuse(exempt))
+        );
+        let not_verifiable = Refusal {
+            reason: RefusalReason::NotVerifiable,
+            section: None,
+        };
+        assert_eq!(refused("not-verifiable", "x"), Ok(RequestAction::Refuse(not_verifiable)));
+        for section in [
+            "",
+            "she is a friend",
+            "4 \u{202e}",
+            "17, since Mrs Miller of Main Street 4 asked",
+        ] {
+            assert!(refused("exempt", section).is_err(), "{section}");
+        }
+        assert!(refused("no wish to", "").is_err());
+    }
+}

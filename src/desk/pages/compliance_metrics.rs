@@ -1,0 +1,157 @@
+//! Serves the yearly compliance metrics as a page and as a CSV file.
+
+use std::sync::Arc;
+
+use askama::Template;
+use axum::Extension;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
+use axum::response::{IntoResponse as _, Response};
+use domicile_ledger::compliance_metrics::{ReportingYear, current_year};
+use domicile_table::csv_export;
+use jiff::Timestamp;
+use serde::Deserialize;
+use tracing::warn;
+
+use super::notice::Notice;
+use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request};
+use crate::compliance_metrics::{REQUEST_KINDS, MetricsReport, build_reports};
+use crate::legacy_text::Labels;
+use crate::state::Desk;
+use crate::user::User;
+use crate::ui_text;
+
+#[derive(Deserialize)]
+struct YearParams {
+    year: Option<i16>,
+}
+
+/// Returns the year that the URL selects, by default the current one. Returns `None` if the year is
+/// invalid.
+pub(super) fn parse_year(desk: &Desk, uri: &Uri) -> Option<(i16, ReportingYear)> {
+    let Query(params) = Query::<YearParams>::try_from_uri(uri).ok()?;
+    let default_year = || current_year(&desk.workflow.regimes, Timestamp::now());
+    let year = params.year.unwrap_or_else(default_year);
+    Some((year, ReportingYear::new(year, &desk.workflow.regimes)?))
+}
+
+#[derive(Deserialize)]
+struct LabelsQuery {
+    labels: Option<String>,
+}
+
+/// Returns the terms that the URL of a CSV file selects, or the response that rejects the URL.
+pub(super) fn csv_labels(uri: &Uri) -> Result<Labels, Box<Response>> {
+    match Query::<LabelsQuery>::try_from_uri(uri).map(|Query(query)| query.labels) {
+        Ok(None) => Ok(Labels::Legacy),
+        Ok(Some(value)) if value == "standard" => Ok(Labels::Standard),
+        _ => {
+            let notice = Notice::new("Invalid labels parameter").paragraph(
+                "The only supported value is labels=standard, which makes the CSV file use the same terms as the desk. Omit the \
+                 parameter to get the legacy headings and values.",
+            );
+            Err(Box::new(notice.respond(StatusCode::BAD_REQUEST)))
+        }
+    }
+}
+
+#[derive(Template)]
+#[template(path = "figures.html")]
+struct MetricsPage {
+    year: i16,
+    kinds: [&'static str; REQUEST_KINDS.len()],
+    reports: Vec<MetricsReport>,
+    can_view_register: bool,
+}
+
+pub(super) async fn page(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let (year, reports) = match load_reports(&desk, &user, &uri, Labels::Standard).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
+    };
+    let page = Page {
+        title: &format!("Compliance metrics for {year}"),
+        tab: Some(Tab::Figures),
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
+    };
+    let body = MetricsPage {
+        year,
+        kinds: REQUEST_KINDS.map(ui_text::kind_label),
+        reports,
+        can_view_register: user.permissions.audit,
+    };
+    page.respond(&desk, &headers, &body)
+}
+
+/// Serves the page's rows as CSV, with the law in the first column.
+pub(super) async fn download_csv(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    uri: Uri,
+) -> Response {
+    let labels = match csv_labels(&uri) {
+        Ok(labels) => labels,
+        Err(rejection) => return *rejection,
+    };
+    let (year, reports) = match load_reports(&desk, &user, &uri, labels).await {
+        Ok(loaded) => loaded,
+        Err(rejection) => return *rejection,
+    };
+    let headings = ["law", "requests"].map(str::to_owned).into_iter();
+    let headings = headings.chain(REQUEST_KINDS.map(|kind| labels.kind(kind)));
+    let mut rows = vec![headings.collect::<Vec<_>>()];
+    for report in reports {
+        for row in report.rows {
+            let prefix = [report.title.clone(), row.label];
+            rows.push(prefix.into_iter().chain(row.values).collect());
+        }
+    }
+    match csv_export::encode_rows(rows) {
+        Ok(rows) => {
+            let text = format!("{}{rows}", csv_export::UTF8_BOM);
+            csv_response(&format!("figures-{}-{year}", desk.workflow_name), text)
+        }
+        Err(e) => csv_write_failed(&e),
+    }
+}
+
+async fn load_reports(
+    desk: &Desk,
+    user: &User,
+    uri: &Uri,
+    labels: Labels,
+) -> Result<(i16, Vec<MetricsReport>), Box<Response>> {
+    if !user.permissions.list {
+        return Err(Box::new(forbidden(desk, user, "list")));
+    }
+    let (year_number, year) = parse_year(desk, uri).ok_or_else(|| bad_request("/figures"))?;
+    // The semaphore is never closed, so this cannot fail.
+    let _permit = desk.slow_query_permits.acquire().await;
+    let tallies = desk.writer.compliance_metrics(&year).await.map_err(|e| ledger_unavailable(&e))?;
+    Ok((year_number, build_reports(&tallies, labels)))
+}
+
+/// Returns `body` as an attachment named `{name}.csv`.
+pub(super) fn csv_response(name: &str, body: impl Into<axum::body::Body>) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
+        (
+            header::CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{name}.csv\""),
+        ),
+    ];
+    (headers, body.into()).into_response()
+}
+
+/// Handles an error that should be unreachable, because the CSV is written to memory.
+pub(super) fn csv_write_failed(e: &impl std::fmt::Display) -> Response {
+    warn!(error = %e, "failed to write a CSV file");
+    StatusCode::INTERNAL_SERVER_ERROR.into_response()
+}

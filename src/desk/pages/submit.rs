@@ -1,0 +1,396 @@
+//! Serves the form for submitting a request on behalf of a data subject who wrote, called or came
+//! in person, and its confirmation page.
+//!
+//! The form keeps its values until the request is accepted. It carries an idempotency key, so
+//! submitting it repeatedly creates one request. Validation and deadlines follow the gateway's
+//! rules. Personal data never appears in a URL.
+
+mod duplicates;
+mod form;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use askama::Template;
+use axum::Extension;
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Path, Query, RawForm, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use domicile_ledger::desk::RequestDetails;
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
+use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission, retry_while_unavailable};
+use domicile_rights::gateway::preparation::{PreparedSubmission, scoped_idempotency_key, prepare_submission};
+use domicile_rights::gateway::validate::SubmissionMode;
+use domicile_rights::log_fields::RequestIds;
+use domicile_rules::deadlines::rules;
+use domicile_table::rows::MAX_MESSAGE_CHARS;
+use jiff::Timestamp;
+use serde::Deserialize;
+use tokio::time::sleep;
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use self::duplicates::find_open_duplicate;
+use self::form::{SubmissionForm, IDENTIFIER_FIELD_PREFIX, FieldError};
+use super::actions::{LEDGER_TIMEOUT, to_wire_name};
+use super::notice::Notice;
+use super::subject_data::load_keyring;
+use super::request::{DisplayTime, request_not_found};
+use super::{FormOption, UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, short_reference};
+use crate::dates::{DeadlineContext, DueDate};
+use crate::audit_events;
+use crate::state::Desk;
+use crate::user::User;
+use crate::ui_text;
+
+/// How many times a new request is read while waiting for it to reach a standby.
+const MAX_READ_ATTEMPTS: usize = 10;
+const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The form field for one identifier.
+struct IdentifierField {
+    /// The HTML field name.
+    name: String,
+    label: String,
+    value: String,
+    error: Option<String>,
+    /// The targets that cannot be searched without this identifier, comma-separated.
+    required_by: String,
+}
+
+#[derive(Template)]
+#[template(path = "file.html")]
+struct SubmitPage<'a> {
+    /// The reason why the previous submission failed.
+    alert: Option<String>,
+    errors: &'a [FieldError],
+    idempotency_key: &'a str,
+    kinds: Vec<FormOption>,
+    /// Empty if the workflow has only one law.
+    laws: Vec<FormOption>,
+    received: &'a str,
+    channels: Vec<FormOption>,
+    identifiers: Vec<IdentifierField>,
+    /// The state of the checkbox for incomplete requests. `None` if every identifier satisfies all targets on its own.
+    incomplete: Option<bool>,
+    message: &'a str,
+    max_message_chars: usize,
+}
+
+impl SubmitPage<'_> {
+    fn field_error(&self, field: &str) -> Option<&str> {
+        let mut errors = self.errors.iter();
+        errors.find(|error| error.field == field).map(|error| error.message.as_str())
+    }
+}
+
+#[derive(Default, Deserialize)]
+pub(super) struct SubmitParams {
+    /// The request to replace because it lacks an identifier.
+    #[serde(rename = "again")] replaces: Option<Uuid>,
+}
+
+pub(super) async fn page(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    params: Result<Query<SubmitParams>, QueryRejection>,
+    headers: HeaderMap,
+) -> Response {
+    if let Some(rejection) = submission_rejection(&desk, &user) {
+        return rejection;
+    }
+    let mut form = SubmissionForm::new(new_idempotency_key());
+    let replaces = params.ok().and_then(|Query(params)| params.replaces);
+    if let Some(original_id) = replaces.filter(|_| user.permissions.get) {
+        match desk.reader.get_request(original_id).await {
+            Ok(result) => {
+                if let Some(details) = result.value {
+                    form.prefill_from(&details.view);
+                }
+            }
+            Err(e) => return ledger_unavailable(&e),
+        }
+    }
+    render_form(&desk, &user, &headers, &form, None, &[])
+}
+
+/// Returns an error page if the user may not submit requests or the workflow is being deleted.
+pub(super) fn submission_rejection(desk: &Desk, user: &User) -> Option<Response> {
+    if !user.permissions.create {
+        return Some(forbidden(desk, user, "create"));
+    }
+    let message =
+        "This workflow is being deleted. If that is a mistake, contact the workflow administrator.";
+    desk.rejects_new_requests.then(|| {
+        Notice::new("New requests are not accepted")
+            .paragraph(message)
+            .link("/", "Go to tasks")
+            .respond(StatusCode::SERVICE_UNAVAILABLE)
+    })
+}
+
+fn new_idempotency_key() -> String {
+    Uuid::new_v4().simple().to_string()
+}
+
+pub(super) async fn submit_request(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    headers: HeaderMap,
+    RawForm(body): RawForm,
+) -> Response {
+    if let Some(rejection) = submission_rejection(&desk, &user) {
+        return rejection;
+    }
+    let mut form = SubmissionForm::parse(&body);
+    let form_with_error = |form: &SubmissionForm, status: StatusCode, alert: &str, errors: &[FieldError]| {
+        let page = render_form(&desk, &user, &headers, form, Some(alert), errors);
+        (status, page).into_response()
+    };
+    let prepared = match validate_and_encrypt(&desk, &user, &form) {
+        Ok(prepared) => prepared,
+        Err(PrepareError::InvalidFields(errors)) => {
+            let alert = "The request was not submitted. Correct the following:";
+            return form_with_error(&form, StatusCode::UNPROCESSABLE_ENTITY, alert, &errors);
+        }
+        Err(PrepareError::Rejected(response)) => return *response,
+    };
+    let id = prepared.submission.id;
+    match submit_batch(&desk, &user, &[prepared.encrypted])
+        .await
+        .as_deref()
+    {
+        Ok([SubmitResult::Created]) => redirect_to_receipt(
+            id,
+            find_open_duplicate(&desk, &user, &prepared.submission, id).await,
+        ),
+        Ok([SubmitResult::Duplicate(existing_id)]) => redirect_to_receipt(
+            *existing_id,
+            find_open_duplicate(&desk, &user, &prepared.submission, *existing_id).await,
+        ),
+        Ok([SubmitResult::Conflict(existing_id)]) => {
+            let alert = format!(
+                "You already submitted this form as request {}, with different values. That request is unchanged, and the new \
+                 values were not saved. To create a separate request with the new values, submit the form again.",
+                short_reference(*existing_id)
+            );
+            form.idempotency_key = new_idempotency_key();
+            form_with_error(&form, StatusCode::CONFLICT, &alert, &[])
+        }
+        other => {
+            if let Err(e) = other {
+                warn!(error = %e, "failed to confirm the submission of a request");
+            }
+            let alert = "The ledger did not respond in time, so the request may or may not have been saved. Submit the form \
+                again. This does not create a duplicate.";
+            form_with_error(&form, StatusCode::SERVICE_UNAVAILABLE, alert, &[])
+        }
+    }
+}
+
+enum PrepareError {
+    InvalidFields(Vec<FieldError>),
+    Rejected(Box<Response>),
+}
+
+fn validate_and_encrypt(desk: &Desk, user: &User, form: &SubmissionForm) -> Result<PreparedSubmission, PrepareError> {
+    let request = form
+        .to_request(&desk.workflow, Timestamp::now(), |kind, laws| {
+            desk.requires_two_person_approval(kind, laws)
+        })
+        .map_err(PrepareError::InvalidFields)?;
+    let keyring = load_keyring(desk, "/file").map_err(PrepareError::Rejected)?;
+    let key = scoped_idempotency_key(&audit_events::actor_id(&user.name), &form.idempotency_key);
+    let mode = if form.incomplete {
+        SubmissionMode::Incomplete
+    } else {
+        SubmissionMode::Single
+    };
+    prepare_submission(request, mode, Some(key), &desk.workflow, &keyring).map_err(|problem| {
+        if problem.faults.is_empty() {
+            let notice = Notice::new("The request was not submitted").paragraph(problem.detail);
+            let notice = notice.link("/file", "Back");
+            PrepareError::Rejected(Box::new(notice.respond(StatusCode::SERVICE_UNAVAILABLE)))
+        } else {
+            PrepareError::InvalidFields(problem.faults.iter().map(FieldError::from_fault).collect())
+        }
+    })
+}
+
+/// Submits requests in one batch and records the user in the audit log. The caller must check the
+/// user's permission.
+pub(super) async fn submit_batch(
+    desk: &Desk,
+    user: &User,
+    encrypted: &[EncryptedSubmission],
+) -> Result<Vec<SubmitResult>, LedgerError> {
+    let actor = audit_events::actor_id(&user.name);
+    let (ledger, targets, actor) = (&desk.writer, &*desk.workflow.targets, &*actor);
+    let results = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.submit_from_desk(encrypted, targets, actor)).await?;
+    let pairs = encrypted.iter().zip(&results);
+    let created = pairs.filter(|(_, results)| **results == SubmitResult::Created);
+    let created = RequestIds(created.map(|(encrypted, _)| encrypted.id));
+    if !created.is_empty() {
+        info!(request = %created, "request accepted");
+        desk.notifier.notify();
+    }
+    Ok(results)
+}
+
+fn redirect_to_receipt(id: Uuid, duplicate: Option<Uuid>) -> Response {
+    let query = duplicate.map(|other| format!("?duplicate={other}"));
+    let location = format!("/filed/{id}{}", query.unwrap_or_default());
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
+}
+
+fn render_form(
+    desk: &Desk,
+    user: &User,
+    headers: &HeaderMap,
+    form: &SubmissionForm,
+    alert: Option<&str>,
+    errors: &[FieldError],
+) -> Response {
+    let option = |value: String, label: &str, selected: &str| {
+        let is_selected = value == selected;
+        FormOption::new(value, label, is_selected)
+    };
+    let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+    let channels = [
+        Channel::Operator,
+        Channel::Agent,
+        Channel::Api,
+        Channel::Registry,
+    ];
+    let regimes = desk
+        .workflow
+        .regimes
+        .iter()
+        .filter(|_| desk.workflow.regimes.len() > 1);
+    let targets = &desk.workflow.targets;
+    let identifier_fields = desk.identifiers.iter().map(|identifier| {
+        let name = format!("{IDENTIFIER_FIELD_PREFIX}{identifier}");
+        let requiring = targets
+            .iter()
+            .filter(|t| t.system.requirements().requires(identifier));
+        let required_by: Vec<&str> = requiring.map(|t| t.name.as_str()).collect();
+        IdentifierField {
+            error: errors
+                .iter()
+                .find(|error| error.field == name)
+                .map(|error| error.message.clone()),
+            value: form.identifiers.get(identifier).cloned().unwrap_or_default(),
+            label: desk.identifier_labels.label(identifier),
+            required_by: required_by.join(", "),
+            name,
+        }
+    });
+    let can_be_incomplete = targets.iter().any(|target| {
+        let requirements = target.system.requirements();
+        let mut identifiers = desk.identifiers.iter();
+        identifiers.any(|only| requirements.missing(|name| name == only).is_some())
+    });
+    let body = SubmitPage {
+        alert: alert.map(str::to_owned),
+        errors,
+        idempotency_key: &form.idempotency_key,
+        kinds: kinds
+            .map(|kind| option(to_wire_name(&kind), ui_text::kind_label(kind), &form.kind))
+            .into(),
+        laws: regimes
+            .map(|law| option(to_wire_name(law), rules(*law).title, &form.law))
+            .collect(),
+        received: &form.received,
+        channels: channels
+            .map(|channel| option(to_wire_name(&channel), ui_text::channel_label(channel), &form.channel))
+            .into(),
+        identifiers: identifier_fields.collect(),
+        incomplete: can_be_incomplete.then_some(form.incomplete),
+        message: &form.message,
+        max_message_chars: MAX_MESSAGE_CHARS,
+    };
+    let page = Page {
+        title: "New request",
+        tab: Some(Tab::File),
+        user,
+        freshness: Freshness::now(),
+        has_personal_data: true,
+    };
+    page.respond(desk, headers, &body)
+}
+
+/// The confirmation page, with the reference for the requester and the deadline.
+#[derive(Template)]
+#[template(path = "filed.html")]
+struct ReceiptPage {
+    id: Uuid,
+    due: DueDate,
+    acknowledge_by: Option<DisplayTime>,
+    /// Whether another user must approve the request.
+    needs_approval: bool,
+    can_view_request: bool,
+    duplicate: Option<Uuid>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ReceiptParams {
+    /// An open request of the same type for the same data subject.
+    duplicate: Option<Uuid>,
+}
+
+pub(super) async fn receipt_page(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+    Path(id): Path<String>,
+    params: Result<Query<ReceiptParams>, QueryRejection>,
+    headers: HeaderMap,
+) -> Response {
+    let Ok(id) = id.parse::<Uuid>() else {
+        return request_not_found();
+    };
+    let details = match read_new_request(&desk, id).await {
+        Ok(Some(details)) => details,
+        Ok(None) => return request_not_found(),
+        Err(e) => return ledger_unavailable(&e),
+    };
+    // Without the verb `get`, users can see only the requests that they submitted.
+    if !user.permissions.get && !audit_events::is_submitted_by(&user.name, &details.history) {
+        return forbidden(&desk, &user, "get");
+    }
+    let view = details.view;
+    let context = DeadlineContext {
+        kind: view.kind,
+        regimes: &view.regimes,
+        received_at: view.received_at,
+        extended: view.extended_to.is_some(),
+    };
+    let body = ReceiptPage {
+        id,
+        due: context.due_date(view.deadline(), Timestamp::now()),
+        acknowledge_by: view.acknowledge_by.map(DisplayTime::from),
+        needs_approval: view.state == Stand::AwaitingApproval,
+        can_view_request: user.permissions.get,
+        duplicate: params.ok().and_then(|Query(params)| params.duplicate),
+    };
+    let page = Page {
+        title: &format!("Request {} submitted", short_reference(id)),
+        tab: Some(Tab::File),
+        user: &user,
+        freshness: Freshness::now(),
+        has_personal_data: false,
+    };
+    page.respond(&desk, &headers, &body)
+}
+
+/// Reads a request that was just committed on the primary, retrying while the standby that responds
+/// lacks it.
+async fn read_new_request(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, LedgerError> {
+    for _ in 1..MAX_READ_ATTEMPTS {
+        if let Some(details) = desk.reader.get_request(id).await?.value {
+            return Ok(Some(details));
+        }
+        sleep(READ_RETRY_INTERVAL).await;
+    }
+    Ok(desk.reader.get_request(id).await?.value)
+}

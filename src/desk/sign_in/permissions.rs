@@ -1,0 +1,149 @@
+//! Checks a user's RBAC permissions with the Kubernetes API server, and caches the results.
+//!
+//! Users are never identified by a header that a proxy could set. Tokens and names are never
+//! logged.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use domicile_rights::gateway::auth::cache::{AccessDecision, AccessCache, CacheTtls, get_or_review};
+use domicile_rights::gateway::auth::review_client::ReviewClient;
+use futures::future::try_join_all;
+use k8s_openapi::api::authentication::v1::UserInfo;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tracing::warn;
+
+use crate::user::{Permissions, User};
+
+/// A revoked permission expires within a minute. During an API server outage, users keep their
+/// permissions for up to an hour.
+const CACHE_TTLS: CacheTtls = CacheTtls {
+    allow: Duration::from_secs(60),
+    refresh_after: Duration::from_secs(30),
+    deny: Duration::from_secs(3),
+    outage: Duration::from_secs(3600),
+};
+/// The timeout for all API server calls about one user.
+const REVIEW_TIMEOUT: Duration = Duration::from_secs(3);
+/// Applies separately to OIDC users and to bearer tokens, which any client can send.
+const MAX_CONCURRENT_REVIEWS: usize = 8;
+
+/// The identity whose permissions are checked.
+#[derive(Clone)]
+pub(super) enum Principal {
+    /// A Kubernetes bearer token that has not been verified yet.
+    Bearer(String),
+    /// A user whom the identity provider authenticated, with their RBAC user and group names.
+    OidcUser { user: String, groups: Vec<String> },
+}
+
+pub(super) struct PermissionChecker {
+    reviewer: ReviewClient,
+    cache: AccessCache<User>,
+    bearer_permits: Arc<Semaphore>,
+    oidc_permits: Arc<Semaphore>,
+}
+
+impl PermissionChecker {
+    pub(super) fn new(reviewer: ReviewClient) -> Self {
+        Self {
+            reviewer,
+            cache: AccessCache::new(CACHE_TTLS),
+            bearer_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REVIEWS)),
+            oidc_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REVIEWS)),
+        }
+    }
+
+    /// Returns the principal's access, or `None` if the API server is unavailable and no cached
+    /// result applies.
+    pub(super) async fn check(&self, principal: Principal) -> Option<AccessDecision<User>> {
+        let (slot, permits) = match &principal {
+            Principal::Bearer(token) => (self.cache.entry(&["bearer", token]), &self.bearer_permits),
+            Principal::OidcUser { user, groups } => {
+                let groups = groups.iter().map(String::as_str);
+                let cache_key: Vec<&str> = ["person", user].into_iter().chain(groups).collect();
+                (self.cache.entry(&cache_key), &self.oidc_permits)
+            }
+        };
+        let access = get_or_review(slot, |_| {
+            let (reviewer, permits) = (self.reviewer.clone(), permits.clone());
+            async move {
+                let review = async {
+                    let _permit = permits.acquire().await.map_err(|_| "closing")?;
+                    review_access(&reviewer, principal).await
+                };
+                let result = timeout(REVIEW_TIMEOUT, review).await.unwrap_or(Err("timeout"));
+                if let Err(error) = result {
+                    warn!(
+                        error = error,
+                        "failed to check user permissions with the Kubernetes API server"
+                    );
+                }
+                Ok::<_, std::convert::Infallible>(result.ok())
+            }
+        });
+        let Ok(access) = access.await;
+        access
+    }
+}
+
+async fn review_access(reviewer: &ReviewClient, principal: Principal) -> Result<AccessDecision<User>, &'static str> {
+    let (name, user_info) = match principal {
+        Principal::Bearer(token) => match reviewer.review_token(&token).await? {
+            Some(identity) => identity,
+            None => return Ok(AccessDecision::Unauthenticated),
+        },
+        Principal::OidcUser { user: user_info, groups } => {
+            let info = UserInfo {
+                username: Some(user_info.clone()),
+                // Do not add `system:authenticated`, which is for users whom the API server itself
+                // authenticated.
+                groups: Some(groups),
+                ..UserInfo::default()
+            };
+            (user_info, info)
+        }
+    };
+    let verbs = [
+        "list", "get", "create", "update", "identify", "approve", "hold", "fetch", "audit",
+    ];
+    let decisions = verbs.map(|verb| reviewer.is_allowed(user_info.clone(), verb));
+    let decisions = try_join_all(decisions).await?;
+    let Ok(
+        [
+            list,
+            get,
+            create,
+            update,
+            identify,
+            approve,
+            hold,
+            fetch,
+            audit,
+        ],
+    ) = <[bool; 9]>::try_from(decisions)
+    else {
+        return Err("an access review returned no result");
+    };
+    let user = User {
+        name,
+        groups: user_info.groups.unwrap_or_default(),
+        permissions: Permissions {
+            list,
+            get,
+            create,
+            update,
+            identify,
+            approve,
+            hold,
+            fetch,
+            audit,
+        },
+    };
+    Ok(if list {
+        AccessDecision::Allowed(user)
+    } else {
+        AccessDecision::Denied(user)
+    })
+}

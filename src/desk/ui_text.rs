@@ -1,0 +1,485 @@
+//! English labels and messages for requests, tasks and blockers. Static headings are in the
+//! templates.
+//!
+//! The texts use a privacy professional's terms instead of internal codes where possible, and never
+//! contain personal data.
+
+use std::collections::BTreeMap;
+
+use domicile_api::rights_workflow::Regime;
+use domicile_ledger::StepState;
+use domicile_ledger::desk::{TASK_COUNT_LIMIT, RequestRow, RequestBlocker, TaskKind};
+use domicile_ledger::compliance_metrics::Disposition;
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
+use domicile_rules::deadlines::rules;
+use serde::Deserialize as _;
+use serde::de::value::{Error, StrDeserializer};
+
+#[must_use]
+pub fn kind_label(kind: PrivacyRequestKind) -> &'static str {
+    match kind {
+        PrivacyRequestKind::Deletion => "Deletion",
+        PrivacyRequestKind::Access => "Access",
+        PrivacyRequestKind::Correction => "Correction",
+        PrivacyRequestKind::OptOut => "Opt-out",
+    }
+}
+
+#[must_use]
+pub fn request_heading(kind: PrivacyRequestKind) -> &'static str {
+    match kind {
+        PrivacyRequestKind::Deletion => "Deletion request",
+        PrivacyRequestKind::Access => "Access request",
+        PrivacyRequestKind::Correction => "Correction request",
+        PrivacyRequestKind::OptOut => "Opt-out request",
+    }
+}
+
+#[must_use]
+pub fn channel_label(channel: Channel) -> &'static str {
+    match channel {
+        Channel::Api => "Web form or app",
+        Channel::Operator => "Mail, phone or in person",
+        Channel::Agent => "Authorized agent",
+        Channel::Registry => "Government registry (DROP)",
+    }
+}
+
+#[must_use]
+pub fn state_label(state: RequestState) -> &'static str {
+    match state {
+        RequestState::AwaitingApproval => "Awaiting verification",
+        RequestState::Open => "In progress",
+        RequestState::InReview => "In review",
+        RequestState::Ready => "Export ready",
+        RequestState::Closed => "Completed",
+        RequestState::NobodyFound => "No match",
+        RequestState::Withdrawn => "Withdrawn",
+        RequestState::Unreadable => "Unreadable",
+        RequestState::Expired => "Export expired",
+    }
+}
+
+/// A status label with its color.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Badge {
+    /// The status, as text.
+    pub label: &'static str,
+    /// The CSS class that sets the color.
+    pub tone: &'static str,
+}
+
+/// Returns the status badge of a request. A denied request has no state of its own, so its outcome decides.
+#[must_use]
+pub fn status_badge(status: RequestState, outcome: Option<&str>) -> Badge {
+    if outcome == Some("refused") {
+        return Badge {
+            label: "Denied",
+            tone: "danger",
+        };
+    }
+    let tone = match status {
+        RequestState::AwaitingApproval | RequestState::InReview | RequestState::Ready => "warning",
+        RequestState::Open => "info",
+        RequestState::Closed => "success",
+        RequestState::NobodyFound | RequestState::Withdrawn => "neutral",
+        RequestState::Unreadable | RequestState::Expired => "danger",
+    };
+    Badge {
+        label: state_label(status),
+        tone,
+    }
+}
+
+/// Words that labels show in capitals.
+const ACRONYMS: [&str; 16] = [
+    "api", "crm", "dob", "gaid", "guid", "iban", "id", "idfa", "imei", "ip", "maid", "ssn", "url",
+    "uuid", "vat", "vin",
+];
+
+/// Derives a label from a camelCase or kebab-case name: `customerId` becomes `Customer ID`.
+#[must_use]
+pub fn humanize_name(name: &str) -> String {
+    let mut spaced = String::new();
+    let mut after_lowercase = false;
+    for c in name.chars() {
+        if c.is_uppercase() && after_lowercase {
+            spaced.push(' ');
+        }
+        after_lowercase = c.is_lowercase() || c.is_ascii_digit();
+        spaced.push(if matches!(c, '-' | '_') { ' ' } else { c });
+    }
+    let words = spaced.split_whitespace().map(|word| {
+        let lowercase = word.to_lowercase();
+        if ACRONYMS.contains(&lowercase.as_str()) {
+            word.to_uppercase()
+        } else if word.chars().skip(1).any(char::is_uppercase) {
+            word.to_owned()
+        } else {
+            lowercase
+        }
+    });
+    capitalize(&words.collect::<Vec<_>>().join(" "))
+}
+
+/// The display labels of identifiers, by name (`spec.desk.identifierLabels`).
+#[derive(Clone, Debug, Default)]
+pub struct IdentifierLabels(pub BTreeMap<String, String>);
+
+impl IdentifierLabels {
+    /// Returns the configured label, or else one that is derived from the name.
+    #[must_use]
+    pub fn label(&self, name: &str) -> String {
+        self.0.get(name).cloned().unwrap_or_else(|| humanize_name(name))
+    }
+}
+
+/// Returns the text with its first letter in uppercase.
+#[must_use]
+pub fn capitalize(text: &str) -> String {
+    let mut chars = text.chars();
+    let first = chars.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(chars).collect()
+}
+
+/// Returns the label for the reason of a deadline extension. API clients can record reasons of their own.
+#[must_use]
+pub fn extension_reason_label(code: &str) -> String {
+    match code {
+        "complexity" => "Complexity of the request".to_owned(),
+        other => humanize_name(other),
+    }
+}
+
+/// Explains the outcome of a closed request.
+#[must_use]
+pub fn outcome_text(state: RequestState, outcome: Option<&str>) -> &'static str {
+    match (state, outcome) {
+        (RequestState::Closed | RequestState::Withdrawn, Some("refused")) => "The request was denied.",
+        (RequestState::Closed, _) => "The request was fulfilled.",
+        (RequestState::NobodyFound, _) => "No system held data for the identifiers in the request.",
+        (RequestState::Withdrawn, _) => "The requester withdrew the request.",
+        (RequestState::Unreadable, _) => {
+            "The encryption key for this request was lost, so its identifiers cannot be read. The data subject must submit a new request."
+        }
+        (RequestState::Expired, _) => {
+            "The export was not delivered in time and has been deleted. The data subject must submit a new request."
+        }
+        _ => "",
+    }
+}
+
+/// Returns the term that the yearly reports use for a disposition.
+#[must_use]
+pub fn disposition_label(disposition: Disposition) -> &'static str {
+    match disposition {
+        Disposition::Complied => "complied with in whole",
+        Disposition::PartlyComplied => "complied with in part",
+        Disposition::NoMatch => "no data found",
+        Disposition::Refused => "denied",
+        Disposition::Withdrawn => "withdrawn by requester",
+        Disposition::Lapsed => "expired or unreadable",
+        Disposition::Resubmitted => "replaced by another request",
+        Disposition::Open => "response pending",
+    }
+}
+
+/// Returns the title of a law, or its ID if this release does not know it.
+#[must_use]
+pub fn law_title(id: &str) -> String {
+    match Regime::deserialize(StrDeserializer::<Error>::new(id)) {
+        Ok(regime) => rules(regime).title.to_owned(),
+        Err(_) => id.to_owned(),
+    }
+}
+
+#[must_use]
+pub fn task_label(task: TaskKind) -> &'static str {
+    match task {
+        TaskKind::Approve => "Verify identity",
+        TaskKind::ReviewNoMatch => "Review no match",
+        TaskKind::ExecuteManually => "Fulfill manually",
+        TaskKind::DeliverExport => "Deliver export",
+        TaskKind::Resubmit => "Resubmit",
+        TaskKind::Acknowledge => "Acknowledge",
+        TaskKind::Respond => "Send response",
+    }
+}
+
+/// Explains why a task exists and how to complete it.
+#[must_use]
+pub fn task_instructions(task: TaskKind, kind: PrivacyRequestKind, targets: &[String]) -> String {
+    match task {
+        TaskKind::Approve => {
+            "Verify the data subject's identity, then approve or deny the request. Processing starts only after approval, but \
+             the response deadline keeps running."
+                .to_owned()
+        }
+        TaskKind::ReviewNoMatch => {
+            "No system holds data for the identifiers in this request. Check for typos and for other identifiers, such as a \
+             previous email address, and submit a new request if you find one. Otherwise, close the request and \
+             notify the data subject."
+                .to_owned()
+        }
+        TaskKind::ExecuteManually if kind == PrivacyRequestKind::OptOut => {
+            "Stop selling and sharing the data subject's personal data in every system that does so. Then mark the opt-out as \
+             completed and notify the data subject.".to_owned()
+        }
+        TaskKind::ExecuteManually => {
+            "Make the requested correction in every system that holds the data. Then mark the correction as completed and \
+             notify the data subject.".to_owned()
+        }
+        TaskKind::DeliverExport => {
+            "Download the export, check that it contains no personal data of other people, and send it to the data subject. \
+             Then mark it as delivered, which deletes the stored export."
+                .to_owned()
+        }
+        TaskKind::Resubmit => format!(
+            "This request lacks an identifier that is required to search {}. Submit a replacement request with that identifier, \
+             then mark this request as replaced.",
+            join_names(targets)
+        ),
+        TaskKind::Acknowledge => {
+            "Send the data subject an acknowledgment of the request, then mark the letter as sent.".to_owned()
+        }
+        TaskKind::Respond => {
+            "Send the data subject the final response, then mark the letter as sent. Marking it as sent deletes the contact \
+             address.".to_owned()
+        }
+    }
+}
+
+/// Shown to the submitter of a request that needs two-person approval.
+pub const NEEDS_OTHER_APPROVER: &str = "You submitted this request, so another user must approve it. The response deadline keeps running.";
+
+/// Returns a one-line description of the task, for the task list.
+#[must_use]
+pub fn task_summary(entry: &RequestRow) -> String {
+    match entry.task {
+        Some(TaskKind::Approve) => "Approve or deny the request".to_owned(),
+        Some(TaskKind::ReviewNoMatch) => "No system holds matching data".to_owned(),
+        Some(TaskKind::ExecuteManually) => "Apply the change in your systems".to_owned(),
+        Some(TaskKind::DeliverExport) => "The export is ready for review".to_owned(),
+        Some(TaskKind::Resubmit) => {
+            format!(
+                "Another identifier is required for {}",
+                join_names(&entry.targets)
+            )
+        }
+        Some(TaskKind::Acknowledge) => "Confirm receipt to the data subject".to_owned(),
+        Some(TaskKind::Respond) if entry.task_due < Some(entry.deadline) => {
+            "The contact address expires before the response deadline".to_owned()
+        }
+        Some(TaskKind::Respond) => "The request is closed".to_owned(),
+        None => String::new(),
+    }
+}
+
+/// The description of a problem that blocks requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockerText {
+    pub problem: String,
+    /// Whom to contact, or what to do.
+    pub remedy: &'static str,
+}
+
+/// Describes the failure code of a target or its steps.
+#[must_use]
+pub fn describe_blocker(target: Option<&str>, reason: &str) -> BlockerText {
+    let has_target = target.is_some();
+    let target = target.unwrap_or("a system");
+    let (problem, remedy) = match reason {
+        "unreachable" => (format!("{target} is unreachable"), CONTACT_TARGET_ADMIN),
+        "credentials" => (
+            format!("{target} rejects the configured password or certificate"),
+            CONTACT_TARGET_ADMIN,
+        ),
+        "missing" => (
+            format!("{target} lacks a table or column that the workflow's rules refer to"),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "identifier" => (
+            format!("{target} cannot be searched with the identifiers in the request"),
+            "Submit a replacement request with the identifier that this system uses.",
+        ),
+        "timeout" => (format!("operations on {target} time out"), CONTACT_TARGET_ADMIN),
+        "refused" => (format!("{target} rejects the operation"), CONTACT_TARGET_ADMIN),
+        "locked" => (format!("the data in {target} is locked by other clients"), CONTACT_TARGET_ADMIN),
+        "still-there" => (
+            format!("data reappeared in {target} after it was deleted"),
+            CONTACT_TARGET_ADMIN,
+        ),
+        "lease-expired" => (
+            format!("the worker for {target} is repeatedly interrupted"),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "no-worker" => (format!("no worker is running for {target}"), CONTACT_WORKFLOW_ADMIN),
+        "retired" => (
+            format!("{target} was removed from the workflow"),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "rules-leave-out" if has_target => (
+            format!("deletions in {target} are paused because the workflow's rules do not cover linked data"),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "rules-leave-out" => (
+            "all systems are processed, but some personal data is not covered by the workflow's rules".to_owned(),
+            CONTACT_WORKFLOW_ADMIN,
+        ),
+        "protocol" => (format!("{target} returned an unexpected response"), CONTACT_TARGET_ADMIN),
+        _ => (format!("{target} reported an error"), CONTACT_TARGET_ADMIN),
+    };
+    BlockerText { problem, remedy }
+}
+
+const CONTACT_TARGET_ADMIN: &str = "Contact the administrator of that system.";
+const CONTACT_WORKFLOW_ADMIN: &str = "Contact the workflow administrator.";
+
+/// Returns the message that a user can forward to an administrator. It contains no personal data.
+#[must_use]
+pub fn admin_message(blocker: &RequestBlocker, workflow: &str, due: Option<&str>) -> String {
+    let problem = describe_blocker(blocker.target.as_deref(), &blocker.reason).problem;
+    let deadline_note = due.map(|due| format!(" (earliest response deadline: {due})"));
+    let detail = blocker.detail.as_deref().map(|d| format!(" {d}."));
+    format!(
+        "{} blocked in workflow {workflow}{}: {problem}.{} Reason code: {}",
+        request_count(blocker.waiting),
+        deadline_note.unwrap_or_default(),
+        detail.unwrap_or_default(),
+        blocker.reason
+    )
+}
+
+/// Formats a count such as `1 request` or `1,000+ requests`.
+#[must_use]
+pub fn request_count(n: u32) -> String {
+    match n {
+        1 => "1 request".to_owned(),
+        n => format!("{} requests", task_count(n)),
+    }
+}
+
+/// Formats a count that the ledger caps at [`TASK_COUNT_LIMIT`].
+#[must_use]
+pub fn task_count(n: u32) -> String {
+    capped_count(n, TASK_COUNT_LIMIT)
+}
+
+/// Formats a count that stopped at `limit`, such as `1,234` or `10,000+`. Only for counts below a million.
+#[must_use]
+pub fn capped_count(n: u32, limit: u32) -> String {
+    let suffix = if n >= limit { "+" } else { "" };
+    match n.min(limit) {
+        n @ 1_000.. => format!("{},{:03}{suffix}", n / 1_000, n % 1_000),
+        n => format!("{n}{suffix}"),
+    }
+}
+
+/// Returns the status label of a step that has no outcome yet.
+#[must_use]
+pub fn step_status_label(state: StepState, settling: bool, failures: u32) -> &'static str {
+    match state {
+        StepState::Parked => "Waiting for approval",
+        StepState::Waiting | StepState::Ready | StepState::Leased if settling => {
+            "Deleted; verification pending"
+        }
+        StepState::Ready if failures == 0 => "Queued",
+        StepState::Leased => "In progress",
+        StepState::Ready | StepState::Waiting => "Retrying",
+        StepState::Done => "Completed",
+    }
+}
+
+/// Joins names as in `a, b and c`.
+fn join_names(names: &[String]) -> String {
+    match names {
+        [] => "a system".to_owned(),
+        [only] => only.clone(),
+        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domicile_ledger::failure::FailureReason;
+
+    #[test]
+    fn every_failure_code_has_description() {
+        let reasons = [
+            FailureReason::Unreachable,
+            FailureReason::Credentials,
+            FailureReason::Missing,
+            FailureReason::Identifier,
+            FailureReason::Timeout,
+            FailureReason::Refused,
+            FailureReason::Locked,
+            FailureReason::StillThere,
+            FailureReason::Protocol,
+        ];
+        let codes = reasons.map(FailureReason::as_str);
+        let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];
+        for reason in codes.into_iter().chain(others) {
+            let problem = describe_blocker(Some("mail"), reason).problem;
+            assert_ne!(problem, describe_blocker(Some("mail"), "a new word").problem, "{reason}");
+        }
+    }
+
+    #[test]
+    fn admin_message_states_problem_and_request_count() {
+        let blocker = RequestBlocker {
+            target: Some("accounts".to_owned()),
+            reason: "unreachable".to_owned(),
+            detail: Some("accounts-1 refuses connections: start it".to_owned()),
+            waiting: TASK_COUNT_LIMIT,
+            nearest_deadline: None,
+        };
+        assert_eq!(
+            admin_message(&blocker, "records/consumers", Some("14 Jan 2027")),
+            "1,000+ requests blocked in workflow records/consumers (earliest response deadline: 14 Jan 2027): accounts is \
+             unreachable. accounts-1 refuses connections: start it. Reason code: unreachable"
+        );
+        assert_eq!(request_count(1), "1 request");
+    }
+
+    #[test]
+    fn labels_are_derived_from_names() {
+        for (name, expected) in [
+            ("customerId", "Customer ID"),
+            ("customerID", "Customer ID"),
+            ("email", "Email"),
+            ("ipAddress", "IP address"),
+            ("loyaltyCardNumber", "Loyalty card number"),
+            ("productSKU", "Product SKU"),
+            ("sha256Email", "Sha256 email"),
+            ("number-of-requests", "Number of requests"),
+            ("", ""),
+        ] {
+            assert_eq!(humanize_name(name), expected);
+        }
+    }
+
+    #[test]
+    fn denial_overrides_state_badge() {
+        let badge = |status, outcome| {
+            let Badge { label, tone } = status_badge(status, outcome);
+            (label, tone)
+        };
+        assert_eq!(badge(RequestState::Closed, Some("done")), ("Completed", "success"));
+        assert_eq!(badge(RequestState::Closed, Some("refused")), ("Denied", "danger"));
+        assert_eq!(badge(RequestState::Withdrawn, None), ("Withdrawn", "neutral"));
+    }
+
+    #[test]
+    fn count_at_limit_is_shown_as_lower_bound() {
+        let counts = [0, 999, 1_005, 10_000, 20_000].map(|n| capped_count(n, 10_000));
+        assert_eq!(counts, ["0", "999", "1,005", "10,000+", "10,000+"]);
+    }
+
+    #[test]
+    fn joins_names_with_commas_and_conjunction() {
+        let names = ["a", "b", "c"].map(str::to_owned);
+        assert_eq!(join_names(&names), "a, b and c");
+        assert_eq!(join_names(&names[..1]), "a");
+    }
+}

@@ -1,0 +1,105 @@
+//! Validates a request's identifiers against what a target's rules require.
+//!
+//! Rejects missing and empty identifiers, and limits the number of value combinations that a rule
+//! searches for.
+
+use domicile_api::rights_targets::IdentifierRequirements;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::Identifiers;
+use domicile_ledger::identifier_variants::trim;
+
+/// Returns the first value of a required identifier.
+///
+/// Fails if the identifier is missing or any of its values is empty. An empty value would match
+/// every data subject whose identifier is unknown.
+pub fn required_value<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, TargetError> {
+    let first = optional_values(identifiers, name)?.first();
+    first.map(String::as_str).ok_or_else(|| missing_error(name))
+}
+
+/// Returns the values of an optional identifier, and fails if any of them is empty. A rule matches
+/// nothing without a value.
+pub fn optional_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], TargetError> {
+    let values = identifiers.values(name);
+    if values.iter().any(|value| trim(value).is_empty()) {
+        return Err(TargetError::new(
+            FailureReason::Identifier,
+            format!(
+                "identifier {name} of the request is empty, and an empty value cannot identify a data subject"
+            ),
+        ));
+    }
+    Ok(values)
+}
+
+/// Checks that the request has the identifiers to search every table or collection of a target by
+/// at least one of its alternative rules.
+pub fn check_requirements(
+    identifiers: &Identifiers,
+    requirements: &IdentifierRequirements,
+) -> Result<(), TargetError> {
+    let missing = requirements.missing(|name| identifiers.has(name));
+    missing.map_or(Ok(()), |missing| Err(missing_error(&missing.description)))
+}
+
+fn missing_error(names: &str) -> TargetError {
+    TargetError::new(
+        FailureReason::Identifier,
+        format!(
+            "the request has no {names}, which this target requires to find the data subject: obtain the missing value and submit the \
+             request again"
+        ),
+    )
+}
+
+/// The maximum number of combinations of identifier values that one rule searches for.
+const MAX_COMBINATIONS: usize = 100;
+
+/// Fails if the values of the identifiers in `names` form too many combinations for one rule.
+pub fn check_combination_limit(identifiers: &Identifiers, names: &[String]) -> Result<(), TargetError> {
+    let counts = names.iter().map(|name| identifiers.values(name).len());
+    let combinations = counts.fold(1_usize, usize::saturating_mul);
+    if combinations <= MAX_COMBINATIONS {
+        return Ok(());
+    }
+    Err(TargetError::new(
+        FailureReason::Identifier,
+        format!(
+            "the request has {combinations} combinations of {} values, and the limit is {MAX_COMBINATIONS}: split it into several \
+             requests",
+            names.join(" and ")
+        ),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_empty_and_missing_identifiers() {
+        let identifiers = |value: &str| Identifiers::from_iter([("a", value)]);
+        assert_eq!(required_value(&identifiers("12"), "a"), Ok("12"));
+        for empty in ["", " ", "\t\n", "\u{200b}"] {
+            let failure = required_value(&identifiers(empty), "a").unwrap_err();
+            assert_eq!(failure.reason, FailureReason::Identifier);
+            // An empty value is also rejected next to a valid one.
+            let two = Identifiers::from_iter([("a", "12"), ("a", empty)]);
+            assert!(required_value(&two, "a").is_err());
+        }
+        let failure = required_value(&identifiers("12"), "b").unwrap_err();
+        assert_eq!(failure.reason, FailureReason::Identifier);
+        assert!(failure.detail.contains(" b,"), "{failure}");
+    }
+
+    #[test]
+    fn rejects_too_many_combinations() {
+        let many = |name: &'static str, count: u32| (0..count).map(move |n| (name, n.to_string()));
+        let identifiers: Identifiers = many("a", 10).chain(many("b", 11)).collect();
+        let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
+        assert!(check_combination_limit(&identifiers, &names(&["a"])).is_ok());
+        let failure = check_combination_limit(&identifiers, &names(&["a", "b"])).unwrap_err();
+        assert_eq!(failure.reason, FailureReason::Identifier);
+        assert!(failure.detail.contains("110 combinations of a and b"));
+    }
+}

@@ -1,0 +1,36 @@
+//! Derives the findings of a coverage scan from a catalog snapshot, without I/O.
+//!
+//! The order of the checks matters, because only the first omission for an object is kept, so the
+//! most informative check runs first. [`super::tables`] checks keys and columns,
+//! [`super::triggers`] checks triggers, [`super::data_copies`] checks for data outside the listed
+//! tables, and [`super::rule_scope`] checks for rules that match the wrong rows.
+
+use super::report::{CoveredTables, ReportBuilder, ScanReport};
+use super::snapshot::CatalogSnapshot;
+use super::{data_copies, rule_scope, tables, triggers};
+use domicile_api::rights_targets::TableErasure;
+
+/// Runs all checks.
+#[must_use]
+pub fn derive_findings(snapshot: &CatalogSnapshot, rules: &[TableErasure]) -> ScanReport {
+    let covered = CoveredTables::new(&snapshot.listed, rules);
+    let mut report = ReportBuilder::for_tenants(snapshot.tenants.clone());
+    tables::check(snapshot, &covered, &mut report);
+    triggers::check(snapshot, &covered, &mut report);
+    data_copies::check(snapshot, rules, &covered, &mut report);
+    rule_scope::check(snapshot, rules, &mut report);
+    // These come last. If an earlier check reports the same table, its finding is kept, and is not
+    // deferred after an upgrade.
+    for finding in &snapshot.foreign_key_findings {
+        report.add("findings about foreign keys", finding.clone());
+    }
+    let unlisted_views = snapshot.views.iter().filter(|v| !covered.contains(v.oid));
+    report.build(unlisted_views.map(|v| v.name.clone()).collect())
+}
+
+#[cfg(test)]
+#[path = "findings/legacy_tests.rs"]
+mod legacy_tests;
+#[cfg(test)]
+#[path = "findings/tests.rs"]
+mod tests;

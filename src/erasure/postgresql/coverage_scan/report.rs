@@ -1,0 +1,216 @@
+//! Collects the findings of a coverage scan, and indexes the rules by the tables that they cover.
+//!
+//! Each object is reported as an omission only once, and the number of findings of each kind is
+//! capped.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use super::snapshot::ListedTable;
+use crate::legacy_text;
+use crate::tenants::TenantSchemas;
+use domicile_api::rights_targets::TableErasure;
+use domicile_ledger::model::{Finding, Severity};
+
+/// The maximum number of listed findings of one kind; the rest are only counted. Workers store the
+/// findings in the ledger every minute.
+const MAX_FINDINGS_PER_KIND: usize = 2_000;
+/// The maximum number of names that one message lists.
+const MAX_LISTED_NAMES: usize = 5;
+
+/// The tables that the rules cover, including partitions and inheritance children, with their
+/// rules.
+pub struct CoveredTables<'a> {
+    by_table: HashMap<u32, Vec<&'a TableErasure>>,
+    names: HashSet<&'a str>,
+    /// Partitions that are covered only through their parent's rule.
+    partitions: HashSet<u32>,
+}
+
+impl<'a> CoveredTables<'a> {
+    #[must_use]
+    pub fn new(listed: &'a [ListedTable], rules: &'a [TableErasure]) -> Self {
+        let mut by_table: HashMap<u32, Vec<&TableErasure>> = HashMap::new();
+        for table in listed {
+            by_table
+                .entry(table.oid)
+                .or_default()
+                .extend(rules.get(table.rule));
+        }
+        let names = listed.iter().map(|l| l.name.as_str()).collect();
+        let roots: HashSet<u32> = listed.iter().filter(|l| l.root).map(|l| l.oid).collect();
+        let partitions = listed.iter().filter(|l| l.partition).map(|l| l.oid);
+        Self {
+            by_table,
+            names,
+            partitions: partitions.filter(|oid| !roots.contains(oid)).collect(),
+        }
+    }
+
+    /// Returns whether a table is a partition of a listed table. It has the parent's columns and
+    /// triggers, so the parent's findings apply to it.
+    #[must_use]
+    pub fn is_partition(&self, table: u32) -> bool {
+        self.partitions.contains(&table)
+    }
+
+    /// Returns whether a rule covers the table.
+    #[must_use]
+    pub fn contains(&self, table: u32) -> bool {
+        self.by_table.contains_key(&table)
+    }
+
+    /// Returns whether a rule covers a table with this name.
+    #[must_use]
+    pub fn contains_name(&self, table: &str) -> bool {
+        self.names.contains(table)
+    }
+
+    /// Returns whether a rule deletes rows from the table.
+    #[must_use]
+    pub fn deletes_from(&self, table: u32) -> bool {
+        let mut rules = self.by_table.get(&table).into_iter().flatten();
+        rules.any(|r| r.clear_columns.is_empty())
+    }
+
+    /// Returns the rules that cover the table.
+    pub fn rules(&self, table: u32) -> impl Iterator<Item = &'a TableErasure> {
+        self.by_table.get(&table).into_iter().flatten().copied()
+    }
+
+    /// Returns the rules that clear columns of the table.
+    pub fn clearing_rules(&self, table: u32) -> impl Iterator<Item = &'a TableErasure> {
+        self.rules(table).filter(|r| !r.clear_columns.is_empty())
+    }
+}
+
+/// Collects and deduplicates findings.
+#[derive(Default)]
+pub struct ReportBuilder {
+    /// The findings by severity and kind.
+    findings: BTreeMap<(Severity, &'static str), Vec<Finding>>,
+    /// The objects that have already been reported as omissions.
+    omitted_objects: HashSet<String>,
+    /// The objects for which any finding blocks erasures, including a finding that was dropped as a duplicate.
+    blocking: HashSet<String>,
+    tenants: TenantSchemas,
+}
+
+impl ReportBuilder {
+    /// Creates a builder that reports an omission once for all of these tenants, so that accepting
+    /// it also covers tenants that are created later.
+    #[must_use]
+    pub fn for_tenants(tenants: TenantSchemas) -> Self {
+        Self {
+            tenants,
+            ..Self::default()
+        }
+    }
+
+    /// Adds a finding that is not about a named object.
+    pub fn add_message(&mut self, severity: Severity, kind: &'static str, detail: String) {
+        self.add(kind, Finding::new(severity, detail));
+    }
+
+    /// Adds a finding, unless an equal one exists or, for an omission, one about the same object.
+    pub fn add(&mut self, kind: &'static str, mut finding: Finding) {
+        let object = finding.about.as_deref();
+        if let Some(name) = object.and_then(|object| self.tenants.generalize(object)) {
+            finding.detail = format!(
+                "{}. This omission is reported once for all tenants. To accept it, list {name} in acceptedOmissions",
+                finding.detail
+            );
+            finding.about = Some(name);
+        }
+        if finding.blocks_erasure {
+            self.blocking.extend(finding.about.clone());
+        }
+        let group = self.findings.entry((finding.severity, kind)).or_default();
+        let is_new = match &finding.about {
+            Some(object) => self.omitted_objects.insert(object.clone()),
+            None => !group.contains(&finding),
+        };
+        if is_new {
+            group.push(finding);
+        }
+    }
+
+    /// Adds an omission, unless one about `object` exists. `object` is a stable name that does not
+    /// depend on the message. For a table, it is the name as written in a workflow.
+    ///
+    /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many
+    /// omissions, are frozen: `spec.acceptedOmissions` can refer to each of them.
+    pub fn add_omission(&mut self, kind: &'static str, object: &str, detail: String, legacy: String) {
+        let finding = Finding::new(Severity::Omission, detail).with_object(object);
+        self.add(kind, finding.with_legacy_detail(legacy));
+    }
+
+    /// Builds the report, summarizing the findings of each kind that exceed the limit.
+    #[must_use]
+    pub fn build(self, unlisted_views: Vec<String>) -> ScanReport {
+        let mut findings = Vec::new();
+        let mut failures = BTreeMap::new();
+        for ((severity, kind), mut group) in self.findings {
+            for finding in &mut group {
+                finding.blocks_erasure = finding
+                    .about
+                    .as_ref()
+                    .is_some_and(|object| self.blocking.contains(object));
+            }
+            if severity == Severity::Blocking {
+                let details = group.iter().map(|finding| finding.detail.clone());
+                failures.insert(kind, details.collect());
+            }
+            if severity == Severity::Omission {
+                // Earlier releases listed fewer omissions, and users accepted the rest under the name of their summary.
+                for finding in group.iter_mut().skip(legacy_text::MAX_LISTED_PER_KIND) {
+                    finding.legacy_detail = Some(format!("more {kind}"));
+                }
+            }
+            let total = group.len();
+            let more = total.saturating_sub(MAX_FINDINGS_PER_KIND);
+            let skipped = || group.iter().skip(MAX_FINDINGS_PER_KIND);
+            let blocks_erasure = skipped().any(|finding| finding.blocks_erasure);
+            let deferrable = skipped().all(|finding| finding.deferrable);
+            findings.extend(group.into_iter().take(MAX_FINDINGS_PER_KIND));
+            if more > 0 {
+                let detail = format!("{more} more findings are not listed (category: {kind})");
+                let summary = Finding::new(severity, detail);
+                findings.push(match severity {
+                    Severity::Omission => Finding {
+                        blocks_erasure,
+                        deferrable,
+                        ..summary
+                            .with_object(format!("more {kind}"))
+                            .with_legacy_detail(legacy_text::overflow(kind, total))
+                    },
+                    Severity::Blocking | Severity::Advice => summary,
+                });
+            }
+        }
+        ScanReport {
+            findings,
+            failures,
+            unlisted_views,
+        }
+    }
+}
+
+/// The result of a coverage scan.
+pub struct ScanReport {
+    /// All findings, most severe first.
+    pub findings: Vec<Finding>,
+    /// The messages of the findings that make erasures fail, by kind.
+    pub failures: BTreeMap<&'static str, Vec<String>>,
+    /// Materialized views that no rule lists.
+    pub unlisted_views: Vec<String>,
+}
+
+/// Formats a list of names for a message, abbreviating a long list.
+#[must_use]
+pub fn format_names(names: &[&str]) -> String {
+    let listed = names.iter().take(MAX_LISTED_NAMES).copied().collect::<Vec<_>>();
+    match names.len().saturating_sub(MAX_LISTED_NAMES) {
+        0 => listed.join(", "),
+        more => format!("{} and {more} more", listed.join(", ")),
+    }
+}

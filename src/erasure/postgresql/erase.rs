@@ -1,0 +1,269 @@
+//! Erases batches of data subjects from PostgreSQL, and builds the evidence.
+//!
+//! Each batch is one transaction, so a subject is erased from all tables or from none. A commit
+//! whose wait for synchronous replication was canceled never counts as successful, and a commit
+//! whose response was lost never counts as rolled back.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::Ordering;
+
+use futures::join;
+use jiff::Timestamp;
+use serde_json::json;
+use tokio_postgres::error::{DbError, Severity};
+use tokio_postgres::types::Type;
+
+use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
+use super::clear_columns::ClearedColumn;
+use super::connection::{TargetConnection, Parameter};
+use super::error::ConnectorError;
+use super::erasure_journal::{self, JOURNAL_ENTRY_KEY, EncryptedJournalEntry};
+use super::queries::{self, ParameterLayout};
+use super::probe::{LSN_KEY, SYSTEM_IDENTIFIER_KEY};
+use super::rules::ResolvedRule;
+use super::{BatchItem, PostgreSqlConnector, server_timeout_ms, statements, with_timeout};
+use crate::connector::{SubjectResults, Subject};
+use crate::bisection::BatchBisection;
+use crate::joins::SHARED_ROWS_KEPT_KEY;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Evidence, Identifiers};
+
+/// The SQLSTATE for a row that a trigger modified before the statement reached it.
+const TRIGGERED_DATA_CHANGE_VIOLATION: &str = "27000";
+
+impl PostgreSqlConnector {
+    /// Erases a batch in one transaction, and returns the evidence for each subject.
+    async fn erase_batch(
+        &self,
+        connection: &TargetConnection,
+        batch: &[BatchItem<'_>],
+        lock_timeout_ms: u128,
+    ) -> Result<Vec<Evidence>, ConnectorError> {
+        let mut begin_sql = statements::begin_erasure_sql(lock_timeout_ms, server_timeout_ms(self.statement_timeout()));
+        if self.rules.iter().any(|rule| !rule.referenced_by.is_empty()) {
+            begin_sql = format!("{begin_sql}; {}", statements::LOCK_SHARED_ROWS_SQL);
+        }
+        let transaction = self.begin(connection, &begin_sql, statements::FORCE_WAL_WRITE_SQL).await?;
+        let rules = self.with_declared_names(transaction.rules, transaction.expansion.as_ref());
+        let xid = transaction.initial_value;
+        let journal_entry = self.journal_entry(batch, transaction.journal_recipient.as_deref())?;
+        let layout = ParameterLayout::new(&rules);
+        let batch_params = BatchParameters::new(&layout, batch);
+        let (mut counts, mut pending_entry) = (HashMap::new(), journal_entry.as_ref());
+        for group in &transaction.groups {
+            let layout = layout.for_group(group);
+            let erased = self.erase_rows(connection, &rules, &layout, &batch_params, pending_entry.take());
+            counts.extend(erased.await?);
+        }
+        let committed = self.commit(connection, &xid).await?;
+        let mut rows = vec![serde_json::Map::new(); batch.len()];
+        for (rule_index, rule) in rules.iter().enumerate() {
+            for (position, rows) in rows.iter_mut().enumerate() {
+                let count = counts.get(&(rule_index, position)).copied().unwrap_or(0);
+                let previous = rows.get(&rule.name).and_then(serde_json::Value::as_i64);
+                rows.insert(rule.name.clone(), json!(previous.unwrap_or(0) + count));
+            }
+        }
+        // A subject can appear twice in a batch. Both requests then count as having found rows.
+        let found: BTreeSet<&Identifiers> = counts
+            .iter()
+            .filter(|(_, count)| **count > 0)
+            .filter_map(|((_, position), _)| batch.get(*position))
+            .map(|item| item.subject.identifiers)
+            .collect();
+        let evidence = batch.iter().zip(rows).enumerate();
+        let evidence = evidence.map(|(position, (item, rows))| {
+            let mut evidence = serde_json::Map::new();
+            let found = found.contains(item.subject.identifiers);
+            evidence.insert(Evidence::FOUND.into(), json!(found));
+            evidence.insert("rows".into(), rows.into());
+            evidence.insert(LSN_KEY.into(), json!(committed.lsn));
+            evidence.insert(SYSTEM_IDENTIFIER_KEY.into(), json!(committed.system_identifier));
+            evidence.insert("erasedAt".into(), json!(committed.committed_at));
+            if let Some(journal_entry) = &journal_entry {
+                evidence.insert(JOURNAL_ENTRY_KEY.into(), json!(journal_entry.id));
+            }
+            let shared = rules.iter().enumerate();
+            let shared = shared.filter(|(rule_index, _)| counts.contains_key(&(rules.len() + rule_index, position)));
+            let shared: BTreeSet<&str> = shared.map(|(_, rule)| rule.name.as_str()).collect();
+            if !shared.is_empty() {
+                evidence.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
+            }
+            let unmatchable: BTreeSet<&str> = rules
+                .iter()
+                .enumerate()
+                .filter(|(rule_index, _)| layout.source_index(*rule_index).is_some_and(|s| batch_params.is_unmatchable(s, position)))
+                .map(|(_, rule)| rule.name.as_str())
+                .collect();
+            if !unmatchable.is_empty() {
+                // The identifier is not a valid value of the column type in these tables.
+                evidence.insert("cannotHold".into(), json!(unmatchable));
+            }
+            Evidence(evidence)
+        });
+        Ok(evidence.collect())
+    }
+
+    /// Applies the layout's rules in one statement, and writes the journal entry if one is given.
+    /// Returns the row counts by rule index and batch position.
+    async fn erase_rows(
+        &self,
+        connection: &TargetConnection,
+        rules: &[ResolvedRule],
+        layout: &ParameterLayout<'_>,
+        batch_params: &BatchParameters,
+        journal_entry: Option<&EncryptedJournalEntry>,
+    ) -> Result<HashMap<(usize, usize), i64>, ConnectorError> {
+        let action = format!("erase from {}", self.table_summary());
+        let sql = queries::erase_sql(rules, layout, self.reverse_order.load(Ordering::Relaxed));
+        let parameters = batch_params.parameters();
+        let pipeline = async {
+            // Both statements are pipelined in one round trip.
+            join!(
+                connection.session.client.query_typed(&sql, &parameters),
+                erasure_journal::insert_entry(connection, journal_entry),
+            )
+        };
+        let (counts, journal_result) = with_timeout(self.statement_timeout(), pipeline, &action).await?;
+        let counts = counts.map_err(|e| {
+            let code = e.as_db_error().map_or("", |db| db.code().code()).to_owned();
+            let subject_error = |message: String| ConnectorError::for_subject(TargetError::new(FailureReason::Refused, message));
+            if code == TRIGGERED_DATA_CHANGE_VIOLATION {
+                // Reverse the table order, with which `erase_with_retry` tries again.
+                self.reverse_order.fetch_xor(true, Ordering::Relaxed);
+                return subject_error(format!(
+                    "failed to {action} (SQLSTATE {code}): a BEFORE trigger modifies other rows that the same statement erases. Change it \
+                     to an AFTER trigger"
+                ));
+            }
+            let has_replacement = |r: &ResolvedRule| r.cleared_columns.iter().any(ClearedColumn::has_replacement);
+            if code.starts_with("22") && rules.iter().any(has_replacement) {
+                return subject_error(format!(
+                    "failed to {action} (SQLSTATE {code}): a value is not valid for its column. Check that each clearWith value has the \
+                     column's type and does not exceed its length"
+                ));
+            }
+            ConnectorError::from_postgres(&e, &action)
+        })?;
+        journal_result?;
+        let mut erased_rows = HashMap::with_capacity(counts.len());
+        for row in counts {
+            let (rule, position, count): (i32, i32, i64) = row
+                .try_get(0)
+                .and_then(|rule| Ok((rule, row.try_get(1)?, row.try_get(2)?)))
+                .map_err(|e| ConnectorError::from_postgres(&e, &action))?;
+            if position == queries::MISSED_ROWS && count > 0 {
+                let rule = usize::try_from(rule).ok().and_then(|index| rules.get(index));
+                return Err(missed_rows_error(rule.map_or("a table", |r| r.name.as_str())));
+            }
+            if let (Ok(rule), Ok(position)) = (usize::try_from(rule), usize::try_from(position)) {
+                erased_rows.insert((rule, position), count);
+            }
+        }
+        Ok(erased_rows)
+    }
+
+    /// Commits the transaction and returns its WAL position. After an error the erasure may have
+    /// been applied, unless PostgreSQL explicitly rejected the commit.
+    async fn commit(&self, connection: &TargetConnection, xid: &str) -> Result<CommitInfo, ConnectorError> {
+        let (session, client) = (&connection.session, &connection.session.client);
+        session.take_unreplicated();
+        let status: [Parameter<'_>; 1] = [(&xid, Type::TEXT)];
+        let action = "commit the erasure";
+        let pipeline = async {
+            join!(
+                client.batch_execute(statements::COMMIT_ERASURE_SQL),
+                connection.query_one(statements::COMMIT_STATUS_SQL, &status),
+            )
+        };
+        let pipeline = with_timeout(self.limits.response, pipeline, action).await;
+        let (commit_result, status) = pipeline.map_err(ConnectorError::mark_maybe_applied)?;
+        commit_result.map_err(|e| {
+            let severity = e.as_db_error().and_then(DbError::parsed_severity);
+            let error = ConnectorError::from_postgres(&e, action);
+            match severity {
+                Some(Severity::Error) => error,
+                _ => error.mark_maybe_applied(),
+            }
+        })?;
+        let to_error = |e| ConnectorError::from_postgres(&e, action).mark_maybe_applied();
+        let status = status.map_err(to_error)?;
+        if !status.try_get::<_, bool>(0).map_err(to_error)? {
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Protocol,
+                "failed to confirm the erasure: COMMIT succeeded, but PostgreSQL does not report the transaction as committed",
+            ))
+            .mark_maybe_applied());
+        }
+        if session.take_unreplicated() {
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Timeout,
+                "failed to confirm the erasure: the commit's wait for synchronous replication was canceled",
+            ))
+            .mark_maybe_applied());
+        }
+        Ok(CommitInfo {
+            lsn: status.try_get(1).map_err(to_error)?,
+            system_identifier: status.try_get(2).map_err(to_error)?,
+            committed_at: status.try_get(3).map_err(to_error)?,
+        })
+    }
+
+    pub(super) async fn erase_all(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let (items, results) = self.validate_batch(subjects);
+        let mut bisection = BatchBisection::new(&items, results, MAX_BATCH_SIZE, &self.limits);
+        while let Some((batch, lock_timeout)) = bisection.next_batch() {
+            let result = self.erase_with_retry(batch, lock_timeout.as_millis()).await;
+            bisection.record_result(batch, result)?;
+        }
+        Ok(bisection.into_results())
+    }
+
+    /// Erases a batch. Retries after a stale connection, once in reverse table order, and once if
+    /// rows were missed.
+    async fn erase_with_retry(&self, batch: &[BatchItem<'_>], lock_timeout_ms: u128) -> Result<Vec<Evidence>, ConnectorError> {
+        let mut slot = self.erase_connection.lock().await;
+        let (mut retried_reversed, mut retried_missed) = (false, false);
+        loop {
+            let was_reversed = self.reverse_order.load(Ordering::Relaxed);
+            let checked_out = self.acquire_connection(&mut slot, "domicile-rights-eraser").await?;
+            let result = self.erase_batch(&checked_out.0, batch, lock_timeout_ms).await;
+            if self.release_connection(&mut slot, checked_out, result.as_ref().err()).await {
+                continue;
+            }
+            // A trigger conflicted with the statement, which the reverse table order may avoid.
+            if !retried_reversed && self.reverse_order.load(Ordering::Relaxed) != was_reversed {
+                retried_reversed = true;
+                continue;
+            }
+            // A concurrent transaction may have just updated one of the rows.
+            let is_missed_rows = |error: &ConnectorError| error.failure.reason == FailureReason::StillThere;
+            if !retried_missed && result.as_ref().is_err_and(is_missed_rows) {
+                retried_missed = true;
+                continue;
+            }
+            return result;
+        }
+    }
+}
+
+/// Returns the error for child rows that were not erased. Without their parent rows, no probe could
+/// find them.
+fn missed_rows_error(table: &str) -> ConnectorError {
+    let message = format!(
+        "the erasure was rolled back, because rows of {table} were not erased. With their parent rows gone, Domicile could not have \
+         found them again. If a trigger on {table} skips the deletion (RETURN NULL), change it to allow the deletion, or use \
+         clearColumns for this table"
+    );
+    ConnectorError::for_subject(TargetError::new(FailureReason::StillThere, message))
+}
+
+/// The WAL position, server and time of a commit.
+struct CommitInfo {
+    lsn: String,
+    system_identifier: String,
+    committed_at: Timestamp,
+}

@@ -1,0 +1,149 @@
+//! Records erasures in the erasure journal of a store that has backups, so that a restore can
+//! replay them.
+//!
+//! An entry is a row of `domicile.erased`, inserted by the transaction that erases. It contains
+//! only the identifiers that the rules use. A step stays open until its entry is archived to the
+//! backup bucket, because the entry could otherwise be lost with the store.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use serde_json::json;
+use tokio_postgres::types::Type;
+use uuid::Uuid;
+
+use super::connection::{TargetConnection, Parameter};
+use super::error::ConnectorError;
+use super::{BatchItem, PostgreSqlConnector, statements};
+use crate::connector::Presence;
+use domicile_ledger::erasure_journal::ErasureJournalEntry;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::{Evidence, Identifiers};
+
+/// The evidence key for the ID of the journal entry.
+pub(super) const JOURNAL_ENTRY_KEY: &str = "notedForRestores";
+/// A probe waits briefly for the entry of an erasure that is more recent than this, because its
+/// upload is imminent.
+const RECENT_ERASURE_AGE: Duration = Duration::from_secs(5);
+/// The minimum and maximum delay before the next probe while an entry is not archived. The delay
+/// grows with the entry's age.
+const RETRY_DELAY_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+
+/// The encrypted journal entry of one transaction.
+pub struct EncryptedJournalEntry {
+    pub id: Uuid,
+    ciphertext: Vec<u8>,
+}
+
+/// Inserts the journal entry, if one is given.
+pub async fn insert_entry(connection: &TargetConnection, entry: Option<&EncryptedJournalEntry>) -> Result<(), ConnectorError> {
+    let Some(entry) = entry else {
+        return Ok(());
+    };
+    let params: [Parameter<'_>; 2] = [(&entry.id, Type::UUID), (&entry.ciphertext, Type::BYTEA)];
+    let result = connection.query(statements::INSERT_JOURNAL_ENTRY_SQL, &params).await;
+    result.map_err(|e| {
+        let action = "write to the erasure journal domicile.erased, which must exist and be writable by the worker's role";
+        ConnectorError::from_postgres(&e, action)
+    })?;
+    Ok(())
+}
+
+/// Returns [`Presence::NotDurable`] if the journal entry of an erasure is not yet archived.
+pub fn pending_presence(
+    erased: Option<&Evidence>,
+    unarchived: &BTreeSet<Uuid>,
+    read_at: Timestamp,
+) -> Option<Presence> {
+    let erased = erased?;
+    if !unarchived.contains(&entry_id(erased)?) {
+        return None;
+    }
+    let message = "the erasure journal entry is not yet archived to the backup bucket, so a restore would bring the erased data back";
+    let evidence = json!({"readAt": read_at, "readFrom": "primary", "backups": message});
+    let age = erasure_age(erased, read_at).unwrap_or_default();
+    Some(Presence::NotDurable {
+        evidence: Evidence(evidence.as_object().cloned().unwrap_or_default()),
+        retry_after: (age / 4).clamp(RETRY_DELAY_RANGE.0, RETRY_DELAY_RANGE.1),
+    })
+}
+
+fn entry_id(evidence: &Evidence) -> Option<Uuid> {
+    evidence.0.get(JOURNAL_ENTRY_KEY)?.as_str()?.parse().ok()
+}
+
+fn erasure_age(erased: &Evidence, now: Timestamp) -> Option<Duration> {
+    let erased: Timestamp = erased.0.get("erasedAt")?.as_str()?.parse().ok()?;
+    now.duration_since(erased).try_into().ok()
+}
+
+impl PostgreSqlConnector {
+    /// Builds the journal entry for a batch. Returns `None` without a recipient key, because the
+    /// store then has no backups from which the data could return.
+    pub(super) fn journal_entry(
+        &self,
+        subjects: &[BatchItem<'_>],
+        recipient: Option<&str>,
+    ) -> Result<Option<EncryptedJournalEntry>, ConnectorError> {
+        let Some(key) = recipient.filter(|key| !key.is_empty()) else {
+            return Ok(None);
+        };
+        let subjects = subjects.iter().map(|item| {
+            let mut needed = Identifiers::default();
+            for name in self.rule_identifiers.iter().flatten() {
+                for value in item.subject.identifiers.values(name) {
+                    needed.add(name, value);
+                }
+            }
+            needed
+        });
+        let entry = ErasureJournalEntry {
+            subjects: subjects.collect(),
+            rules: self.rules.clone(),
+        };
+        let ciphertext = entry.encrypt(key).map_err(|error| {
+            let message =
+                format!("failed to encrypt the erasure journal entry with the key in domicile.sealed_for: {error}");
+            ConnectorError::for_batch(TargetError::new(FailureReason::Refused, message))
+        })?;
+        let id = Uuid::now_v7();
+        Ok(Some(EncryptedJournalEntry { id, ciphertext }))
+    }
+
+    /// Returns the IDs of these erasures' journal entries that are not yet archived. Waits briefly
+    /// if an erasure is recent.
+    pub(super) async fn unarchived_entries(
+        &self,
+        connection: &TargetConnection,
+        erased: impl Iterator<Item = &Evidence>,
+        now: Timestamp,
+    ) -> Result<BTreeSet<Uuid>, ConnectorError> {
+        let (mut entry_ids, mut any_recent) = (BTreeSet::new(), false);
+        for evidence in erased {
+            if let Some(id) = entry_id(evidence) {
+                entry_ids.insert(id);
+                any_recent |= erasure_age(evidence, now).is_some_and(|age| age < RECENT_ERASURE_AGE);
+            }
+        }
+        if entry_ids.is_empty() {
+            return Ok(entry_ids);
+        }
+        let entry_ids: Vec<Uuid> = entry_ids.into_iter().collect();
+        let action = "read the archiving status from the erasure journal domicile.erased, which must be readable by the worker's role";
+        let (started_at, mut backoff) = (Instant::now(), Duration::from_millis(10));
+        loop {
+            let params: [Parameter<'_>; 1] = [(&entry_ids, Type::UUID_ARRAY)];
+            let rows = self.await_query(connection.query(statements::UNARCHIVED_ENTRIES_SQL, &params), action);
+            let ids = rows.await?.into_iter().map(|row| row.try_get(0));
+            let unarchived: BTreeSet<Uuid> = ids
+                .collect::<Result<_, _>>()
+                .map_err(|e| ConnectorError::from_postgres(&e, action))?;
+            if unarchived.is_empty() || !any_recent || started_at.elapsed() >= self.limits.replication {
+                return Ok(unarchived);
+            }
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(Duration::from_millis(100));
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! Verifies an erasure by reading back from the primary, and reports how many standbys have
+//! replayed it.
+//!
+//! A probe never reads from a standby. It counts as proof only if the server has the same system
+//! identifier as the one that ran the erasure, and a WAL position at or after the erasure's commit.
+//! The wait for standbys has a timeout.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use serde_json::json;
+use tokio_postgres::types::Type;
+use uuid::Uuid;
+
+use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
+use super::connection::{TargetConnection, Parameter};
+use super::error::ConnectorError;
+use super::queries::{self, ParameterLayout};
+use super::{BatchItem, PostgreSqlConnector, ConnectionSource, finalize_results, server_timeout_ms, erasure_journal, statements, with_timeout};
+use crate::connector::{SubjectResults, Presence, Residue, Subject};
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::model::Evidence;
+
+/// The days for which a store's files may still contain erased rows. Its instances vacuum the
+/// tables and recycle the WAL well within this time.
+const STORE_RESIDUE_DAYS: u32 = 1;
+/// The minimum residue period, in days, if a standby is offline or lagging or the store has
+/// retained volumes. Such a standby serves no queries before it has replayed the erasure, but its
+/// files still contain the data. Within this period, it must be brought back or its volume deleted.
+const OFFLINE_STANDBY_RESIDUE_DAYS: u32 = 30;
+/// The residue period, in days, for an external PostgreSQL server whose target does not set
+/// `residueDays`. Its vacuum schedule and its WAL and backup retention are unknown.
+const EXTERNAL_RESIDUE_DAYS: u32 = 30;
+/// The evidence text while backups are suspended, during which existing backups do not expire.
+const BACKUPS_SUSPENDED_TEXT: &str = "the data remains in the existing backups until the store resumes taking backups or the existing ones are deleted";
+/// The evidence key for the WAL position after the erasure's commit.
+pub(super) const LSN_KEY: &str = "position";
+/// The evidence key for the server's system identifier.
+pub(super) const SYSTEM_IDENTIFIER_KEY: &str = "system";
+
+/// The result of probing a batch, and the state of the server at that time.
+struct BatchProbe {
+    system_identifier: String,
+    lsn: u64,
+    lsn_text: String,
+    read_at: Timestamp,
+    /// Whether `synchronous_standby_names` is set.
+    has_sync_standbys: bool,
+    /// The days after which no backup can restore data that is erased now. `None` if no backups are
+    /// known.
+    backup_residue_days: Option<u32>,
+    /// Whether backups are suspended, so that none is taken and none expires.
+    backups_suspended: bool,
+    /// Whether data remains, for each batch position.
+    present: Vec<bool>,
+}
+
+impl PostgreSqlConnector {
+    /// Returns the number of standbys that a store should have, or `None` if the target is not a
+    /// store.
+    fn expected_standbys(&self) -> Option<usize> {
+        match &self.source {
+            ConnectionSource::Store { database, .. } => Some(database.hosts.len().saturating_sub(1)),
+            ConnectionSource::Url(_) | ConnectionSource::Socket(_) => None,
+        }
+    }
+
+    /// Returns the retained volumes of instances that were removed from the store.
+    fn retained_volumes(&self) -> &[String] {
+        match &self.source {
+            ConnectionSource::Store { database, .. } => &database.kept_volumes,
+            ConnectionSource::Url(_) | ConnectionSource::Socket(_) => &[],
+        }
+    }
+
+    /// Checks on the primary whether any data of the batch's subjects remains.
+    async fn probe_batch(&self, connection: &TargetConnection, batch: &[BatchItem<'_>]) -> Result<BatchProbe, ConnectorError> {
+        let client = &connection.session.client;
+        let begin_sql =
+            statements::begin_read_only_sql(self.limits.lock.as_millis(), server_timeout_ms(self.statement_timeout()));
+        let transaction = self.begin(connection, &begin_sql, statements::NO_OP_SQL).await?;
+        let rules = transaction.rules;
+        let layout = ParameterLayout::new(&rules);
+        let batch_params = BatchParameters::new(&layout, batch);
+        let parameters = batch_params.parameters();
+        let action = format!("read {}", self.table_summary());
+        let mut remaining = Vec::new();
+        for group in &transaction.groups {
+            let sql = queries::probe_sql(&rules, &layout.for_group(group));
+            let rows = client.query_typed(&sql, &parameters);
+            let rows = with_timeout(self.statement_timeout(), rows, &action).await?;
+            remaining.extend(rows.map_err(|e| ConnectorError::from_postgres(&e, &action))?);
+        }
+        let mut present = vec![false; batch.len()];
+        for row in remaining {
+            let position: i32 = row.try_get(0).map_err(|e| ConnectorError::from_postgres(&e, &action))?;
+            let is_present = usize::try_from(position)
+                .ok()
+                .and_then(|n| present.get_mut(n));
+            if let Some(is_present) = is_present {
+                *is_present = true;
+            }
+        }
+        let action = "read the primary's WAL position";
+        let server_state = self.await_query(connection.query_one(statements::SERVER_STATE_SQL, &[]), action);
+        let server_state = server_state.await?;
+        self.await_query(
+            client.batch_execute("COMMIT"),
+            "commit the read-back transaction",
+        )
+        .await?;
+        let to_error = |e| ConnectorError::from_postgres(&e, action);
+        let is_standby: bool = server_state.try_get(0).map_err(to_error)?;
+        let lsn_text: Option<String> = server_state.try_get(1).map_err(to_error)?;
+        let backup_days: Option<&str> = server_state.try_get(5).map_err(to_error)?;
+        let (Some(lsn_text), false) = (lsn_text, is_standby) else {
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Protocol,
+                "failed to verify the erasure: the server is a standby, and only the primary can confirm an erasure",
+            )));
+        };
+        Ok(BatchProbe {
+            system_identifier: server_state.try_get(2).map_err(to_error)?,
+            lsn: parse_lsn(&lsn_text).unwrap_or(0),
+            lsn_text,
+            read_at: server_state.try_get(3).map_err(to_error)?,
+            has_sync_standbys: server_state.try_get(4).map_err(to_error)?,
+            backup_residue_days: backup_days.and_then(|days| days.parse().ok()),
+            backups_suspended: server_state.try_get(6).map_err(to_error)?,
+            present,
+        })
+    }
+
+    /// Returns how many standbys are streaming, and how many of them have replayed the WAL up to
+    /// `lsn`. Waits briefly for them to catch up.
+    async fn wait_for_replay(
+        &self,
+        connection: &TargetConnection,
+        lsn: &str,
+    ) -> Result<(usize, usize), ConnectorError> {
+        let action = "check the standbys' replay progress with domicile.replayed, which must exist and be accessible to the worker's role";
+        let started_at = Instant::now();
+        let mut backoff = Duration::from_millis(2);
+        loop {
+            let params: [Parameter<'_>; 1] = [(&lsn, Type::TEXT)];
+            let row = self.await_query(connection.query_one(statements::REPLAY_PROGRESS_SQL, &params), action);
+            let row = row.await?;
+            let to_error = |e| ConnectorError::from_postgres(&e, action);
+            let (streaming, replayed): (i32, i32) =
+                (row.try_get(0).map_err(to_error)?, row.try_get(1).map_err(to_error)?);
+            if replayed >= streaming || started_at.elapsed() >= self.limits.replication {
+                let count = |n| usize::try_from(n).unwrap_or(0);
+                return Ok((count(streaming), count(replayed)));
+            }
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(Duration::from_millis(50));
+        }
+    }
+
+    /// Probes a batch. Also returns the standbys' replay progress, and the journal entries that are
+    /// not yet archived.
+    async fn probe_with_replication_status(
+        &self,
+        connection: &TargetConnection,
+        batch: &[BatchItem<'_>],
+        erased: &[Evidence],
+    ) -> Result<(BatchProbe, Option<(usize, usize)>, BTreeSet<Uuid>), ConnectorError> {
+        let probe = self.probe_batch(connection, batch).await?;
+        let batch_evidence = batch.iter().filter_map(|item| erased.get(item.index));
+        let unarchived = self.unarchived_entries(connection, batch_evidence, probe.read_at).await?;
+        let mut replay_progress = None;
+        if self.expected_standbys().is_some() {
+            // Use the LSN of the latest erasure, or the LSN at the time of the probe if that of any
+            // erasure is unknown.
+            let target_lsn = batch
+                .iter()
+                .map(|item| erased.get(item.index).and_then(|e| evidence_str(e, LSN_KEY)))
+                .collect::<Option<Vec<&str>>>()
+                .and_then(|lsns| lsns.into_iter().max_by_key(|p| parse_lsn(p)))
+                .unwrap_or(&probe.lsn_text);
+            replay_progress = Some(self.wait_for_replay(connection, target_lsn).await?);
+        }
+        Ok((probe, replay_progress, unarchived))
+    }
+
+    pub(super) async fn probe_all(
+        &self,
+        subjects: &[Subject<'_>],
+        erased: &[Evidence],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let (items, mut results) = self.validate_batch(subjects);
+        for batch in items.chunks(MAX_BATCH_SIZE) {
+            let mut slot = self.probe_connection.lock().await;
+            let result = loop {
+                let checked_out = self
+                    .acquire_connection(&mut slot, "domicile-rights-prober")
+                    .await
+                    .map_err(|f| f.failure)?;
+                let result = self.probe_with_replication_status(&checked_out.0, batch, erased).await;
+                if !self.release_connection(&mut slot, checked_out, result.as_ref().err()).await {
+                    break result;
+                }
+            };
+            let (probe, replay_progress, unarchived) = result.map_err(|f| f.failure)?;
+            for (item, is_present) in batch.iter().zip(&probe.present) {
+                let presence = if *is_present {
+                    Ok(Presence::Present)
+                } else {
+                    probe.check_follows_erasure(erased.get(item.index)).map(|()| {
+                        let erased = erased.get(item.index);
+                        let absent = || self.absent_presence(&probe, replay_progress);
+                        erasure_journal::pending_presence(erased, &unarchived, probe.read_at).unwrap_or_else(absent)
+                    })
+                };
+                if let Some(entry) = results.get_mut(item.index) {
+                    *entry = Some(presence);
+                }
+            }
+        }
+        Ok(finalize_results(results))
+    }
+
+    /// Builds the result for a data subject that no query finds. Erased bytes remain in table files
+    /// and in the WAL until PostgreSQL reuses the space, so the result always has a residue period.
+    fn absent_presence(&self, probe: &BatchProbe, replay_progress: Option<(usize, usize)>) -> Presence {
+        let mut evidence = serde_json::Map::new();
+        evidence.insert("readAt".into(), json!(probe.read_at));
+        evidence.insert("readFrom".into(), json!("primary"));
+        let declared_days = self.residue.map(|residue| residue.days);
+        let days = if let (Some(expected), Some((streaming, replayed))) =
+            (self.expected_standbys(), replay_progress)
+        {
+            let behind = expected.max(streaming).saturating_sub(replayed);
+            evidence.insert(
+                "standbys".into(),
+                json!({"showIt": replayed, "awayOrBehind": behind}),
+            );
+            let volumes = self.retained_volumes();
+            if !volumes.is_empty() {
+                // It is unknown when these volumes will be deleted.
+                evidence.insert("staysInVolumes".into(), json!(volumes));
+            }
+            let minimum_days = if behind > 0 || !volumes.is_empty() {
+                OFFLINE_STANDBY_RESIDUE_DAYS
+            } else {
+                STORE_RESIDUE_DAYS
+            };
+            declared_days.map_or(minimum_days, |declared_days| declared_days.max(minimum_days))
+        } else {
+            let message = if probe.has_sync_standbys {
+                "the erasure waited for standbys according to the database's own synchronous replication settings"
+            } else {
+                "the erasure did not wait for standbys, because synchronous_standby_names is empty on the server"
+            };
+            evidence.insert("standbys".into(), json!(message));
+            if declared_days.is_none() {
+                let message = "the default residue period is assumed, because the target does not set residueDays";
+                evidence.insert("residue".into(), json!(message));
+            }
+            declared_days.unwrap_or(EXTERNAL_RESIDUE_DAYS)
+        };
+        let days = match probe.backup_residue_days {
+            Some(backup_days) => {
+                if probe.backups_suspended {
+                    // It is unknown when these backups will expire.
+                    evidence.insert("staysInBackups".into(), json!(BACKUPS_SUSPENDED_TEXT));
+                } else {
+                    evidence.insert("unreadableInBackupsAfterDays".into(), json!(backup_days));
+                }
+                days.max(backup_days)
+            }
+            None => days,
+        };
+        Presence::Absent {
+            evidence: Evidence(evidence),
+            residue_until: Some(Residue { days }.expires_at(probe.read_at)),
+        }
+    }
+}
+
+impl BatchProbe {
+    /// Checks that the probe read from the database system that ran the erasure, at or after the
+    /// erasure's commit.
+    fn check_follows_erasure(&self, erased: Option<&Evidence>) -> Result<(), TargetError> {
+        let system = erased.and_then(|e| evidence_str(e, SYSTEM_IDENTIFIER_KEY));
+        if system.is_some_and(|s| s != self.system_identifier) {
+            return Err(TargetError::new(
+                FailureReason::Protocol,
+                "failed to verify the erasure: the server's system identifier differs from that of the server that ran the erasure. The \
+                 erasure must be repeated",
+            ));
+        }
+        let erased = erased.and_then(|e| evidence_str(e, LSN_KEY)).and_then(parse_lsn);
+        if erased.is_some_and(|p| p > self.lsn) {
+            return Err(TargetError::new(
+                FailureReason::Protocol,
+                "failed to verify the erasure: the server's WAL position is behind the commit of the erasure. The erasure must be repeated",
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn evidence_str<'e>(evidence: &'e Evidence, name: &str) -> Option<&'e str> {
+    evidence.0.get(name)?.as_str()
+}
+
+/// Parses an LSN from its text form, such as `1/A0`.
+fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    let (high, low) = (
+        u32::from_str_radix(high, 16).ok()?,
+        u32::from_str_radix(low, 16).ok()?,
+    );
+    Some(u64::from(high) << 32 | u64::from(low))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_lsns() {
+        assert_eq!(parse_lsn("0/0"), Some(0));
+        assert_eq!(parse_lsn("1/A0"), Some((1 << 32) + 160));
+        assert!(parse_lsn("A/0") > parse_lsn("9/FFFFFFFF"));
+        for bad in ["", "0", "/", "x/0", "1/100000000"] {
+            assert_eq!(parse_lsn(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn probe_requires_same_system_and_later_lsn() {
+        let probe = BatchProbe {
+            system_identifier: "1".into(),
+            lsn: 0x10,
+            lsn_text: "0/10".into(),
+            read_at: Timestamp::UNIX_EPOCH,
+            has_sync_standbys: false,
+            backup_residue_days: None,
+            backups_suspended: false,
+            present: Vec::new(),
+        };
+        let erased = |system: &str, lsn: &str| {
+            let map = json!({SYSTEM_IDENTIFIER_KEY: system, LSN_KEY: lsn});
+            Evidence(map.as_object().unwrap().clone())
+        };
+        assert_eq!(probe.check_follows_erasure(None), Ok(()));
+        assert_eq!(probe.check_follows_erasure(Some(&Evidence::default())), Ok(()));
+        assert_eq!(probe.check_follows_erasure(Some(&erased("1", "0/10"))), Ok(()));
+        for other in [erased("2", "0/10"), erased("1", "0/11")] {
+            let failure = probe.check_follows_erasure(Some(&other)).unwrap_err();
+            assert_eq!(failure.reason, FailureReason::Protocol);
+        }
+    }
+}

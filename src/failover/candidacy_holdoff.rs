@@ -1,0 +1,87 @@
+//! Keeps the old primary from running for election after a switchover.
+//!
+//! On a busy machine, a standby needs seconds to detach and replay its WAL. An old primary that has
+//! shut down cleanly needs neither step, and would be reelected before its successor is ready. The
+//! hold-off lasts while the successor responds, and at most for the promotion timeout. It ends when
+//! the successor is known to be down, and does not keep this instance from voting.
+
+use super::message::{Message, FailoverMilestone};
+use super::node::Node;
+use super::mutations::Mutation;
+use super::types::{VoterId, Millis};
+
+/// The state of a hold-off in favor of the switchover target.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct CandidacyHoldoff<I: VoterId> {
+    successor: I,
+    /// When the successor last sent a message.
+    last_contact: Millis,
+    /// When the last liveness probe was sent.
+    last_probe: Millis,
+    deadline: Millis,
+    /// Whether this instance has reported that the hold-off is delaying its candidacy.
+    reported: bool,
+}
+
+impl<I: VoterId> Node<I> {
+    /// Leaves the election to `successor`.
+    pub(super) fn begin_holdoff(&mut self, now: Millis, successor: I, last_contact: Millis) {
+        if self.has_mutation(Mutation::NoCandidacyHoldoff) {
+            return;
+        }
+        self.holdoff = Some(CandidacyHoldoff {
+            successor,
+            last_contact,
+            last_probe: 0,
+            deadline: now + self.timing.promotion_timeout,
+            reported: false,
+        });
+    }
+
+    /// Probes the successor until the hold-off ends. The probe is a pre-vote, because it changes no
+    /// state and every version responds to it.
+    pub(super) fn tick_holdoff(&mut self, now: Millis) {
+        let Some(holdoff) = &self.holdoff else {
+            return;
+        };
+        let silent = now >= holdoff.last_contact + self.timing.detection_timeout;
+        if silent || now >= holdoff.deadline || self.is_barred(&holdoff.successor) {
+            self.holdoff = None;
+            return;
+        }
+        if now < holdoff.last_probe + self.timing.heartbeat_interval {
+            return;
+        }
+        let (to, term) = (holdoff.successor.clone(), self.next_term());
+        if let Some(holdoff) = &mut self.holdoff {
+            holdoff.last_probe = now;
+        }
+        self.send(&to, Message::PreVote { term });
+    }
+
+    /// Returns whether the hold-off prevents a candidacy that is due, and reports this the first
+    /// time.
+    pub(super) fn check_holdoff(&mut self) -> bool {
+        let Some(holdoff) = &mut self.holdoff else {
+            return false;
+        };
+        if !std::mem::replace(&mut holdoff.reported, true) {
+            self.report(FailoverMilestone::Blocked(
+                "the switchover target has not been elected yet",
+            ));
+        }
+        true
+    }
+
+    /// Records the contact if `from` is the successor.
+    pub(super) fn record_successor_contact(&mut self, now: Millis, from: &I) {
+        if let Some(holdoff) = self.holdoff.as_mut().filter(|s| s.successor == *from) {
+            holdoff.last_contact = now;
+        }
+    }
+
+    /// Ends the hold-off if `peer`, which is down, is the successor.
+    pub(super) fn cancel_holdoff_for(&mut self, peer: &I) {
+        self.holdoff.take_if(|holdoff| holdoff.successor == *peer);
+    }
+}

@@ -1,0 +1,56 @@
+//! A stateright model of `Node::step` that explores every order of messages and completions,
+//! without time.
+//!
+//! The detection timeout is 0, so a voter can consider the primary down at any moment. Messages
+//! stay in flight forever, so they can be lost, duplicated and reordered. Leases never expire.
+
+mod actions;
+mod exploration;
+mod scenario;
+mod state;
+
+use stateright::{Model, Property};
+
+use scenario::Scenario;
+use state::{LATER_PRIMARY_COMMITS, Action, Violation, State};
+
+impl Model for Scenario {
+    type State = State;
+    type Action = Action;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![self.initial_state()]
+    }
+
+    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+        actions::enabled_actions(state, actions);
+    }
+
+    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+        self.apply(state, action)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("nothing acknowledged is lost", |_, state: &State| {
+                state.failure != Some(Violation::CommitLost)
+            }),
+            Property::always("one configuration per term and version", |_, state: &State| {
+                state.failure != Some(Violation::TwoConfigurations)
+            }),
+            Property::always("one primary per term", |_, state: &State| {
+                state.failure != Some(Violation::TwoPrimaries)
+            }),
+            Property::always("no promotion outside may_be_primary", |_, state: &State| {
+                state.failure != Some(Violation::NotPermitted)
+            }),
+            Property::always(
+                "no promotion before the quorum is enforced",
+                |_, state: &State| state.failure != Some(Violation::QuorumNotEnforced),
+            ),
+            Property::sometimes(LATER_PRIMARY_COMMITS, |_, state: &State| {
+                state.acknowledged.iter().any(|(term, _, _)| *term > 1)
+            }),
+        ]
+    }
+}

@@ -1,0 +1,299 @@
+//! The model checker's tests: exhaustive search within a budget, and random walks beyond it.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use stateright::{Checker, Model};
+
+use super::scenario::Scenario;
+use super::state::{LATER_PRIMARY_COMMITS, Action, Violation, Budget};
+use crate::mutations::Mutation;
+use crate::tests::rng::Rng;
+use crate::{Durability, DesiredConfiguration};
+
+/// The scenarios that are small enough to be searched exhaustively on any machine.
+const EXHAUSTIVE_SCENARIOS: [&str; 2] = ["3 voters, an election", "2 + witness, an election, a crash"];
+
+fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
+    let budget = Budget {
+        elections: 1,
+        writes: 1,
+        crashes: 0,
+        wipes: 0,
+        polls: 0,
+        spec_changes: 0,
+        duplicates: 0,
+    };
+    let three = Scenario {
+        instance_count: 3,
+        witness: false,
+        durability: Durability::Required,
+        members: vec![1, 2],
+        budget,
+        desired: None,
+        mutation: None,
+    };
+    let two = Scenario {
+        instance_count: 2,
+        witness: true,
+        members: vec![1],
+        ..three.clone()
+    };
+    let scale_budget = |budget: Budget| {
+        if large {
+            Budget {
+                crashes: 1,
+                duplicates: 1,
+                ..budget
+            }
+        } else {
+            budget
+        }
+    };
+    vec![
+        (
+            "3 voters, an election",
+            Scenario {
+                budget: scale_budget(budget),
+                ..three.clone()
+            },
+        ),
+        (
+            "3 voters, an election, two writes",
+            Scenario {
+                budget: scale_budget(Budget { writes: 2, ..budget }),
+                ..three.clone()
+            },
+        ),
+        (
+            "3 voters, two elections",
+            Scenario {
+                budget: scale_budget(Budget {
+                    elections: 2,
+                    ..budget
+                }),
+                ..three.clone()
+            },
+        ),
+        (
+            "2 + witness, an election, a crash",
+            Scenario {
+                budget: scale_budget(Budget { crashes: 1, ..budget }),
+                ..two.clone()
+            },
+        ),
+        (
+            "2 + witness, two elections",
+            Scenario {
+                budget: scale_budget(Budget {
+                    elections: 2,
+                    ..budget
+                }),
+                ..two
+            },
+        ),
+        (
+            "3 voters, Preferred, the quorum shrinks in flight",
+            Scenario {
+                durability: Durability::Preferred,
+                budget: scale_budget(Budget { polls: 1, ..budget }),
+                ..three.clone()
+            },
+        ),
+        (
+            "3 voters, one leaves",
+            Scenario {
+                budget: scale_budget(Budget {
+                    polls: 1,
+                    spec_changes: 1,
+                    ..budget
+                }),
+                desired: Some(DesiredConfiguration {
+                    voters: BTreeSet::from([0, 1]),
+                    witness: None,
+                    may_be_primary: BTreeSet::from([0, 1]),
+                    barred: BTreeSet::new(),
+                    durability: Durability::Required,
+                }),
+                ..three
+            },
+        ),
+    ]
+}
+
+fn env_number_or(name: &str, default: u64) -> u64 {
+    std::env::var(name)
+        .ok()
+        .and_then(|s| s.parse().ok())
+        .unwrap_or(default)
+}
+
+#[test]
+fn every_order_of_events_preserves_invariants() {
+    let large = std::env::var("DOMICILE_MODEL_LARGE").is_ok();
+    let limit = Duration::from_secs(env_number_or(
+        "DOMICILE_MODEL_SECONDS",
+        if large { 600 } else { 5 },
+    ));
+    for (name, scenario) in scenarios(large) {
+        let limit = if !large && EXHAUSTIVE_SCENARIOS.contains(&name) {
+            Duration::from_secs(3600)
+        } else {
+            limit
+        };
+        let started_at = Instant::now();
+        let checker = scenario
+            .checker()
+            .threads(2)
+            .timeout(limit)
+            .spawn_bfs()
+            .join();
+        let later_primary_committed = checker.discovery(LATER_PRIMARY_COMMITS).is_some();
+        let exhaustive = started_at.elapsed() < limit;
+        println!(
+            "{name}: {} states, {} unique, depth {}, {:.1} s{}{}",
+            checker.state_count(),
+            checker.unique_state_count(),
+            checker.max_depth(),
+            started_at.elapsed().as_secs_f64(),
+            if exhaustive { "" } else { ", stopped" },
+            if later_primary_committed {
+                ""
+            } else {
+                ", no later primary acknowledges a commit"
+            }
+        );
+        // If only the first primary acknowledges commits, the search proves nothing about the
+        // commits of later primaries.
+        assert!(later_primary_committed || !exhaustive, "{name}: {LATER_PRIMARY_COMMITS}: never");
+        for (property, path) in checker.discoveries() {
+            if property != LATER_PRIMARY_COMMITS {
+                let actions = path.into_actions();
+                panic!("{name}: {property}: {actions:#?}");
+            }
+        }
+    }
+}
+
+/// The results of a series of random walks.
+#[derive(Default)]
+struct WalkStats {
+    walks: u64,
+    steps: u64,
+    /// The number of walks in which a later primary acknowledged a commit.
+    later_primary_commits: u64,
+    /// The seed of the walk that violated an invariant, and the violation.
+    failure: Option<(u64, Violation)>,
+}
+
+/// Runs random walks until `deadline`. They reach deeper states than the exhaustive search can.
+fn run_walks(scenario: &Scenario, first_seed: u64, deadline: Instant) -> WalkStats {
+    let mut stats = WalkStats::default();
+    while Instant::now() < deadline {
+        let seed = first_seed + stats.walks;
+        stats.walks += 1;
+        let mut rng = Rng::new(seed);
+        let mut state = scenario.initial_state();
+        // Writes and polls have a fixed budget. Some walks use them sparingly, so that later
+        // primaries get a share.
+        let sparing = rng.one_in(2);
+        for _ in 0..200 {
+            let mut actions = Vec::new();
+            scenario.actions(&state, &mut actions);
+            let Some(action) = rng.pick(&actions) else {
+                break;
+            };
+            if sparing && matches!(action, Action::Write(_) | Action::Poll(_)) && !rng.one_in(4) {
+                continue;
+            }
+            if let Some(next) = scenario.next_state(&state, action) {
+                state = next;
+                stats.steps += 1;
+            }
+            if let Some(failure) = state.failure {
+                stats.failure = Some((seed, failure));
+                return stats;
+            }
+        }
+        stats.later_primary_commits += u64::from(state.acknowledged.iter().any(|(term, _, _)| *term > 1));
+    }
+    stats
+}
+
+fn with_walk_budget(scenario: Scenario, mutation: Option<Mutation>) -> Scenario {
+    let budget = Budget {
+        elections: 3,
+        writes: 3,
+        crashes: 2,
+        wipes: u8::from(mutation.is_none()),
+        duplicates: 2,
+        // Without polls, the quorum never grows again, and a primary that was elected without
+        // members acknowledges nothing.
+        polls: 3,
+        ..scenario.budget
+    };
+    Scenario {
+        mutation,
+        budget,
+        ..scenario
+    }
+}
+
+#[test]
+fn random_walks_preserve_invariants() {
+    let limit = Duration::from_secs(env_number_or("DOMICILE_WALK_SECONDS", 3));
+    // A later primary rarely commits with two instances: no time passes, so a candidate that is not
+    // elected never retries.
+    let mut later_primary_commits = 0;
+    for (name, scenario) in scenarios(false) {
+        let stats = run_walks(&with_walk_budget(scenario, None), 0, Instant::now() + limit);
+        println!(
+            "{name}: {} walks, {} steps, {} with commits of a later primary",
+            stats.walks, stats.steps, stats.later_primary_commits
+        );
+        assert!(stats.failure.is_none(), "{name}: {:?}", stats.failure);
+        later_primary_commits += stats.later_primary_commits;
+    }
+    assert!(later_primary_commits > 0, "{LATER_PRIMARY_COMMITS}: never");
+}
+
+/// Random walks find the mutations that the simulation is unlikely to expose.
+#[test]
+fn random_walks_detect_mutations() {
+    let limit = Duration::from_secs(env_number_or("DOMICILE_WALK_SECONDS", 240));
+    let mut missed = Vec::new();
+    // Each mutation has the scenario that exposes it fastest, and a seed that is known to do so. If
+    // a protocol change invalidates that seed, the search continues with the following ones.
+    let filter = std::env::var("DOMICILE_MISTAKE").ok();
+    for (mutation, scenario_index, known_seed) in [
+        (Mutation::PromotedAfterHigherVote, 0, 2_348),
+        (Mutation::VoteBeforeCut, 0, 312),
+        (Mutation::NotFlushed, 5, 1_019_133),
+        (Mutation::NewRuleEarly, 5, 7),
+    ] {
+        if filter
+            .as_ref()
+            .is_some_and(|o| !o.contains(&format!("{mutation:?}")))
+        {
+            continue;
+        }
+        let first_seed = env_number_or("DOMICILE_FROM", known_seed);
+        let started_at = Instant::now();
+        let found = scenarios(false)
+            .into_iter()
+            .nth(scenario_index)
+            .and_then(|(name, scenario)| {
+                let scenario = with_walk_budget(scenario, Some(mutation));
+                let stats = run_walks(&scenario, first_seed, Instant::now() + limit);
+                stats.failure.map(|(seed, failure)| {
+                    format!("{name}: {failure:?}, walk {seed}, step {}", stats.steps)
+                })
+            });
+        let elapsed = started_at.elapsed().as_secs_f64();
+        println!("{mutation:?}: {found:?}, {elapsed:.1} s");
+        if found.is_none() {
+            missed.push(mutation);
+        }
+    }
+    assert!(missed.is_empty(), "{missed:?}");
+}

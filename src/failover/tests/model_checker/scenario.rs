@@ -1,0 +1,143 @@
+//! The initial state of a model and its budget of actions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::state::{Instance, ModelPrimary, Budget, State, ModelId, WITNESS};
+use crate::mutations::Mutation;
+use crate::role::PrimaryState;
+use crate::{
+    Configuration, Durability, PersistentState, Era, LocalState, Node, WitnessState, Role, SyncQuorum, Timing,
+    DesiredConfiguration,
+};
+
+const FOREVER: u64 = u64::MAX >> 10;
+
+#[derive(Clone)]
+pub(super) struct Scenario {
+    pub(super) instance_count: ModelId,
+    pub(super) witness: bool,
+    pub(super) durability: Durability,
+    pub(super) members: Vec<ModelId>,
+    pub(super) budget: Budget,
+    pub(super) desired: Option<DesiredConfiguration<ModelId>>,
+    pub(super) mutation: Option<Mutation>,
+}
+
+fn timing() -> Timing {
+    Timing {
+        heartbeat_interval: FOREVER,
+        detection_timeout: 0,
+        lease_duration: FOREVER,
+        vote_grace_period: 0,
+        round_timeout: FOREVER,
+        promotion_timeout: FOREVER,
+        retry_interval: FOREVER,
+        candidate_stagger: FOREVER,
+        pre_vote_lead: 0,
+        min_streaming_time: 0,
+    }
+}
+
+impl Scenario {
+    fn configuration(&self) -> Configuration<ModelId> {
+        let instance_ids: BTreeSet<ModelId> = (0..self.instance_count).collect();
+        let voters = instance_ids
+            .iter()
+            .copied()
+            .chain(self.witness.then_some(WITNESS))
+            .collect();
+        let mut config = Configuration {
+            term: 1,
+            version: 1,
+            primary: 0,
+            voters,
+            witness: self.witness.then_some(WITNESS),
+            sync: SyncQuorum {
+                members: self.members.iter().copied().collect(),
+                acks: 0,
+            },
+            durability: self.durability,
+            may_be_primary: instance_ids,
+        };
+        config.sync.acks = config.required_acks(config.sync.members.len());
+        config
+    }
+
+    pub(super) fn node(&self, id: ModelId, disk: &PersistentState<ModelId>) -> Node<ModelId> {
+        let mut node = Node::new(id, disk.clone(), timing(), 0, 1);
+        node.passive = true;
+        node.mutation = self.mutation;
+        node
+    }
+
+    pub(super) fn initial_state(&self) -> State {
+        let config = self.configuration();
+        let era = Era {
+            term: 1,
+            timeline: 1,
+            start: 0,
+        };
+        let mut instances = BTreeMap::new();
+        for id in 0..self.instance_count {
+            let disk = PersistentState {
+                promised: 1,
+                coordinator: Some(0),
+                configuration: Some(config.clone()),
+                rebuilding: false,
+                history: vec![era.clone()],
+            };
+            let mut node = self.node(id, &disk);
+            let mut primary_state = None;
+            if id == 0 {
+                let mut primary = PrimaryState::new(config.clone(), &config.voters, 0, 1);
+                primary.next_heartbeat_at = FOREVER;
+                primary.lease_expiry = FOREVER;
+                node.role = Role::Primary(Box::new(primary));
+                node.local = LocalState::Primary;
+                primary_state = Some(ModelPrimary {
+                    term: 1,
+                    flushed: BTreeMap::new(),
+                    acknowledged: 1,
+                });
+            } else {
+                node.local = LocalState::Following {
+                    upstream: 0,
+                    end: 1,
+                };
+            }
+            instances.insert(
+                id,
+                Instance {
+                    node,
+                    disk,
+                    wal: vec![(1, 0)],
+                    upstream: (id != 0).then_some(0),
+                    pending_detaches: 0,
+                    enforcing: Vec::new(),
+                    promoting: None,
+                    primary: primary_state,
+                    rebuilding_from: None,
+                    has_data: true,
+                },
+            );
+        }
+        State {
+            instances,
+            quorums: BTreeMap::from([(0, vec![config.sync.clone()])]),
+            witness: self.witness.then(|| {
+                let mut witness = WitnessState::new(WITNESS);
+                witness.promised = 1;
+                witness.coordinator = Some(0);
+                witness.configuration = Some(config.clone());
+                witness
+            }),
+            network: BTreeMap::new(),
+            acks: BTreeSet::new(),
+            acknowledged: BTreeSet::new(),
+            promoted: BTreeMap::from([(1, (0, vec![(1, 0)]))]),
+            configurations: BTreeMap::from([(config.term_version(), config)]),
+            budget: self.budget,
+            failure: None,
+        }
+    }
+}

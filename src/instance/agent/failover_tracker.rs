@@ -1,0 +1,110 @@
+//! Records and logs the milestones of a failover, and the reason why an election is stalled.
+//!
+//! This state is for reporting only and does not influence the protocol.
+
+use jiff::Timestamp;
+use tracing::{info, warn};
+
+use super::view::FailoverMilestones;
+use super::voter_ids;
+use domicile_api::privacy_data_store::failover_reasons;
+use domicile_failover::{Message, FailoverMilestone, Term};
+
+/// The failover in progress, and the last failover that made this instance the primary.
+#[derive(Default)]
+pub(super) struct FailoverTracker {
+    current: FailoverMilestones,
+    last: Option<FailoverMilestones>,
+    /// Why no election is being held, or why the last one failed.
+    stall_reason: Option<&'static str>,
+    /// Whether the primary has announced a switchover.
+    switchover_announced: bool,
+}
+
+impl FailoverTracker {
+    /// Tracks, from the primary's messages, whether its step-down is a switchover.
+    pub(super) fn observe_message(&mut self, message: &Message<String>) {
+        match message {
+            Message::SteppedDown { successor, .. } => self.switchover_announced = successor.is_some(),
+            // Any earlier announcement came from a previous primary's switchover.
+            Message::Heartbeat { .. } | Message::Stopping { .. } => self.switchover_announced = false,
+            _ => {}
+        }
+    }
+
+    pub(super) fn clear_stall_reason(&mut self) {
+        self.stall_reason = None;
+    }
+
+    /// Returns the last failover that made this instance the primary.
+    pub(super) fn last(&self) -> Option<&FailoverMilestones> {
+        self.last.as_ref()
+    }
+
+    pub(super) fn stall_reason(&self) -> Option<&'static str> {
+        self.stall_reason
+    }
+
+    /// Records and logs a milestone. `term` is the term of this instance's configuration.
+    pub(super) fn record(&mut self, milestone: FailoverMilestone<String>, term: Term) {
+        let now = Some(Timestamp::now());
+        match milestone {
+            FailoverMilestone::FailureDetected { primary, direct } => {
+                let reason = self.failover_reason(term, direct);
+                info!(
+                    primary,
+                    reason, "no active primary; a new one must be elected"
+                );
+                self.current = FailoverMilestones {
+                    previous_primary: primary.map(|p| voter_ids::instance_of(&p).to_owned()),
+                    reason,
+                    detected_at: now,
+                    ..FailoverMilestones::default()
+                };
+            }
+            FailoverMilestone::Fenced { term } => {
+                info!(
+                    term,
+                    "the former primary is fenced: enough voters no longer accept it as the primary"
+                );
+                self.current.fenced_at = now;
+            }
+            FailoverMilestone::Elected { term } => {
+                info!(term, "elected as primary by a majority of voters");
+                self.current.elected_at = now;
+            }
+            FailoverMilestone::Promoted { term } => {
+                info!(term, "promoted to primary");
+                self.current.promoted_at = now;
+                self.current.term = term;
+                self.switchover_announced = false;
+                self.last = Some(std::mem::take(&mut self.current));
+                self.stall_reason = None;
+            }
+            FailoverMilestone::SteppedDown { term, reason: cause } => {
+                // The watchdog stays on guard until PostgreSQL is gone: this process may be frozen before that.
+                warn!(term, reason = cause, "stepping down as primary");
+            }
+            FailoverMilestone::Blocked(cause) => {
+                if self.stall_reason != Some(cause) {
+                    info!(reason = cause, "no new primary was elected");
+                }
+                self.stall_reason = Some(cause);
+            }
+        }
+    }
+
+    /// Returns the reason for the failover, as the API names it. `direct` means that the primary's
+    /// failure was observed, rather than inferred from a timeout.
+    fn failover_reason(&self, term: Term, direct: bool) -> &'static str {
+        if term <= 1 {
+            failover_reasons::FOUNDING
+        } else if self.switchover_announced {
+            failover_reasons::HAND_OVER
+        } else if direct {
+            failover_reasons::PRIMARY_DEAD
+        } else {
+            failover_reasons::PRIMARY_SILENT
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! Retains WAL on a standby until the primary has archived it.
+//!
+//! The standby lists the bucket itself to track the archive's progress, because no other instance
+//! may be available when the WAL is needed.
+
+use std::time::{Duration, Instant};
+
+use super::{lineage, slot};
+use crate::postgres::session::Session;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::wal_summary::WalSummary;
+use domicile_backup::mounted_secret::BackupSecret;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Tracks the end of the WAL archive, and advances the standby's archive slot to it.
+#[derive(Default)]
+pub struct ArchiveTracker {
+    last_poll_at: Option<Instant>,
+    /// The lineage's directory, and the last object that was listed in it.
+    cursor: Option<(String, String)>,
+    archived_lsn: u64,
+}
+
+impl ArchiveTracker {
+    pub async fn poll_if_due(&mut self, session: &Session, destination: &BackupSecret) -> anyhow::Result<()> {
+        if self.last_poll_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
+            return Ok(());
+        }
+        self.last_poll_at = Some(Instant::now());
+        // Create the slot first, because the bucket may be unreachable.
+        slot::ensure(session).await?;
+        let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
+        let bytes = u64::try_from(session.query_one(bytes).await?.try_get::<_, i64>(0)?)?;
+        let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
+        let Some(lineage_dir) = lineage::find_latest(&store_bucket, &destination.destination.store_uid).await? else {
+            return Ok(());
+        };
+        let after = match &self.cursor {
+            Some((cursor_dir, last_key)) if *cursor_dir == lineage_dir => last_key.clone(),
+            _ => String::new(),
+        };
+        let (mut extent, mut last_key) = (WalSummary::new(bytes), after.clone());
+        let lineage = store_bucket.with_subdir(&lineage_dir);
+        let mut pages = lineage.list_pages("wal/", &after);
+        while let Some(page) = pages.next_page().await? {
+            for object in page {
+                extent.add(&object);
+                last_key = object.name;
+            }
+        }
+        let end = if after.is_empty() {
+            extent.resume_lsn()
+        } else if extent.first_gap(self.archived_lsn).is_some() {
+            // The missing segments may have arrived since, but sort before the cursor. List from
+            // the start next time.
+            self.cursor = None;
+            return Ok(());
+        } else {
+            extent.end().map(|(end, _)| end)
+        };
+        self.archived_lsn = self.archived_lsn.max(end.unwrap_or(0));
+        self.cursor = Some((lineage_dir, last_key));
+        slot::advance(session, self.archived_lsn).await
+    }
+}

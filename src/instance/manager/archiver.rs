@@ -1,0 +1,200 @@
+//! Supervises the archiver process while backups are enabled.
+//!
+//! The manager tells the archiver whether this instance is the primary and which base backup to
+//! take. It never waits for the archiver.
+
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use tokio::process::{Child, Command};
+use tracing::{info, warn};
+
+use super::Manager;
+use super::lifecycle::RunningPostgres;
+use crate::archiving::ARCHIVE_SLOT_NAME;
+use crate::archiving::control::{self, ArchiverStatus, BaseBackupStatus, ArchiverDirective};
+use crate::postgres::postmaster::RunMode;
+use crate::postgres::reaper::ChildGuard;
+use crate::postgres::server_status::ServerStatus;
+use domicile_api::privacy_data_store::FailedBackup;
+
+/// Minimum time between two starts of the archiver.
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
+/// Archiving problems that last less than this, such as a brief bucket outage, are not reported.
+const ERROR_GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+/// Amount of unarchived WAL that is considered normal.
+const MAX_NORMAL_LAG_BYTES: u64 = 128 << 20;
+const LAG_MESSAGE: &str = "more than 128 MiB of WAL is waiting to be archived, either because WAL is written faster than it is \
+    uploaded, or because archiving is catching up after an outage";
+
+/// The archiver process and its last known status.
+#[derive(Default)]
+pub(super) struct ArchiverSupervisor {
+    process: Option<(Child, ChildGuard)>,
+    started_at: Option<Instant>,
+    last_directive: Option<ArchiverDirective>,
+    pub(super) status: ArchiverStatus,
+    unhealthy_since: Option<Instant>,
+    /// Kept until the archiver starts another backup or completes this one.
+    failed_backup: Option<FailedBackup>,
+}
+
+impl ArchiverSupervisor {
+    /// Returns why WAL archiving is failing or lagging, once that has lasted for
+    /// `ERROR_GRACE_PERIOD`.
+    pub(super) fn persistent_error(&self) -> Option<&str> {
+        let is_persistent = self
+            .unhealthy_since
+            .is_some_and(|at| at.elapsed() >= ERROR_GRACE_PERIOD);
+        let error = self.status.error.as_deref();
+        error.or((self.status.behind > MAX_NORMAL_LAG_BYTES).then_some(LAG_MESSAGE))
+            .filter(|_| is_persistent)
+    }
+
+    /// Returns the last base backup that failed.
+    pub(super) fn failed_backup(&self) -> Option<FailedBackup> {
+        self.failed_backup.clone()
+    }
+
+    fn update_status(&mut self, status: ArchiverStatus) {
+        let since = self.unhealthy_since;
+        let since_or_now = || since.unwrap_or_else(Instant::now);
+        let is_unhealthy = status.error.is_some() || status.behind > MAX_NORMAL_LAG_BYTES;
+        self.unhealthy_since = is_unhealthy.then(since_or_now);
+        match &status.base {
+            Some(BaseBackupStatus::Failed { id, error }) => {
+                self.failed_backup = Some(FailedBackup {
+                    id: id.clone(),
+                    message: error.chars().take(512).collect(),
+                });
+            }
+            Some(BaseBackupStatus::Running { .. } | BaseBackupStatus::Done { .. }) => self.failed_backup = None,
+            None => {}
+        }
+        self.status = status;
+    }
+}
+
+impl Manager {
+    /// Keeps the archiver running, updates its directive, and reads its status.
+    pub(super) async fn reconcile_archiver(&mut self, mode: RunMode, server_status: &ServerStatus) {
+        if self.secrets.backup.is_none() {
+            self.archiving = ArchiverSupervisor::default();
+            if !self.secrets.retains_wal() {
+                self.drop_archive_slot(server_status).await;
+            }
+            return;
+        }
+        let view = self.channels.agent.view.borrow().clone();
+        let (Some(store), Some(configuration)) = (&self.store_cache.store, &view.configuration) else {
+            return;
+        };
+        let requested = store
+            .status
+            .as_ref()
+            .and_then(|s| s.backup.as_ref()?.wanted.as_ref());
+        let assigned = requested.filter(|w| w.instance == self.context.config.instance);
+        let directive = ArchiverDirective {
+            is_primary: mode == RunMode::Primary && view.serving && !server_status.in_recovery,
+            term: configuration.term,
+            eras: view.history,
+            database: store.spec.database.name.clone(),
+            owner: Some(store.spec.database.owner.clone()),
+            backup: assigned.map(|w| w.id.clone()),
+        };
+        let run_dir = &self.context.config.run_dir;
+        if self.archiving.last_directive.as_ref() != Some(&directive) {
+            match control::write_directive(run_dir, &directive) {
+                Ok(()) => self.archiving.last_directive = Some(directive),
+                Err(e) => {
+                    warn!(error = %e, "failed to write the file that passes instructions to the WAL archiver process");
+                }
+            }
+        }
+        if let Some((process, _)) = &mut self.archiving.process
+            && let Ok(Some(status)) = process.try_wait()
+        {
+            info!(%status, "the WAL archiver exited");
+            self.archiving.process = None;
+        }
+        let is_recent = |at: Instant| at.elapsed() < RESTART_INTERVAL;
+        if self.archiving.process.is_none() && !self.archiving.started_at.is_some_and(is_recent) {
+            self.archiving.started_at = Some(Instant::now());
+            if let Err(e) = self.spawn_archiver() {
+                warn!(error = %e, "failed to start the WAL archiver");
+            }
+        }
+        if let Some(status) = control::read_status(&self.context.config.run_dir) {
+            self.context.metrics.record_archiving(&status);
+            self.archiving.update_status(status);
+        }
+    }
+
+    fn spawn_archiver(&mut self) -> std::io::Result<()> {
+        let Some(Ok(binaries)) = &self.disk.binaries else {
+            return Ok(());
+        };
+        let config = &self.context.config;
+        let mut command = Command::new(&config.executable);
+        command
+            .arg("archive")
+            .arg("--run-dir")
+            .arg(&config.run_dir)
+            .arg("--port")
+            .arg(config.port.to_string())
+            .arg("--data")
+            .arg(self.context.volume.pgdata())
+            .arg("--bin")
+            .arg(&binaries.dir)
+            .arg("--backup")
+            .arg(&config.backup)
+            .current_dir("/")
+            .stdin(Stdio::null())
+            .process_group(0)
+            .kill_on_drop(true);
+        let process = self.context.children.spawn(command)?;
+        let guard = self.context.children.guard(&process);
+        self.archiving.process = Some((process, guard));
+        Ok(())
+    }
+
+    /// Drops the archive slot, which would otherwise retain WAL that is never uploaded.
+    async fn drop_archive_slot(&self, server_status: &ServerStatus) {
+        if !server_status.slots.iter().any(|slot| slot.name == ARCHIVE_SLOT_NAME) {
+            return;
+        }
+        let session = self.postgres.as_ref().and_then(RunningPostgres::session);
+        if let Some(session) = session {
+            let sql = "SELECT pg_drop_replication_slot($1::text::name)";
+            if let Err(e) = session.query_exists(sql, &[ARCHIVE_SLOT_NAME]).await {
+                warn!(
+                    slot = ARCHIVE_SLOT_NAME,
+                    error = format!("{e:#}"),
+                    "failed to drop the replication slot of the WAL archiver"
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_persistent_lag_without_upload_errors() {
+        let mut supervisor = ArchiverSupervisor::default();
+        let behind = |behind| ArchiverStatus {
+            behind,
+            ..ArchiverStatus::default()
+        };
+        supervisor.update_status(behind(MAX_NORMAL_LAG_BYTES + 1));
+        assert_eq!(supervisor.persistent_error(), None, "a short write burst is not reported");
+        supervisor.unhealthy_since = Instant::now().checked_sub(ERROR_GRACE_PERIOD);
+        supervisor.update_status(behind(MAX_NORMAL_LAG_BYTES + 1));
+        assert_eq!(supervisor.persistent_error(), Some(LAG_MESSAGE));
+        supervisor.update_status(behind(MAX_NORMAL_LAG_BYTES));
+        assert_eq!(supervisor.persistent_error(), None);
+    }
+}

@@ -1,0 +1,312 @@
+//! Starts, polls and stops PostgreSQL, and handles its exit.
+//!
+//! State that is valid for only one run of the server lives in [`RunningPostgres`] and is dropped
+//! when the server exits, so it cannot be attributed to the next run. `plan` decides when
+//! PostgreSQL runs and in which mode.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use tracing::{info, warn};
+
+use super::Manager;
+use super::maintenance::MaintenanceState;
+use crate::agent::AgentInput;
+use crate::postgres::postmaster::RunMode;
+use crate::postgres::postmaster::{Postmaster, ShutdownMode, accepts_connections};
+use crate::postgres::binaries::PostgresBinaries;
+use crate::postgres::process_state::PostgresExit;
+use crate::postgres::session::Session;
+use crate::postgres::server_status::{self, ServerStatus};
+use crate::postgres::{hba, binaries};
+use crate::replication::{overlapping_wal, wal_receiver, synchronous_standbys};
+use domicile_shared::files;
+
+/// A running PostgreSQL server and its observed state.
+pub(super) struct RunningPostgres {
+    pub(super) process: Postmaster,
+    /// When the manager requested a shutdown.
+    pub(super) stopping_since: Option<Instant>,
+    session: Option<Session>,
+    /// The status polled in this tick, if the server responded.
+    pub(super) server_status: Option<ServerStatus>,
+    /// When the last successful poll was sent.
+    pub(super) polled_at: Option<Instant>,
+    /// When the server first responded.
+    responding_since: Option<Instant>,
+}
+
+impl RunningPostgres {
+    fn new(process: Postmaster) -> Self {
+        Self {
+            process,
+            stopping_since: None,
+            session: None,
+            server_status: None,
+            polled_at: None,
+            responding_since: None,
+        }
+    }
+
+    /// Returns the postmaster, dropping the connection and the observed state.
+    pub(super) fn into_process(self) -> Postmaster {
+        self.process
+    }
+
+    /// Returns the manager's connection, if one is open.
+    pub(super) fn session(&self) -> Option<&Session> {
+        self.session.as_ref()
+    }
+}
+
+impl Manager {
+    /// Returns the status polled in this tick, if PostgreSQL responded.
+    pub(super) fn server_status(&self) -> Option<&ServerStatus> {
+        self.postgres.as_ref()?.server_status.as_ref()
+    }
+
+    /// Writes the configuration files and starts PostgreSQL.
+    pub(super) async fn start_postgres(&mut self, mode: RunMode) -> anyhow::Result<()> {
+        let Some(Ok(binaries)) = self.disk.binaries.clone() else {
+            anyhow::bail!("the PostgreSQL binaries were not found");
+        };
+        self.maintenance = MaintenanceState::default();
+        let conf = self.context.config.run_dir.join("conf");
+        let user = std::fs::read_to_string("/etc/passwd")
+            .ok()
+            .and_then(|text| hba::user_name(&text, nix::unistd::geteuid().as_raw()))
+            .unwrap_or_else(|| "postgres".to_owned());
+        let write =
+            |name: &str, text: String| files::replace(&conf.join(name), text.as_bytes(), 0o600);
+        write("pg_hba.conf", hba::render_hba_conf())?;
+        write(
+            "pg_ident.conf",
+            hba::render_ident_conf(&self.context.config.store, &user),
+        )?;
+        if let Some(certificate) = &self.secrets.certificate {
+            certificate.install_server(&self.context.config.run_dir)?;
+        }
+        // Always start without an upstream. Whatever this instance promised in earlier elections,
+        // it must not stream until the current primary is known.
+        wal_receiver::clear_upstream(&self.context.config.run_dir)?;
+        // Always start with a quorum that no standby can satisfy, so that an accidentally promoted
+        // standby cannot acknowledge commits.
+        synchronous_standbys::write_conf(&self.context.config.run_dir, synchronous_standbys::UNSATISFIABLE_QUORUM)?;
+        if mode == RunMode::Standby {
+            // PostgreSQL would refuse to start too, but in the meantime a hung WAL receiver could
+            // keep acknowledging writes to a segment that is removed below.
+            if !self.channels.agent.server.has_fully_exited()? {
+                anyhow::bail!("processes of the previous PostgreSQL server are still running");
+            }
+            let standby_signal = self.context.volume.pgdata().join("standby.signal");
+            if !standby_signal.exists() {
+                files::replace_durably(&standby_signal, b"", 0o600)?;
+            }
+            let data = self.context.volume.pgdata();
+            self.read_primary_minimums(&binaries).await;
+            match overlapping_wal::remove_short_segments(&binaries, &data, &self.context.children).await {
+                Ok(removed) if removed.is_empty() => {}
+                Ok(removed) => info!(
+                    timelines = ?removed,
+                    "removed partially streamed WAL segments of a new timeline, because the same segments of an older timeline contain \
+                     more WAL"
+                ),
+                Err(e) => warn!(error = %e, "failed to check for partially streamed WAL segments"),
+            }
+        }
+        self.maintenance.stat_statements_enabled = self.prepare_stat_statements(&binaries);
+        self.write_conf(mode)?;
+        self.parameters.record_start();
+        let process = Postmaster::start(
+            &binaries,
+            &self.context.volume.pgdata(),
+            &self.context.config.run_dir,
+            mode,
+            &self.context.log_events,
+            &self.context.children,
+        )?;
+        self.context.metrics.record_postgres_start();
+        self.channels.agent.server.record_start(
+            process.pid(),
+            &self.context.volume.pgdata(),
+            mode == RunMode::Bootstrap,
+        );
+        let _ = self.channels.agent.input.send(AgentInput::Started);
+        self.postgres = Some(RunningPostgres::new(process));
+        Ok(())
+    }
+
+    /// Reads from `pg_control` the primary's values of the parameters that a standby must match or
+    /// exceed.
+    pub(super) async fn read_primary_minimums(&mut self, binaries: &PostgresBinaries) {
+        let data = self.context.volume.pgdata();
+        match binaries::control_settings(binaries, &data, &self.context.children).await {
+            Ok(minimums) => self.maintenance.primary_minimums = minimums,
+            Err(e) => {
+                warn!(
+                    error = %e,
+                    "failed to read from pg_control the primary's settings that a standby must match or exceed, such as max_connections"
+                );
+            }
+        }
+    }
+
+    /// Polls PostgreSQL's status, connecting first if necessary.
+    pub(super) async fn poll_postgres(&mut self) {
+        let Some(running) = &mut self.postgres else {
+            return;
+        };
+        running.server_status = None;
+        if self.channels.agent.view.borrow().freeze_message.is_some() {
+            return;
+        }
+        if running.session.as_ref().is_some_and(Session::is_closed) {
+            running.session = None;
+        }
+        let timeout = self.context.config.timing.statement_timeout;
+        if running.session.is_none() {
+            // Check the PID file first. Premature connection attempts would make PostgreSQL log ten
+            // errors per second.
+            if !accepts_connections(&self.context.volume.pgdata(), running.process.pid()) {
+                let recovery_timeout = self.context.config.timing.clone_stall_timeout;
+                if running.stopping_since.is_none() && running.process.uptime() >= recovery_timeout {
+                    self.discard_rewound_data(
+                        "PostgreSQL did not reach a consistent recovery state in time",
+                    );
+                }
+                return;
+            }
+            let (run_dir, port) = (&self.context.config.run_dir, self.context.config.port);
+            match Session::connect(run_dir, port, "postgres", timeout).await {
+                Ok(session) => running.session = Some(session),
+                Err(e) => {
+                    self.maintenance.last_error = Some(format!("{e:#}"));
+                    return;
+                }
+            }
+        }
+        let Some(session) = &running.session else {
+            return;
+        };
+        let polled_at = Instant::now();
+        match server_status::read_server_status(session).await {
+            Ok(server_status) => {
+                running.polled_at = Some(polled_at);
+                if running.process.mode() == RunMode::Standby
+                    && !server_status.in_recovery
+                    && self.channels.agent.server.is_writable()
+                {
+                    running.process.mark_promoted();
+                }
+                running.server_status = Some(server_status);
+                self.maintenance.last_error = None;
+                if running.responding_since.is_none() {
+                    running.responding_since = Some(Instant::now());
+                    self.retry.failed_starts = 0;
+                    self.parameters.save_last_working(&self.context.volume);
+                }
+            }
+            Err(e) => {
+                warn!(
+                    error = format!("{e:#}"),
+                    "failed to query the status of PostgreSQL on this instance"
+                );
+                self.maintenance.last_error = Some(format!("{e:#}"));
+                // Reconnect, because the late response to a timed-out query could be mistaken for
+                // the response to a later one.
+                running.session = None;
+            }
+        }
+    }
+
+    /// Requests a fast shutdown. Later calls escalate to an immediate shutdown once the timeout has
+    /// passed.
+    pub(super) fn stop_postgres(&mut self, reason: &str) {
+        let Some(running) = &mut self.postgres else {
+            return;
+        };
+        match running.stopping_since {
+            None => {
+                info!(reason = reason, "stopping PostgreSQL");
+                running.stopping_since = Some(Instant::now());
+                running.session = None;
+                running.process.stop(ShutdownMode::Fast);
+            }
+            Some(since) if since.elapsed() >= self.context.config.timing.shutdown_timeout => {
+                running.process.stop(ShutdownMode::Immediate);
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// Classifies PostgreSQL's exit and sets the backoff before the next start.
+    pub(super) fn handle_postgres_exit(&mut self, status: Option<ExitStatus>) {
+        let PostgresExit {
+            postmaster,
+            by_agent,
+            lease_expired,
+        } = self.channels.agent.server.record_exit();
+        let _ = self.channels.agent.input.send(AgentInput::Exited {
+            postmaster,
+            by_agent,
+        });
+        let running = self.postgres.take();
+        let requested = by_agent || running.as_ref().is_some_and(|p| p.stopping_since.is_some());
+        let responding_since = running.and_then(|p| p.responding_since);
+        let killed =
+            status.is_some_and(|s| s.signal() == Some(nix::sys::signal::Signal::SIGKILL as i32));
+        let status = status.map_or_else(|| "unknown exit status".to_owned(), |s| s.to_string());
+        if requested {
+            info!(%status, "PostgreSQL stopped");
+            return;
+        }
+        if self.channels.agent.view.borrow().freeze_message.is_some() {
+            info!(%status, "PostgreSQL exited while a failover drill had suspended this instance");
+            return;
+        }
+        if responding_since.is_some_and(|since| since.elapsed() >= Duration::from_secs(60)) {
+            self.retry.failures = 0;
+        }
+        // An expired lease is not a PostgreSQL failure, and a flapping network must not accumulate
+        // a long backoff. Wait briefly, because some processes may still be exiting.
+        if killed && lease_expired {
+            let reason = "PostgreSQL was killed because the primary lease expired";
+            info!("{reason}");
+            self.retry.delay_retry(reason, &self.context.config.timing);
+            return;
+        }
+        self.context.metrics.record_postgres_crash();
+        let disk_full = self.context.log_events.take_disk_full() || self.disk.space.0 < (16 << 20);
+        let fatal_message = self.context.log_events.last_fatal();
+        if responding_since.is_none() {
+            self.retry.failed_starts += 1;
+            let failed_twice = self.retry.failed_starts.is_multiple_of(2);
+            if failed_twice && !disk_full {
+                let reason = fatal_message.as_deref().unwrap_or(&status);
+                self.parameters.toggle_fallback(&self.context.volume, reason);
+            }
+            if self.retry.failed_starts > 2 {
+                self.discard_rewound_data("PostgreSQL failed to start after the rewind");
+            }
+        }
+        let reason = if disk_full {
+            let (free, size) = self.context.volume.space().unwrap_or(self.disk.space);
+            // Use the maximum backoff, because each attempt runs crash recovery and writes to the
+            // volume.
+            self.retry.failures = self.retry.failures.max(16);
+            format!(
+                "PostgreSQL stopped because the volume is full ({} of {} MiB free); increase spec.storage.size or free up space",
+                free >> 20,
+                size >> 20
+            )
+        } else if killed {
+            // A killed server logs nothing, so its last message is unrelated.
+            "PostgreSQL was killed by SIGKILL, probably because it ran out of memory".to_owned()
+        } else {
+            let fatal_message = fatal_message.map(|s| format!(": {s}")).unwrap_or_default();
+            format!("PostgreSQL exited unexpectedly ({status}){fatal_message}")
+        };
+        self.record_failure(reason);
+    }
+}

@@ -1,0 +1,108 @@
+//! Holds the latest `PrivacyDataStore` and caches it on the volume.
+//!
+//! The cache ensures that a restart during an API server outage does not fall back to an older
+//! version. Writes happen in the background: the manager and the agent share a thread, so a disk
+//! that stalls for seconds would cost a primary its lease.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::FutureExt as _;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tracing::warn;
+
+use crate::apiserver::store_view;
+use crate::postgres::volume::{self, Volume};
+use domicile_api::PrivacyDataStore;
+
+const CACHE_FILE: &str = "store.json";
+
+/// The latest store, and the state of its copy on the volume.
+pub(super) struct StoreCache {
+    /// `None` if this instance has never received the store.
+    pub(super) store: Option<Arc<PrivacyDataStore>>,
+    /// Whether the API server has responded since this process started.
+    pub(super) live: bool,
+    /// The latest version has not been written to the volume yet.
+    dirty: bool,
+    write_task: Option<JoinHandle<anyhow::Result<()>>>,
+    write_error_logged: bool,
+}
+
+impl StoreCache {
+    /// Loads the cached store from the volume.
+    pub(super) fn load(volume: &Volume) -> Self {
+        // An unreadable cache is treated as missing, because the API server also has the store.
+        let store: Option<PrivacyDataStore> = volume.read_state(CACHE_FILE).unwrap_or_else(|e| {
+            warn!(
+                error = format!("{e:#}"),
+                "failed to load the cached PrivacyDataStore"
+            );
+            None
+        });
+        Self {
+            store: store.map(Arc::new),
+            live: false,
+            dirty: false,
+            write_task: None,
+            write_error_logged: false,
+        }
+    }
+
+    /// Takes the latest store from the watch. Returns it if a field that the instance reads has
+    /// changed.
+    pub(super) fn update(
+        &mut self,
+        store_rx: &mut watch::Receiver<Option<Arc<PrivacyDataStore>>>,
+        root: &Path,
+    ) -> Option<Arc<PrivacyDataStore>> {
+        self.persist_if_dirty(root);
+        let observed = store_rx.borrow_and_update().clone()?;
+        self.live = true;
+        let newer = store_view::accept_unless_stale(self.store.as_ref(), &observed)?;
+        let old = self.store.replace(newer.clone());
+        if old.is_some_and(|old| store_view::is_equivalent(&old, &newer)) {
+            return None;
+        }
+        self.dirty = true;
+        self.persist_if_dirty(root);
+        Some(newer)
+    }
+
+    /// Starts writing the store to the volume if it is dirty. A failed write, usually due to a full
+    /// volume, is retried.
+    fn persist_if_dirty(&mut self, root: &Path) {
+        if let Some(task) = self.write_task.take_if(|k| k.is_finished()) {
+            match task.now_or_never() {
+                Some(Ok(Ok(()))) => self.write_error_logged = false,
+                // The version in memory remains valid.
+                Some(Ok(Err(e))) if !self.write_error_logged => {
+                    warn!(
+                        error = format!("{e:#}"),
+                        "failed to cache the PrivacyDataStore on the volume"
+                    );
+                    (self.dirty, self.write_error_logged) = (true, true);
+                }
+                _ => self.dirty = true,
+            }
+        }
+        if self.dirty
+            && self.write_task.is_none()
+            && let Some(store) = self.store.clone()
+        {
+            self.dirty = false;
+            let root = root.to_owned();
+            let write = move || volume::write_state(&root, CACHE_FILE, store.as_ref());
+            self.write_task = Some(tokio::task::spawn_blocking(write));
+        }
+    }
+
+    /// Returns `failover.detectionSeconds`, or 3 if the store is unknown.
+    pub(super) fn detection_seconds(&self) -> u32 {
+        self.store
+            .as_ref()
+            .and_then(|s| u32::try_from(s.spec.failover.detection_seconds).ok())
+            .unwrap_or(3)
+    }
+}

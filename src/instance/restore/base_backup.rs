@@ -1,0 +1,118 @@
+//! Downloads, decrypts and extracts a base backup as a stream.
+//!
+//! Only a few chunks are in memory at a time. A backup that fails `pg_verifybackup` is rejected.
+
+use std::io::{Cursor, Read};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use tokio::sync::mpsc;
+
+use super::download::fetch;
+use crate::postgres::jobs::{JobContext, run_tool};
+use crate::postgres::binaries;
+use domicile_backup::base_backup::BaseBackup;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::base_backup_chunk_path;
+use domicile_shared::encryption::Keyring;
+use domicile_shared::tls;
+
+const MAX_CHUNK_BYTES: usize = 64 << 20;
+const FETCH_CONCURRENCY: usize = 4;
+/// The checksum list that `pg_verifybackup` compares the files with.
+const MANIFEST_FILE: &str = "backup_manifest";
+
+/// Extracts a base backup into the new directory `pgdata`, and verifies it.
+///
+/// Fails if a chunk is missing or corrupt, or if none of the keys decrypts it.
+pub async fn download_and_extract(
+    tools: &JobContext,
+    bucket: &BackupBucket,
+    backup: &BaseBackup,
+    keys: &Arc<Keyring>,
+    pgdata: &Path,
+) -> Result<(), String> {
+    let (sender, receiver) = mpsc::channel(1);
+    let (task_keys, task_pgdata) = (keys.clone(), pgdata.to_owned());
+    let extracting = tokio::task::spawn_blocking(move || {
+        let chunks = ChunkReader {
+            receiver,
+            chunk: Cursor::default(),
+        };
+        extract(chunks, &task_keys, &task_pgdata)
+    });
+    let id = backup.id.as_str();
+    let chunks = futures::stream::iter(0..backup.pieces).map(|number| async move {
+        let name = base_backup_chunk_path(id, number);
+        fetch(bucket, &name, MAX_CHUNK_BYTES).await
+    });
+    let mut chunks = Box::pin(chunks.buffered(FETCH_CONCURRENCY));
+    while let Some(chunk) = chunks.next().await {
+        // The extraction task has failed, and its error is returned below.
+        if sender.send(chunk?).await.is_err() {
+            break;
+        }
+    }
+    drop((sender, chunks));
+    let extracted = extracting
+        .await
+        .map_err(|e| e.to_string())
+        .and_then(|backup| backup);
+    extracted.map_err(|reason| format!("base backup {id} {reason}"))?;
+    verify(tools, pgdata).await
+}
+
+/// Reads the chunks from a channel as one byte stream.
+struct ChunkReader {
+    receiver: mpsc::Receiver<Vec<u8>>,
+    chunk: Cursor<Vec<u8>>,
+}
+
+impl Read for ChunkReader {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        loop {
+            let read = self.chunk.read(buffer)?;
+            if read > 0 || buffer.is_empty() {
+                return Ok(read);
+            }
+            match self.receiver.blocking_recv() {
+                Some(chunk) => self.chunk = Cursor::new(chunk),
+                None => return Ok(0),
+            }
+        }
+    }
+}
+
+fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> Result<(), String> {
+    let extract_error = |e: std::io::Error| format!("could not be extracted: {e}");
+    tls::create_private_dir(pgdata).map_err(extract_error)?;
+    let compressed = keys.decrypt(chunks)?;
+    let tar = zstd::stream::read::Decoder::new(compressed).map_err(extract_error)?;
+    let mut archive = tar::Archive::new(tar);
+    archive.set_preserve_permissions(true);
+    archive.set_preserve_mtime(false);
+    archive.unpack(pgdata).map_err(extract_error)?;
+    // Read to the end, because only then is truncation detected.
+    std::io::copy(&mut archive.into_inner(), &mut std::io::sink()).map_err(extract_error)?;
+    Ok(())
+}
+
+/// Checks all files against the backup manifest, if the image has `pg_verifybackup`.
+async fn verify(tools: &JobContext, pgdata: &Path) -> Result<(), String> {
+    let manifest = pgdata.join(MANIFEST_FILE);
+    if !manifest.exists() {
+        return Ok(());
+    }
+    if tools.binaries.dir.join("pg_verifybackup").is_file() {
+        let mut command = binaries::command(&tools.binaries.dir, "pg_verifybackup");
+        // The WAL is restored later.
+        command
+            .args(["--exit-on-error", "--no-parse-wal"])
+            .arg(pgdata);
+        run_tool(command, "pg_verifybackup", tools, None, Duration::MAX).await?;
+    }
+    // The manifest does not belong in PGDATA, and would soon be outdated.
+    std::fs::remove_file(&manifest).map_err(|e| format!("failed to remove {MANIFEST_FILE}: {e}"))
+}

@@ -1,0 +1,546 @@
+//! Re-applies the erasures made since the backup, before a restored store accepts connections.
+//!
+//! This module determines the erasures from the erasure journal, and verifies that no rows of the
+//! data subjects remain. The ordinary PostgreSQL connector executes them, as a role that may modify
+//! all rows but nothing else, because the application's triggers run too.
+//!
+//! The restore fails if part of the journal or a key is missing, or if a table is unaccounted for.
+//! Identifiers are never logged or reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use postgres_protocol::escape::escape_identifier;
+use tokio_postgres::Client;
+use tracing::{info, warn};
+use uuid::Uuid;
+
+use super::selection::{MAX_CLOCK_SKEW, SelectedBackup};
+use super::download::{fetch, fetch_optional};
+use super::recovery::RecoveredPostgres;
+use super::schema::{
+    RenameCandidate, RestoredTables, apply_renames, missing_references, rule_columns, missing_required_column, quote_name, split_name, find_rename_candidates,
+    read_tables, prune_rules,
+};
+use super::tenants::{group_by_schema, expand_request};
+use super::{SQL_TIMEOUT, open_lineage};
+use crate::postgres::session::{LocalConnection, redact_error};
+use crate::workflows::grants;
+use domicile_api::names::POSTGRES_PORT;
+use domicile_api::rights_targets::TableErasure;
+use domicile_backup::erasure_journal::{ErasureJournalEntry, JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE, JournalWatermark, first_missing_object};
+use domicile_backup::layout::parse_journal_number;
+use domicile_backup::restore_request::RestoreRequest;
+use domicile_backup::mounted_secret::BackupSecret;
+use domicile_erasure::tenants::expand_rules;
+use domicile_erasure::{Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject};
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_shared::files::read_bounded;
+use domicile_shared::postgres::PgConnector;
+use domicile_shared::encryption::Keyring;
+
+/// The role that re-applies the erasures.
+pub const RESTORE_ROLE: &str = "domicile_restore";
+const MAX_JOURNAL_OBJECT_BYTES: usize = 256 << 20;
+/// Size limit for the object that holds the journal's highest object number.
+const MAX_WATERMARK_BYTES: usize = 1 << 10;
+const FETCH_CONCURRENCY: usize = 8;
+/// Rows per `INSERT` into `domicile.erased`.
+const INSERT_BATCH_SIZE: usize = 500;
+/// How many missing tables an error names. Each tenant may lack the same one.
+const MAX_NAMED_TABLES: usize = 20;
+
+/// The inputs for replaying erasures on a restored server.
+pub struct ErasureReplay<'a> {
+    pub server: &'a RecoveredPostgres,
+    /// The application's database.
+    pub database: &'a str,
+    /// The keys that decrypt the journal.
+    pub keys: &'a Keyring,
+    /// The restore request, with the user's declarations of renamed, absent and unrelated tables.
+    pub request: &'a RestoreRequest,
+    /// Whether this is a restore test. Its data is discarded, its recovery target is random, and
+    /// the user has not declared which tables existed then.
+    pub is_restore_test: bool,
+}
+
+/// The result of an erasure replay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplaySummary {
+    /// Number of data subjects erased since the backup.
+    pub listed: usize,
+    /// Number of those who had rows in the restored database.
+    pub erased: usize,
+    /// The tables whose rules were not replayed, since they contradict the database's keys.
+    pub skipped_rules: BTreeSet<String>,
+}
+
+/// The erasure journal of one backup lineage.
+pub struct ErasureJournal {
+    /// Whether this is the lineage that was restored.
+    is_restored_lineage: bool,
+    object_numbers: BTreeSet<u64>,
+    /// The number up to which all objects must exist, if known.
+    last_number: Option<u64>,
+    rows: Vec<JournalRow>,
+}
+
+/// Reads the journal entries that the source store has not uploaded, for example because its
+/// backups were disabled. The operator obtains them from the source store.
+pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, String> {
+    let content = read_bounded(&dir.join(UNARCHIVED_ROWS_FILE), 1 << 20);
+    let Some(rows) = content.map_err(|e| format!("failed to read {UNARCHIVED_ROWS_FILE}: {e}"))? else {
+        return Ok(None);
+    };
+    let rows: JournalBatch =
+        serde_json::from_slice(&rows).map_err(|_| format!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
+    Ok(Some(ErasureJournal {
+        is_restored_lineage: false,
+        object_numbers: BTreeSet::new(),
+        last_number: None,
+        rows: rows.rows,
+    }))
+}
+
+/// Reads the journals of all lineages of the restored database cluster.
+pub async fn read_journals(mounted: &BackupSecret, selected: &SelectedBackup) -> Result<Vec<ErasureJournal>, String> {
+    let is_restored_lineage = std::iter::once((true, &selected.lineage_dir));
+    let lineages = is_restored_lineage.chain(selected.related_dirs.iter().map(|dir| (false, dir)));
+    // The restored database already has the entries from before the backup started, or has expired
+    // them. Allow for clock skew.
+    let since = selected.base_backup.begun_at.checked_sub(MAX_CLOCK_SKEW);
+    let since = since.unwrap_or(selected.base_backup.begun_at);
+    let mut journals = Vec::new();
+    for (is_restored_lineage, dir) in lineages {
+        let bucket = open_lineage(mounted, dir)?;
+        // Read the watermark first, because a running store uploads an object before it updates the
+        // watermark.
+        let watermark = fetch_optional(&bucket, WATERMARK_FILE, MAX_WATERMARK_BYTES).await?;
+        let watermark: Option<JournalWatermark> = watermark
+            .map(|watermark| serde_json::from_slice(&watermark))
+            .transpose()
+            .map_err(|e| format!("failed to parse {dir}{WATERMARK_FILE}: {e}"))?;
+        // The objects up to an older watermark may have expired.
+        let recent_watermark = watermark.filter(|watermark| watermark.at >= since);
+        let objects = bucket.list("erased/", "").await;
+        let objects = objects
+            .map_err(|e| format!("failed to list the erasure journal in the bucket: {e}"))?;
+        let object_numbers = objects.iter().filter_map(|o| parse_journal_number(&o.name));
+        let object_numbers = object_numbers.collect();
+        let names = objects
+            .into_iter()
+            .filter(|object| object.last_modified >= since && parse_journal_number(&object.name).is_some())
+            .map(|object| object.name);
+        let bucket = &bucket;
+        let rows = futures::stream::iter(names).map(|name| async move {
+            let bytes = fetch(bucket, &name, MAX_JOURNAL_OBJECT_BYTES).await?;
+            let rows: JournalBatch = serde_json::from_slice(&bytes)
+                .map_err(|_| format!("failed to parse erasure journal object {name}"))?;
+            Ok::<_, String>(rows.rows)
+        });
+        let rows: Vec<Vec<JournalRow>> = rows.buffered(FETCH_CONCURRENCY).try_collect().await?;
+        journals.push(ErasureJournal {
+            is_restored_lineage,
+            object_numbers,
+            last_number: recent_watermark.map(|watermark| watermark.erased),
+            rows: rows.into_iter().flatten().collect(),
+        });
+    }
+    Ok(journals)
+}
+
+/// Data subjects, grouped by the rules with which they were erased. The key is the rules' JSON.
+type SubjectsByRules = BTreeMap<String, (Vec<TableErasure>, BTreeSet<Identifiers>)>;
+
+impl ErasureReplay<'_> {
+    /// Re-applies all erasures in `journals` that the restored database has not recorded.
+    ///
+    /// After an error, the store must not accept connections.
+    pub async fn run(&self, journals: Vec<ErasureJournal>) -> Result<ReplaySummary, String> {
+        let add_context = |reason: String| {
+            format!(
+                "erasure replay failed, so the restored store does not accept connections: {reason}"
+            )
+        };
+        Box::pin(self.replay(journals)).await.map_err(add_context)
+    }
+
+    async fn replay(&self, journals: Vec<ErasureJournal>) -> Result<ReplaySummary, String> {
+        let connection = self.connect().await?;
+        let client = &connection.client;
+        let (applied, last_applied) = read_applied_erasures(client).await?;
+        for journal in &journals {
+            let first = journal.object_numbers.first().copied().or(journal.last_number);
+            let first = first.map_or(0, |first| first.saturating_sub(1));
+            let applied = if journal.is_restored_lineage { last_applied } else { first };
+            if let Some(number) = first_missing_object(&journal.object_numbers, applied, journal.last_number) {
+                return Err(format!(
+                    "erasure journal object {number} is missing from the bucket, so the list of data subjects to erase is incomplete; \
+                     restore it from an object version or a copy of the bucket"
+                ));
+            }
+        }
+        let rows = journals.into_iter().flat_map(|journal| journal.rows);
+        let mut pending: BTreeMap<Uuid, Vec<u8>> = rows.map(|row| (row.id, row.sealed)).collect();
+        pending.retain(|id, _| !applied.contains(id));
+        create_role(client, self.database).await?;
+        if pending.is_empty() {
+            return Ok(ReplaySummary::default());
+        }
+        let mut subjects = self.decrypt_entries(pending.values())?;
+        let tables = read_tables(client).await?;
+        let schemas = group_by_schema(&tables);
+        for (rules, _) in subjects.values_mut() {
+            *rules = expand_rules(rules, &schemas).rules;
+        }
+        let request = &expand_request(self.request, &schemas);
+        let replay = ErasureReplay { request, ..*self };
+        replay.check_schema(&subjects, &tables)?;
+        if !self.is_restore_test {
+            replay.check_rename_candidates(&subjects, &tables).await?;
+        }
+        let mut summary = ReplaySummary::default();
+        for (rules, subjects) in subjects.into_values() {
+            summary.listed += subjects.len();
+            let connector = self.connector(&prune_rules(rules, &tables));
+            let replayable = connector.replayable_rules().await;
+            let replayable =
+                replayable.map_err(|e| format!("failed to check the stored erasure rules: {e}"))?;
+            for (table, reason) in replayable.skipped {
+                warn!(%table, %reason, "skipping a stored erasure rule: rows of erased data subjects may remain in this table");
+                summary.skipped_rules.insert(table);
+            }
+            let rules = replayable.rules;
+            if rules.is_empty() {
+                continue;
+            }
+            summary.erased += self.erase(client, &rules, &subjects, &tables).await?;
+        }
+        record_applied_erasures(client, pending).await?;
+        Ok(summary)
+    }
+
+    async fn connect(&self) -> Result<LocalConnection, String> {
+        let run_dir = &self.server.run_dir;
+        let connection = LocalConnection::connect(run_dir, POSTGRES_PORT, self.database, "", SQL_TIMEOUT).await;
+        connection.map_err(|e| format!("failed to connect to database {}: {e:#}", self.database))
+    }
+
+    fn decrypt_entries<'r>(&self, ciphertext: impl Iterator<Item = &'r Vec<u8>>) -> Result<SubjectsByRules, String> {
+        let mut groups = SubjectsByRules::new();
+        for ciphertext in ciphertext {
+            let entry = ErasureJournalEntry::decrypt(self.keys, ciphertext)
+                .map_err(|reason| format!("an erasure journal entry {reason}; restore with all keys of the source store's Secret \
+                     STORE-backup-keys"))?;
+            let rules = serde_json::to_string(&entry.rules).unwrap_or_default();
+            let group = groups.entry(rules).or_insert_with(|| {
+                let rules = apply_renames(entry.rules, &self.request.renamed);
+                (rules, BTreeSet::new())
+            });
+            group.1.extend(entry.subjects);
+        }
+        Ok(groups)
+    }
+
+    /// Verifies that every table and column in the rules exists in the backup, or that the user has
+    /// declared it absent.
+    fn check_schema(&self, subjects: &SubjectsByRules, tables: &RestoredTables) -> Result<(), String> {
+        let absent = &self.request.absent_tables;
+        let absent_tables: BTreeSet<_> = absent.iter().map(|name| split_name(name)).collect();
+        let rules = subjects.values().flat_map(|(rules, _)| rules);
+        let missing = rules.flat_map(|rule| {
+            let name = split_name(&rule.table);
+            let Some(table) = tables.get(&name) else {
+                return Vec::from_iter(
+                    (!absent_tables.contains(&name)).then(|| rule.table.clone()),
+                );
+            };
+            let columns = rule_columns(rule).filter(|column| !table.columns.contains(*column));
+            let columns = columns.map(|column| format!("{}.{column}", rule.table));
+            let columns = columns.chain(missing_references(rule, tables));
+            columns.filter(|column| !absent.contains(column)).collect()
+        });
+        let missing: BTreeSet<String> = missing.collect();
+        if self.is_restore_test {
+            return Ok(());
+        }
+        let rule_sets = subjects.values().map(|(rules, _)| rules);
+        let mut required = rule_sets.flat_map(|rules| {
+            rules
+                .iter()
+                .filter_map(|rule| Some((rule, missing_required_column(rule, rules, tables)?)))
+        });
+        if let Some((rule, column)) = required.next() {
+            return Err(format!(
+                "table {} in the backup has no column {column}, which is needed to identify the rows of erased data subjects; choose a \
+                 recovery target after that column was added",
+                rule.table
+            ));
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let more = missing.len().saturating_sub(MAX_NAMED_TABLES);
+        let mut missing: Vec<String> = missing.into_iter().take(MAX_NAMED_TABLES).collect();
+        missing.extend((more > 0).then(|| format!("and {more} more")));
+        Err(format!(
+            "the erasure journal refers to tables or columns that are not in the backup: {}. If a table or column had a different name \
+             at the recovery target, map it in spec.restore.renamed ({}: OLD_NAME). If a table did not exist yet, list it in \
+             spec.restore.absentTables",
+            missing.join(", "),
+            missing.first().map_or("", String::as_str)
+        ))
+    }
+
+    /// Fails if rows of erased data subjects may exist under a former table or column name.
+    /// Declaring a table absent does not prove that it was not renamed.
+    async fn check_rename_candidates(&self, subjects: &SubjectsByRules, in_backup: &RestoredTables) -> Result<(), String> {
+        let rules = subjects.values().flat_map(|(rules, _)| rules);
+        let ruled_tables = rules.map(|rule| split_name(&rule.table)).collect();
+        for (rules, subjects) in subjects.values() {
+            // Each tenant that lacks a table yields the same candidates.
+            let mut searched = BTreeSet::new();
+            for candidate in find_rename_candidates(rules, &ruled_tables, in_backup, &self.request.unrelated) {
+                if !searched.insert(serde_json::to_string(&candidate.rule).unwrap_or_default()) {
+                    continue;
+                }
+                let found = match &candidate.rule {
+                    Some(rule) => self.has_matching_rows(rule, subjects).await,
+                    None => true,
+                };
+                if found {
+                    let RenameCandidate {
+                        missing,
+                        former_name: in_backup,
+                        qualified_name: place,
+                        ..
+                    } = candidate;
+                    return Err(format!(
+                        "data subjects were erased from table {missing}, which is not in the backup, but {place} in the backup has \
+                         rows that may belong to them. If {in_backup} is the former name of {missing}, set spec.restore.renamed to \
+                         {{{missing}: {in_backup}}}. If the two tables are unrelated and the rows must be kept, list {place} in \
+                         spec.restore.unrelated"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether `rule` matches rows of these data subjects. A failed probe counts as a
+    /// match.
+    async fn has_matching_rows(&self, rule: &TableErasure, identifier_sets: &BTreeSet<Identifiers>) -> bool {
+        let connector = self.connector(std::slice::from_ref(rule));
+        let subjects: Vec<Subject<'_>> = identifier_sets
+            .iter()
+            .map(|identifiers| Subject { identifiers })
+            .collect();
+        let probed = connector.probe(&subjects, &[]).await;
+        let is_present = |probed: &Result<Presence, TargetError>| matches!(probed, Ok(Presence::Present));
+        probed.map_or(true, |probed| probed.iter().any(is_present))
+    }
+
+    /// Erases the data subjects, verifies the erasure, and vacuums the tables. Returns the number
+    /// of data subjects who had rows.
+    async fn erase(
+        &self,
+        client: &Client,
+        rules: &[TableErasure],
+        identifier_sets: &BTreeSet<Identifiers>,
+        tables: &RestoredTables,
+    ) -> Result<usize, String> {
+        let connector = self.connector(rules);
+        let subjects: Vec<Subject<'_>> = identifier_sets
+            .iter()
+            .map(|identifiers| Subject { identifiers })
+            .collect();
+        let erase_error = |e| format!("failed to re-apply erasures: {e}");
+        let evidence = connector.erase(&subjects).await.map_err(erase_error)?;
+        let evidence: Vec<Evidence> = evidence
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(erase_error)?;
+        let execute = async |sql: String| {
+            let result = client.batch_execute(&sql).await;
+            result.map_err(|e| {
+                format!(
+                    "failed to refresh or vacuum a relation after re-applying erasures: {}",
+                    redact_error(&e)
+                )
+            })
+        };
+        let ruled_tables: BTreeSet<_> = rules.iter().map(|rule| split_name(&rule.table)).collect();
+        for table in &ruled_tables {
+            // A materialized view holds its own copy of the rows.
+            if tables.get(table).is_some_and(|table| table.kind == "m") {
+                execute(format!("REFRESH MATERIALIZED VIEW {}", quote_name(table))).await?;
+            }
+        }
+        let probed = connector.probe(&subjects, &evidence).await.map_err(erase_error)?;
+        let remaining = probed.into_iter().map(|probed| match probed.map_err(erase_error)? {
+            Presence::Present => Ok(1),
+            Presence::Absent { .. } | Presence::NotDurable { .. } => Ok(0),
+        });
+        let remaining: usize = remaining.sum::<Result<_, String>>()?;
+        if remaining > 0 {
+            return Err(format!(
+                "{remaining} data subjects still have rows after their erasures were re-applied; check whether a trigger recreates the rows"
+            ));
+        }
+        let found = evidence.iter().filter(|e| e.found() == Some(true)).count();
+        if found > 0 {
+            for table in &ruled_tables {
+                if tables.get(table).is_some_and(|table| table.kind != "m") {
+                    execute(format!("VACUUM {}", quote_name(table))).await?;
+                }
+            }
+        }
+        info!(
+            people = identifier_sets.len(),
+            found, "re-applied erasures from the erasure journal"
+        );
+        Ok(found)
+    }
+
+    fn connector(&self, rules: &[TableErasure]) -> PostgreSqlConnector {
+        let socket = SocketAddress {
+            dir: self.server.run_dir.clone(),
+            port: POSTGRES_PORT,
+            database: self.database.to_owned(),
+            role: RESTORE_ROLE.to_owned(),
+        };
+        // Use long timeouts: no client waits for locks here, and the restore cannot finish without
+        // these erasures.
+        let timeout = Duration::from_secs(6 * 3600);
+        let limits = ConnectorLimits {
+            response: timeout,
+            bisection: timeout,
+            operation: timeout,
+            ..ConnectorLimits::default()
+        };
+        PostgreSqlConnector::over_socket(socket, rules, limits)
+    }
+}
+
+/// Returns the IDs of the erasures that the restored database has recorded, and the highest journal
+/// object number among them.
+async fn read_applied_erasures(client: &Client) -> Result<(BTreeSet<Uuid>, u64), String> {
+    let read_error = |e| {
+        format!(
+            "failed to read domicile.erased in the restored database: {}",
+            redact_error(&e)
+        )
+    };
+    let journal_exists = "SELECT to_regclass('domicile.erased') IS NOT NULL";
+    let journal_exists = client.query_one(journal_exists, &[]).await.map_err(read_error)?;
+    if !journal_exists.try_get::<_, bool>(0).map_err(read_error)? {
+        return Ok((BTreeSet::new(), 0));
+    }
+    let rows = client
+        .query("SELECT id, object FROM domicile.erased", &[])
+        .await;
+    let (mut ids, mut last_number) = (BTreeSet::new(), 0);
+    for row in rows.map_err(read_error)? {
+        ids.insert(row.try_get(0).map_err(read_error)?);
+        let object: Option<i64> = row.try_get(1).map_err(read_error)?;
+        last_number = last_number.max(object.and_then(|n| u64::try_from(n).ok()).unwrap_or(0));
+    }
+    Ok((ids, last_number))
+}
+
+/// Records the re-applied erasures, so that the next restore does not erase a data subject who has
+/// since returned as a customer. Object number 0 means that the new lineage does not have to
+/// archive them.
+async fn record_applied_erasures(client: &Client, entries: BTreeMap<Uuid, Vec<u8>>) -> Result<(), String> {
+    let write_error = |e| {
+        format!(
+            "failed to record the re-applied erasures in domicile.erased: {}",
+            redact_error(&e)
+        )
+    };
+    let create_schema = "CREATE SCHEMA IF NOT EXISTS domicile; REVOKE ALL ON SCHEMA domicile FROM PUBLIC;";
+    let create_table = format!("{create_schema} {}", grants::CREATE_JOURNAL_SQL);
+    client.batch_execute(&create_table).await.map_err(write_error)?;
+    let entries: Vec<(Uuid, Vec<u8>)> = entries.into_iter().collect();
+    for batch in entries.chunks(INSERT_BATCH_SIZE) {
+        let (ids, ciphertext): (Vec<Uuid>, Vec<&[u8]>) = batch
+            .iter()
+            .map(|(id, ciphertext)| (*id, ciphertext.as_slice()))
+            .unzip();
+        let sql = "INSERT INTO domicile.erased (id, sealed, object) \
+             SELECT u.id, u.sealed, 0 FROM unnest($1::uuid[], $2::bytea[]) AS u(id, sealed) ON CONFLICT DO NOTHING";
+        client
+            .execute(sql, &[&ids, &ciphertext])
+            .await
+            .map_err(write_error)?;
+    }
+    Ok(())
+}
+
+/// Creates [`RESTORE_ROLE`].
+async fn create_role(client: &Client, database: &str) -> Result<(), String> {
+    let sql = format!(
+        "DROP ROLE IF EXISTS {RESTORE_ROLE}; \
+         CREATE ROLE {RESTORE_ROLE} LOGIN BYPASSRLS IN ROLE pg_read_all_data, pg_write_all_data; \
+         GRANT CONNECT ON DATABASE {} TO {RESTORE_ROLE};",
+        escape_identifier(database)
+    );
+    let result = client.batch_execute(&sql).await;
+    result.map_err(|e| format!("failed to create role {RESTORE_ROLE}: {}", redact_error(&e)))
+}
+
+/// Drops [`RESTORE_ROLE`].
+pub async fn drop_role(server: &RecoveredPostgres, database: &str) -> Result<(), String> {
+    let result = async {
+        let connection = LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT).await?;
+        let sql = format!("DROP OWNED BY {RESTORE_ROLE}; DROP ROLE {RESTORE_ROLE};");
+        let result = connection.client.batch_execute(&sql).await;
+        result.map_err(|e| redact_error(&e))
+    };
+    let result: anyhow::Result<()> = result.await;
+    result.map_err(|e| format!("failed to drop role {RESTORE_ROLE}: {e:#}"))
+}
+
+/// Runs the user's restore checks. Fails unless each query returns a single row with the value
+/// true.
+pub async fn run_checks(
+    server: &RecoveredPostgres,
+    database: &str,
+    checks: &[String],
+) -> Result<(), String> {
+    if checks.is_empty() {
+        return Ok(());
+    }
+    let address = PgConnector::from_socket(&server.run_dir, POSTGRES_PORT, database, RESTORE_ROLE, "domicile");
+    for check in checks {
+        // Use a new connection for each check, so that one check cannot affect the next.
+        let session = address
+            .connect_primary(SQL_TIMEOUT)
+            .await
+            .map_err(|e| e.to_string())?;
+        let result = session.client.batch_execute("BEGIN READ ONLY").await;
+        result.map_err(|e| {
+            format!(
+                "failed to begin the transaction for a restore check: {}",
+                redact_error(&e)
+            )
+        })?;
+        let rows = session.client.query(check.as_str(), &[]).await;
+        let rows = rows.map_err(|e| {
+            format!(
+                "failed to run restore check `{check}`: {}",
+                redact_error(&e)
+            )
+        })?;
+        let value = rows.first().and_then(|row| row.try_get::<_, bool>(0).ok());
+        if rows.len() != 1 || value != Some(true) {
+            return Err(format!(
+                "restore check `{check}` did not return a single row with the value true"
+            ));
+        }
+    }
+    Ok(())
+}

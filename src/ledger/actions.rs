@@ -1,0 +1,257 @@
+//! User actions on requests, such as approving, refusing and extending, and their audit log
+//! entries.
+//!
+//! This module only encodes actions and decodes their outcomes. `functions/acts.sql` decides
+//! whether an action is allowed, and writes the audit entry in the same transaction.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio_postgres::types::{ToSql, Type};
+use uuid::Uuid;
+
+use super::Ledger;
+use super::error::LedgerError;
+use super::requests::{decode_error, decode_json, variant_name};
+use super::pool::Query;
+use super::types::ActionOutcome;
+use crate::model::RequestState;
+
+const ACTION_QUERY: Query = Query {
+    sql: "SELECT to_jsonb(gateway.act($1, $2, $3))",
+    types: &[Type::UUID, Type::TEXT, Type::JSONB],
+    timeout: Duration::from_secs(5),
+};
+const TRACKED_ACTION_QUERY: Query = Query {
+    sql: "SELECT to_jsonb(gateway.act_tracked($1, $2, $3))",
+    ..ACTION_QUERY
+};
+const CONDITIONAL_ACTION_QUERY: Query = Query {
+    sql: "SELECT desk.act($1, $2, $3, $4, $5)",
+    types: &[Type::UUID, Type::TEXT, Type::JSONB, Type::TEXT, Type::INT8],
+    timeout: Duration::from_secs(5),
+};
+
+const BULK_ACTION_QUERY: Query = Query {
+    sql: "SELECT desk.act_on_several($1, $2, $3, $4)",
+    types: &[Type::UUID_ARRAY, Type::TEXT, Type::JSONB, Type::TEXT],
+    timeout: Duration::from_secs(10),
+};
+
+/// An action that a user performs on a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "act", content = "details", rename_all = "kebab-case")]
+pub enum RequestAction {
+    /// Confirms the data subject's identity, so that the request is executed. Too late once the
+    /// request is withdrawn, refused, unreadable or expired.
+    Approve,
+    /// Refuses the request. Allowed for as long as [`RequestAction::Withdraw`] is.
+    Refuse(Refusal),
+    /// Withdraws the request on behalf of the data subject. Too late once a step may have erased
+    /// data, is settling or is leased: an erasure cannot be undone, and the audit log must not
+    /// suggest otherwise.
+    Withdraw,
+    /// Extends the legal deadline. Allowed once. Fails with `DR002` if the new deadline is not
+    /// later, and with `23514` if the reason is malformed.
+    Extend {
+        /// The new deadline.
+        to: Timestamp,
+        /// A reason code of at most 64 lowercase letters, digits and `-`. Free text is not
+        /// accepted, because it could contain personal data.
+        reason: String,
+    },
+    /// Retries failed steps immediately, or re-executes a request that is in review. Returns
+    /// [`ActionOutcome::AlreadyApplied`] if no step is waiting for a retry. Not allowed before
+    /// approval or after the request has closed.
+    Retry,
+    /// Closes a request after its manual task is done: a request without a match was reviewed, an
+    /// export was delivered, or a correction or opt-out was executed. Too late if no manual task is
+    /// pending, or if a required outcome is missing.
+    Close {
+        /// The outcome of a correction or opt-out: `done`, `refused` or `nobody-found`. Any other
+        /// value fails with `DR006`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        outcome: Option<String>,
+    },
+    /// Retires the steps that fail because an identifier is missing, after the request was
+    /// resubmitted with that identifier. Too late if no step fails for that reason.
+    Supersede,
+    /// Records a download of the export. Must be applied before any export data is sent.
+    Fetch,
+    /// Records that a letter was sent to the data subject. Also allowed on closed requests.
+    Letter {
+        letter: Letter,
+    },
+}
+
+/// The type of a letter to the data subject.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Letter {
+    /// Acknowledges receipt of the request.
+    Receipt,
+    /// Announces a deadline extension.
+    Extension,
+    /// Announces that the request is refused.
+    Refusal,
+    /// Reports the outcome of the request.
+    Answer,
+}
+
+/// The grounds for refusing a request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    pub reason: RefusalReason,
+    /// The section of the law that permits the refusal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub section: Option<String>,
+}
+
+/// The category under which yearly reports count a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RefusalReason {
+    /// The requester's identity cannot be verified.
+    NotVerifiable,
+    /// The requester is not the data subject.
+    NotThePerson,
+    /// A legal exemption applies.
+    Exempt,
+    Other,
+}
+
+/// Returns whether `text` looks like a legal citation, such as `Civ. Code 1798.105(d)(8)`. Rejects
+/// sentences, which could contain personal data.
+#[must_use]
+pub fn is_legal_citation(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_alphanumeric() || " .,()§-:/".contains(c);
+    (1..=40).contains(&text.chars().count())
+        && text.chars().all(is_allowed)
+        && text.chars().any(|c| c.is_ascii_digit())
+}
+
+/// The fields of an audit log entry that are displayed to users.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct AuditEvent {
+    /// The time of the action, by the ledger's clock.
+    pub at: Timestamp,
+    /// The acting user. `None` if the client did not record one, as in earlier releases.
+    #[serde(default)]
+    pub by: Option<String>,
+    /// The serialized name of a [`RequestAction`], or of an action that this release does not know.
+    #[serde(rename = "act")] pub action: String,
+    /// The action's parameters.
+    #[serde(default)]
+    pub details: Value,
+}
+
+/// The version of a request that a user saw, for optimistic concurrency control.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestVersion {
+    pub state: RequestState,
+    /// The ID of the last audit entry that changed the request, or 0 if there is none.
+    pub last_entry_id: i64,
+}
+
+/// The outcome of an action that is conditional on a [`RequestVersion`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConditionalOutcome {
+    /// The version matched, and the action was attempted with this outcome.
+    Attempted(ActionOutcome),
+    /// The request has changed, so nothing was done. Holds the latest user action, or `None` if the
+    /// state changed without one.
+    Conflict(Option<AuditEvent>),
+}
+
+/// The outcome of a bulk action.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct BulkOutcome {
+    /// The number of requests to which the action was applied.
+    pub changed: u32,
+    /// The number of requests that the acting user submitted, and that another user must therefore
+    /// approve.
+    #[serde(default)]
+    #[serde(rename = "own")] pub needs_other_approver: u32,
+    /// The number of remaining requests, which were left unchanged, for example because their state
+    /// had changed.
+    #[serde(rename = "others")] pub skipped: u32,
+}
+
+impl Ledger {
+    /// Applies an action on behalf of `actor`, whom the caller has authorized. On return, the
+    /// change and its audit entry are replicated to the quorum. See [`RequestAction`] for
+    /// action-specific errors.
+    pub async fn apply_action(&self, id: Uuid, actor: &str, action: &RequestAction) -> Result<ActionOutcome, LedgerError> {
+        let response = self.query_json(&ACTION_QUERY, &[&id, &actor, &encode_action(action)?]).await?;
+        parse_outcome(response.as_str())
+    }
+
+    /// Like [`Self::apply_action`], for the gateway of a workflow with a desk. Enables response
+    /// tracking first.
+    pub async fn apply_action_tracked(
+        &self,
+        id: Uuid,
+        actor: &str,
+        action: &RequestAction,
+    ) -> Result<ActionOutcome, LedgerError> {
+        let response = self.query_json(&TRACKED_ACTION_QUERY, &[&id, &actor, &encode_action(action)?]).await?;
+        parse_outcome(response.as_str())
+    }
+
+    /// Applies an action from the desk, only if the request still has the `expected` version. A
+    /// repeated call applies the action only once.
+    pub async fn apply_action_if_unchanged(
+        &self,
+        id: Uuid,
+        actor: &str,
+        action: &RequestAction,
+        expected: RequestVersion,
+    ) -> Result<ConditionalOutcome, LedgerError> {
+        let params: [&(dyn ToSql + Sync); 5] =
+            [&id, &actor, &encode_action(action)?, &variant_name(&expected.state), &expected.last_entry_id];
+        let response = self.query_json(&CONDITIONAL_ACTION_QUERY, &params).await?;
+        match response.get("answer").and_then(Value::as_str) {
+            Some("moved") => {
+                let event = response.get("deed").cloned();
+                Ok(ConditionalOutcome::Conflict(event.map(decode_json).transpose()?))
+            }
+            other => parse_outcome(other).map(ConditionalOutcome::Attempted),
+        }
+    }
+
+    /// Applies an action from the desk to those requests that are still in `expected_state`, in one
+    /// transaction.
+    pub async fn apply_bulk_action(
+        &self,
+        ids: &[Uuid],
+        actor: &str,
+        action: &RequestAction,
+        expected_state: RequestState,
+    ) -> Result<BulkOutcome, LedgerError> {
+        let params: [&(dyn ToSql + Sync); 4] = [&ids, &actor, &encode_action(action)?, &variant_name(&expected_state)];
+        decode_json(self.query_json(&BULK_ACTION_QUERY, &params).await?)
+    }
+
+    async fn query_json(&self, query: &Query, params: &[&(dyn ToSql + Sync)]) -> Result<Value, LedgerError> {
+        let rows = self.pool.query(query, params).await?;
+        let row = rows.first().ok_or_else(decode_error)?;
+        Ok(row.try_get(0)?)
+    }
+}
+
+fn encode_action(action: &RequestAction) -> Result<Value, LedgerError> {
+    serde_json::to_value(action).map_err(|_| decode_error())
+}
+
+fn parse_outcome(code: Option<&str>) -> Result<ActionOutcome, LedgerError> {
+    match code {
+        Some("changed") => Ok(ActionOutcome::Applied),
+        Some("already") => Ok(ActionOutcome::AlreadyApplied),
+        Some("too-late") => Ok(ActionOutcome::TooLate),
+        Some("unknown") => Ok(ActionOutcome::NotFound),
+        Some("own") => Ok(ActionOutcome::SelfApprovalDenied),
+        _ => Err(decode_error()),
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads the hash-chained audit log for auditors, and stores the operator's signatures of its head.
+//!
+//! `functions/record.sql` computes the hashes, and the `domicile_rules` crate verifies them. The
+//! operator's queries never return the content of an entry.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio_postgres::Client;
+use tokio_postgres::types::{ToSql, Type};
+
+use domicile_rules::audit_log::AuditLogHead;
+use domicile_rules::audit_log::export::{ExportEntry, CheckpointSignature};
+use domicile_shared::postgres::{Session, sqlstate};
+
+use super::Ledger;
+use super::error::LedgerError;
+use super::requests::{decode_error, decode_json};
+use super::migrate::redact_error;
+use super::pool::Query;
+
+/// The number of entries that one query returns at most.
+const PAGE_SIZE: i32 = 1_000;
+
+const GATEWAY_READ_QUERY: Query = Query {
+    sql: "SELECT gateway.record($1, $2)",
+    types: &[Type::INT8, Type::INT4],
+    timeout: Duration::from_secs(10),
+};
+const DESK_READ_QUERY: Query = Query {
+    sql: "SELECT desk.record($1, $2)",
+    ..GATEWAY_READ_QUERY
+};
+
+impl Ledger {
+    /// Returns the next page of entries after the sequence number `after`. An empty page marks the
+    /// end.
+    pub async fn read_audit_log(&self, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
+        self.query_audit_log(&GATEWAY_READ_QUERY, after).await
+    }
+
+    /// Like [`Self::read_audit_log`], for the desk's role.
+    pub async fn read_audit_log_for_desk(&self, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
+        self.query_audit_log(&DESK_READ_QUERY, after).await
+    }
+
+    async fn query_audit_log(&self, query: &Query, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
+        let after = i64::try_from(after).unwrap_or(i64::MAX);
+        let rows = self.pool.query(query, &[&after, &PAGE_SIZE]).await?;
+        decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
+    }
+}
+
+/// Returns the head of the chain, and the hash and signature of the entry `last_signed` (0 if
+/// nothing was signed yet). Requires an observer session.
+pub async fn read_chain_head(session: &Session, last_signed: u64) -> Result<AuditLogHead, &'static str> {
+    let last_signed = i64::try_from(last_signed).unwrap_or(i64::MAX);
+    let _ = session.take_unreplicated();
+    let params: [&(dyn ToSql + Sync); 1] = [&last_signed];
+    let query = session.client.query_one("SELECT observer.head($1)", &params);
+    let row = query.await.map_err(|e| describe_error(&e))?;
+    ensure_replicated(session)?;
+    let response: Value = row.try_get(0).map_err(|_| UNEXPECTED_FORMAT)?;
+    serde_json::from_value(response).map_err(|_| UNEXPECTED_FORMAT)
+}
+
+/// Stores a signature with the entry `number`. Requires an observer session. After an error, the
+/// signature may or may not be stored, and the call can be retried.
+pub async fn store_signature(
+    session: &Session,
+    number: u64,
+    signature: &CheckpointSignature,
+) -> Result<(), &'static str> {
+    let number = i64::try_from(number).unwrap_or(i64::MAX);
+    let signature = serde_json::to_value(signature).map_err(|_| UNEXPECTED_FORMAT)?;
+    let params: [&(dyn ToSql + Sync); 2] = [&number, &signature];
+    let statement = session.client.execute("SELECT observer.sign($1, $2)", &params);
+    statement.await.map_err(|e| describe_error(&e))?;
+    ensure_replicated(session)
+}
+
+const UNEXPECTED_FORMAT: &str = "the audit log checkpoint data has an unexpected format";
+
+fn describe_error(error: &tokio_postgres::Error) -> &'static str {
+    match sqlstate(error).map(|c| c.code()) {
+        Some("42883" | "3F000") => {
+            "the ledger schema has not been created yet, or the store's instances still run an earlier release"
+        }
+        Some(_) => "the primary returned an error for the audit log query",
+        None => "the connection failed",
+    }
+}
+
+/// Appends a `restored` entry to the audit log of a ledger that was restored from a dump. Requires
+/// a superuser connection to the ledger's database. Does nothing if the ledger predates the audit
+/// log.
+pub async fn log_restore(client: &Client) -> anyhow::Result<()> {
+    let sql = "DO $$ BEGIN IF to_regprocedure('ledger.write_down(uuid, text, jsonb)') IS NOT NULL \
+         THEN PERFORM ledger.write_down(NULL, NULL, '{\"act\": \"restored\"}'); END IF; END $$";
+    client.batch_execute(sql).await.map_err(|e| redact_error(&e))
+}
+
+/// Fails if the synchronous standbys did not confirm the session's last commit.
+fn ensure_replicated(session: &Session) -> Result<(), &'static str> {
+    if session.take_unreplicated() {
+        return Err("the synchronous standbys did not confirm the commit");
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! Gives desk users audited access to data subjects' identifiers and exports.
+//!
+//! The audit entry is committed to the quorum first. Its ID then serves as a ticket for reading the
+//! data. This module returns only ciphertext and decrypts nothing.
+
+use std::fmt;
+use std::time::Duration;
+
+use jiff::civil::Date;
+use serde_json::Value;
+use tokio_postgres::types::Type;
+use uuid::Uuid;
+
+use super::Ledger;
+use super::desk::RequestRow;
+use super::error::LedgerError;
+use super::requests::{decode_error, decode_json};
+use super::pool::Query;
+use super::types::{ExportArchive, KeyedHash};
+
+const LOG_ACCESS_QUERY: Query = Query {
+    sql: "SELECT desk.look($1, $2)",
+    types: &[Type::UUID, Type::TEXT],
+    timeout: Duration::from_secs(5),
+};
+const READ_SUBJECT_QUERY: Query = Query {
+    sql: "SELECT epoch, wrapped_key, sealed, message FROM desk.person($1)",
+    types: &[Type::INT8],
+    timeout: Duration::from_secs(3),
+};
+
+const SEARCH_QUERY: Query = Query {
+    sql: "SELECT desk.search($1, $2)",
+    types: &[Type::BYTEA_ARRAY, Type::TEXT],
+    timeout: Duration::from_secs(5),
+};
+const SEARCH_RESULTS_QUERY: Query = Query {
+    sql: "SELECT desk.found($1, $2)",
+    types: &[Type::INT8, Type::TEXT],
+    timeout: Duration::from_secs(3),
+};
+const RATE_LIMITED_USERS_QUERY: Query = Query {
+    sql: "SELECT desk.stopped()",
+    types: &[],
+    timeout: Duration::from_secs(3),
+};
+const RESET_LIMIT_QUERY: Query = Query {
+    sql: "SELECT desk.permit($1, $2)",
+    types: &[Type::TEXT, Type::TEXT],
+    timeout: Duration::from_secs(5),
+};
+const LOG_DOWNLOAD_QUERY: Query = Query {
+    sql: "SELECT desk.fetch($1, $2)",
+    types: &[Type::UUID, Type::TEXT],
+    timeout: Duration::from_secs(5),
+};
+const ARCHIVE_QUERY: Query = Query {
+    sql: "SELECT * FROM desk.archive($1)",
+    types: &[Type::INT8],
+    timeout: Duration::from_secs(3),
+};
+const READ_CHUNKS_QUERY: Query = Query {
+    sql: "SELECT number, sealed FROM desk.pieces($1, $2, $3, $4)",
+    types: &[Type::UUID, Type::INT4, Type::INT4, Type::INT4],
+    timeout: Duration::from_secs(5),
+};
+
+/// A request's encrypted personal data, as input for
+/// [`Keyring::decrypt_identifiers`](crate::encryption::Keyring::decrypt_identifiers).
+#[derive(Clone, PartialEq, Eq)]
+pub struct EncryptedSubject {
+    /// The day whose key wraps the request key.
+    pub key_epoch: Date,
+    /// The wrapped request key.
+    pub wrapped_key: Vec<u8>,
+    /// The encrypted identifiers.
+    pub ciphertext: Vec<u8>,
+    /// The data subject's encrypted message.
+    pub message: Option<Vec<u8>>,
+}
+
+impl fmt::Debug for EncryptedSubject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SealedPerson(..)")
+    }
+}
+
+/// The result of an attempt to view a request's personal data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SubjectAccess {
+    Granted(EncryptedSubject),
+    /// The request does not exist, or it has closed and its identifiers were deleted.
+    NotFound,
+    /// The user has reached the hourly limit on data subjects.
+    RateLimited,
+}
+
+impl Ledger {
+    /// Logs the access by `actor`, and then returns the request's encrypted personal data. After an
+    /// error, the access may have been logged although no data was returned.
+    pub async fn access_subject(&self, id: Uuid, actor: &str) -> Result<SubjectAccess, LedgerError> {
+        let ticket = match self.log_access(&LOG_ACCESS_QUERY, id, actor).await? {
+            None => return Ok(SubjectAccess::NotFound),
+            Some(-1) => return Ok(SubjectAccess::RateLimited),
+            Some(ticket) => ticket,
+        };
+        let rows = self.pool.query(&READ_SUBJECT_QUERY, &[&ticket]).await?;
+        let Some(row) = rows.first() else {
+            return Ok(SubjectAccess::NotFound);
+        };
+        Ok(SubjectAccess::Granted(EncryptedSubject {
+            key_epoch: row.try_get(0)?,
+            wrapped_key: row.try_get(1)?,
+            ciphertext: row.try_get(2)?,
+            message: row.try_get(3)?,
+        }))
+    }
+
+    /// Searches for requests with an identifier that matches one of these [keyed
+    /// hashes](crate::encryption::Keyring::hash). The hash of the
+    /// [normalized](crate::identifier_variants::normalize) value matches regardless of case and
+    /// spacing.
+    ///
+    /// The search is logged as a data access. Returns a ticket for [`Self::search_results`], or
+    /// `None` if `actor` has reached the hourly limit.
+    pub async fn search_subject(&self, hashes: &[KeyedHash], actor: &str) -> Result<Option<i64>, LedgerError> {
+        let hashes: Vec<&[u8]> = hashes.iter().map(<[u8; 32]>::as_slice).collect();
+        let rows = self.pool.query(&SEARCH_QUERY, &[&hashes, &actor]).await?;
+        Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
+    }
+
+    /// Returns the current state of the requests that a search found (at most the latest 100).
+    /// Returns `None` if the ticket is more than an hour old or belongs to another user.
+    pub async fn search_results(&self, ticket: i64, actor: &str) -> Result<Option<Vec<RequestRow>>, LedgerError> {
+        let rows = self.pool.query(&SEARCH_RESULTS_QUERY, &[&ticket, &actor]).await?;
+        let results: Option<Value> = rows.first().ok_or_else(decode_error)?.try_get(0)?;
+        results.map(decode_json).transpose()
+    }
+
+    /// Returns the users who have reached the hourly limit on data subjects. See
+    /// [`Self::reset_access_limit`].
+    pub async fn rate_limited_users(&self) -> Result<Vec<String>, LedgerError> {
+        let rows = self.pool.query(&RATE_LIMITED_USERS_QUERY, &[]).await?;
+        Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
+    }
+
+    /// Resets the hourly limit of `user` on behalf of `actor`. Returns false if `user` is not
+    /// rate-limited or is `actor`.
+    pub async fn reset_access_limit(&self, user: &str, actor: &str) -> Result<bool, LedgerError> {
+        let rows = self.pool.query(&RESET_LIMIT_QUERY, &[&user, &actor]).await?;
+        Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
+    }
+
+    /// Logs a download by `actor`, and then returns the metadata that is needed to read the export.
+    /// Returns `None` if the export is not ready. After an error, the download may have been
+    /// logged.
+    pub async fn access_archive(&self, id: Uuid, actor: &str) -> Result<Option<ExportArchive>, LedgerError> {
+        match self.log_access(&LOG_DOWNLOAD_QUERY, id, actor).await? {
+            Some(ticket) => self.query_archive(&ARCHIVE_QUERY, &ticket).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Like [`Self::read_chunks`], for the desk's role.
+    pub async fn read_chunks_for_desk(
+        &self,
+        id: Uuid,
+        queue: i32,
+        first_index: i32,
+    ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
+        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index).await
+    }
+
+    /// Writes an audit entry and returns its ID, which is the ticket for the subsequent read.
+    async fn log_access(&self, query: &Query, id: Uuid, actor: &str) -> Result<Option<i64>, LedgerError> {
+        let rows = self.pool.query(query, &[&id, &actor]).await?;
+        Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
+    }
+}

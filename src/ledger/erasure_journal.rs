@@ -1,0 +1,69 @@
+//! Defines the entries of the erasure journal, from which a restore replays erasures.
+//!
+//! An entry is JSON, encrypted with age. Only the backup keys decrypt it. Those keys also decrypt
+//! the same data subjects' rows in the backups, and are destroyed with the backups. Identifiers are
+//! therefore stored unhashed, so that a restore can match every spelling as the original erasure
+//! did. Errors and `Debug` output never contain an identifier.
+
+use crate::model::Identifiers;
+use domicile_api::rights_targets::TableErasure;
+use domicile_shared::encryption::{self, Keyring};
+use serde::{Deserialize, Serialize};
+use std::io::Read as _;
+
+/// The data subjects that one transaction erased, and the rules that it applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ErasureJournalEntry {
+    /// Includes data subjects without a match, because an older backup may contain their data.
+    #[serde(rename = "people")] pub subjects: Vec<Identifiers>,
+    /// The rules that select the data subjects' rows.
+    pub rules: Vec<TableErasure>,
+}
+
+impl ErasureJournalEntry {
+    /// Encrypts the entry for an age recipient. Fails if `recipient` is not a valid public key.
+    pub fn encrypt(&self, recipient: &str) -> Result<Vec<u8>, String> {
+        let plaintext = serde_json::to_vec(self)
+            .map_err(|_| "failed to serialize the entry as JSON".to_owned())?;
+        encryption::encrypt(recipient, &plaintext)
+    }
+
+    /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.
+    pub fn decrypt(keys: &Keyring, ciphertext: &[u8]) -> Result<Self, String> {
+        let mut plaintext = Vec::new();
+        let read = keys.decrypt(ciphertext)?.read_to_end(&mut plaintext);
+        read.map_err(|e| format!("is corrupt: {e}"))?;
+        // Discard the parser's error, which could quote an identifier.
+        serde_json::from_slice(&plaintext)
+            .map_err(|_| "does not contain a valid list of data subjects and rules".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domicile_shared::encryption::KeyPair;
+
+    #[test]
+    fn only_backup_keys_decrypt_entry() {
+        let (key, other) = (KeyPair::new(), KeyPair::new());
+        let subjects = vec![
+            [("mail", "a@example.org"), ("mail", "b@example.org")]
+                .into_iter()
+                .collect(),
+        ];
+        let table = "customer".to_owned();
+        let columns = [("email".to_owned(), "mail".to_owned())].into();
+        let rules = vec![TableErasure {
+            table,
+            columns,
+            ..TableErasure::default()
+        }];
+        let entry = ErasureJournalEntry { subjects, rules };
+        let ciphertext = entry.encrypt(&key.public).unwrap();
+        let decrypt = |key: &KeyPair| ErasureJournalEntry::decrypt(&Keyring::new([key.private()]).unwrap(), &ciphertext);
+        assert_eq!(decrypt(&key), Ok(entry));
+        assert!(decrypt(&other).is_err());
+    }
+}

@@ -1,0 +1,280 @@
+//! Derives the conditions of a `BackupLocation` from a probe result.
+//!
+//! An unreachable bucket keeps its last observed location. Otherwise an outage would make every
+//! instance give up its position in the WAL archive. Performs no I/O.
+
+use domicile_api::backup_location::BucketSeen;
+use domicile_api::conditions::{self, ConditionDraft, reasons};
+use domicile_api::{BackupLocation, Region};
+use domicile_backup::bucket_location::{BucketLocationError, BucketInspection, check_location};
+use domicile_ledger::failure::FailureReason;
+
+use super::probe::ProbeResult;
+use crate::common::progress::Progress;
+
+/// A location's status without transition times.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocationStatusDraft {
+    /// The conditions, in the order in which they appear in the status.
+    pub conditions: Vec<ConditionDraft>,
+    /// The observed bucket configuration.
+    pub observed: Option<BucketSeen>,
+}
+
+impl LocationStatusDraft {
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        let ready = |v: &ConditionDraft| v.kind == conditions::READY && v.status == Some(true);
+        self.conditions.iter().any(ready)
+    }
+}
+
+/// Computes the location's status. The location is ready only if its bucket is usable and in the
+/// declared Region.
+#[must_use]
+pub fn assess_location(location: &BackupLocation, region: Option<&Region>, result: ProbeResult) -> LocationStatusDraft {
+    let (bucket_info, not_ready) = match result {
+        ProbeResult::Completed(bucket_info, None) => (Some(bucket_info), None),
+        ProbeResult::Completed(bucket_info, Some(failure)) => {
+            (Some(bucket_info), Some(classify_bucket_failure(location, &failure)))
+        }
+        ProbeResult::Failed(failure) => (last_known_config(location), Some(classify_bucket_failure(location, &failure))),
+        ProbeResult::Skipped(problem) => {
+            let progress = Progress::Stalled;
+            let last_known =
+                (problem.reason == reasons::CREDENTIALS_MISSING).then(|| last_known_config(location));
+            (
+                last_known.flatten(),
+                Some((progress, problem.reason, problem.message)),
+            )
+        }
+    };
+    let resident = resident_condition(location, region, bucket_info.as_ref(), not_ready.as_ref());
+    let not_ready = match (&resident.status, not_ready) {
+        (Some(true), not_ready) => not_ready,
+        (None, Some(not_ready)) if bucket_info.is_none() => Some(not_ready),
+        _ => Some((Progress::Stalled, resident.reason, resident.message.clone())),
+    };
+    let (progress, reason, message) = not_ready.unwrap_or_else(|| {
+        let ready_message =
+            "the bucket is usable for backups: writing, listing and deleting objects succeeded"
+                .to_owned();
+        (Progress::Ready, reasons::AS_SPECIFIED, ready_message)
+    });
+    let mut drafts = progress.conditions(reason, &message).to_vec();
+    drafts.push(resident);
+    LocationStatusDraft {
+        conditions: drafts,
+        observed: bucket_info.map(|bucket_info| bucket_info.observed),
+    }
+}
+
+/// The progress, reason and message of a location that is not ready.
+type NotReady = (Progress, &'static str, String);
+
+fn classify_bucket_failure(location: &BackupLocation, failure: &domicile_ledger::failure::TargetError) -> NotReady {
+    let is_transient = matches!(failure.reason, FailureReason::Unreachable | FailureReason::Timeout);
+    let progress = if is_transient {
+        Progress::Reconciling
+    } else {
+        Progress::Stalled
+    };
+    let message = format!("{}{}", failure.detail, config_hint(location, failure.reason));
+    (progress, reasons::BUCKET_FAILS, message)
+}
+
+/// Returns a message suffix that points to the setting most likely to have caused the failure.
+fn config_hint(location: &BackupLocation, reason: FailureReason) -> String {
+    let Some(s3) = &location.spec.s3 else {
+        return String::new();
+    };
+    match reason {
+        FailureReason::Credentials => {
+            let id = &s3.access_key_id_from.secret_key_ref;
+            format!(" (the access key is read from Secret {})", id.name)
+        }
+        FailureReason::Unreachable | FailureReason::Timeout => match &s3.endpoint {
+            Some(endpoint) => format!(" (spec.s3.endpoint is {endpoint})"),
+            None => String::new(),
+        },
+        _ => String::new(),
+    }
+}
+
+/// Returns the last observed bucket configuration, if the bucket was resident then and the spec has
+/// not changed since.
+fn last_known_config(location: &BackupLocation) -> Option<BucketInspection> {
+    let status = location.status.as_ref()?;
+    let spec_unchanged = status.observed_generation == location.metadata.generation;
+    let was_resident = conditions::is_true(&status.conditions, conditions::RESIDENT);
+    let observed = status.seen.clone().filter(|_| spec_unchanged && was_resident)?;
+    Some(BucketInspection {
+        observed,
+        denied: Vec::new(),
+    })
+}
+
+fn resident_condition(
+    location: &BackupLocation,
+    region: Option<&Region>,
+    bucket_info: Option<&BucketInspection>,
+    not_ready: Option<&NotReady>,
+) -> ConditionDraft {
+    let kind = conditions::RESIDENT;
+    let Some(bucket_info) = bucket_info else {
+        let cause = not_ready.map_or("the object store was not queried", |(_, _, message)| message);
+        let message = format!("the bucket's location is unknown: {cause}");
+        return ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message);
+    };
+    let name = &location.spec.region;
+    let endpoint = location
+        .spec
+        .s3
+        .as_ref()
+        .and_then(|s3| s3.endpoint.as_deref());
+    match check_location(
+        bucket_info,
+        endpoint,
+        name,
+        region.and_then(|r| r.spec.buckets.as_ref()),
+    ) {
+        Ok(()) => {
+            let message = format!("the bucket is in Region {name} and is not replicated");
+            ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
+        }
+        Err(BucketLocationError::Outside(message)) => ConditionDraft::new(kind, false, reasons::OUTSIDE, message),
+        Err(BucketLocationError::Unknown(message)) => {
+            ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::common::effective_policy::Problem;
+    use domicile_api::backup_location::BackupLocationStatus;
+    use domicile_ledger::failure::TargetError;
+    use serde_json::json;
+
+    fn location() -> BackupLocation {
+        let key = json!({ "secretKeyRef": { "name": "s3", "key": "k" } });
+        let location = json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "BackupLocation", "metadata": { "name": "west", "generation": 1 },
+            "spec": { "region": "us-west", "type": "S3", "s3": { "bucket": "records", "accessKeyIdFrom": key, "secretAccessKeyFrom": key } },
+        });
+        serde_json::from_value(location).unwrap()
+    }
+
+    fn region() -> Region {
+        let spec =
+            json!({ "nodes": { "labels": { "a": "b" } }, "buckets": { "regions": ["us-west-2"] } });
+        Region::new("us-west", serde_json::from_value(spec).unwrap())
+    }
+
+    fn bucket_in(region: &str) -> BucketInspection {
+        BucketInspection {
+            observed: BucketSeen {
+                region: Some(region.into()),
+                ..BucketSeen::default()
+            },
+            denied: Vec::new(),
+        }
+    }
+
+    /// Formats the status and reason of the Ready and Resident conditions.
+    fn summarize(location: &BackupLocation, result: ProbeResult) -> String {
+        let draft = assess_location(location, Some(&region()), result);
+        let condition = |kind| draft.conditions.iter().find(|v| v.kind == kind).unwrap();
+        let format_condition = |v: &ConditionDraft| {
+            let status = v.status.map_or("Unknown".to_owned(), |s| s.to_string());
+            format!("{status} {}", v.reason)
+        };
+        format!(
+            "{}, {}",
+            format_condition(condition(conditions::READY)),
+            format_condition(condition(conditions::RESIDENT))
+        )
+    }
+
+    #[test]
+    fn failure_message_points_to_relevant_setting() {
+        let mut with_endpoint = location();
+        with_endpoint.spec.s3.as_mut().unwrap().endpoint = Some("https://o.example".into());
+        for (reason, expected) in [
+            (FailureReason::Credentials, "Secret s3"),
+            (FailureReason::Unreachable, "https://o.example"),
+        ] {
+            let draft = assess_location(&with_endpoint, None, ProbeResult::Failed(TargetError::new(reason, "why")));
+            let ready = draft.conditions.iter().find(|v| v.kind == conditions::READY);
+            let message = &ready.unwrap().message;
+            assert!(
+                message.contains("why") && message.contains(expected),
+                "{message}"
+            );
+        }
+    }
+
+    #[test]
+    fn ready_requires_usable_bucket_in_declared_region() {
+        let unprobed = location();
+        let unreachable = || ProbeResult::Failed(TargetError::new(FailureReason::Unreachable, "away"));
+        let skipped = |reason| {
+            ProbeResult::Skipped(Problem {
+                reason,
+                message: "m".into(),
+            })
+        };
+        let denied = TargetError::new(FailureReason::Refused, "no");
+        for (result, expected) in [
+            (
+                ProbeResult::Completed(bucket_in("us-west-2"), None),
+                "true AsSpecified, true AsSpecified",
+            ),
+            (
+                ProbeResult::Completed(bucket_in("us-west-2"), Some(denied)),
+                "false BucketFails, true AsSpecified",
+            ),
+            (
+                ProbeResult::Completed(bucket_in("eu-central-1"), None),
+                "false Outside, false Outside",
+            ),
+            (unreachable(), "false BucketFails, Unknown WhereaboutsUnknown"),
+            (
+                skipped(reasons::REGION_NOT_FOUND),
+                "false RegionNotFound, Unknown WhereaboutsUnknown",
+            ),
+        ] {
+            assert_eq!(summarize(&unprobed, result), expected);
+        }
+        let mut probed = location();
+        let draft = assess_location(
+            &probed,
+            Some(&region()),
+            ProbeResult::Completed(bucket_in("us-west-2"), None),
+        );
+        probed.status = Some(BackupLocationStatus {
+            conditions: conditions::merge(
+                &[],
+                &draft.conditions,
+                Some(1),
+                jiff::Timestamp::UNIX_EPOCH,
+            ),
+            observed_generation: Some(1),
+            seen: draft.observed,
+        });
+        // The bucket stays resident during an outage or a key rotation.
+        assert_eq!(summarize(&probed, unreachable()), "false BucketFails, true AsSpecified");
+        let no_credentials = skipped(reasons::CREDENTIALS_MISSING);
+        assert_eq!(
+            summarize(&probed, no_credentials),
+            "false CredentialsMissing, true AsSpecified"
+        );
+        // A changed spec may name a different bucket, whose location is unknown.
+        probed.metadata.generation = Some(2);
+        assert_eq!(
+            summarize(&probed, unreachable()),
+            "false BucketFails, Unknown WhereaboutsUnknown"
+        );
+    }
+}

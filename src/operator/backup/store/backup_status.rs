@@ -1,0 +1,164 @@
+//! Writes `status.backup` and `status.restored` of a store.
+//!
+//! The fields have their own field manager, so that this controller and the store controller never
+//! overwrite each other. An unchanged status is not written.
+
+use domicile_api::PrivacyDataStore;
+use domicile_api::store_backup::{BackupSeen, BackupSpan, BackupStatus, RestoreRecord};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
+
+use super::inventory::BackupInventory;
+use super::spans::RestorableSpan;
+use crate::common::context::{Context, call_api};
+use crate::common::owned_objects::{is_conflict, is_not_found};
+use crate::common::effective_policy::Problem;
+
+const FIELD_MANAGER: &str = "domicile-backup";
+/// Maximum number of base backups, and of restorable ranges, in the status.
+const MAX_LIST_ENTRIES: usize = 32;
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// The fields of a store's status that the backup controller owns.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct BackupStatusFields {
+    pub backup: Option<BackupStatus>,
+    pub restored: Option<RestoreRecord>,
+}
+
+impl BackupStatusFields {
+    #[must_use]
+    pub fn from_store(store: &PrivacyDataStore) -> Self {
+        let status = store.status.as_ref();
+        Self {
+            backup: status.and_then(|s| s.backup.clone()),
+            restored: status.and_then(|s| s.restored.clone()),
+        }
+    }
+
+    /// Clears any problem, and sets an optional informational message.
+    pub fn set_healthy(&mut self, message: Option<String>) {
+        self.set_problem(None);
+        let backup = self.backup.get_or_insert_default();
+        backup.message = message.map(|message| domicile_api::text::truncate(&message, MAX_MESSAGE_BYTES).to_owned());
+    }
+
+    /// Sets or clears the reason and message.
+    pub fn set_problem(&mut self, problem: Option<Problem>) {
+        let backup = self.backup.get_or_insert_default();
+        backup.reason = problem.as_ref().map(|p| p.reason.to_owned());
+        let message = problem.map(|p| domicile_api::text::truncate(&p.message, MAX_MESSAGE_BYTES).to_owned());
+        backup.message = message;
+    }
+}
+
+/// Rounds up to a whole second, because a backup cannot restore to a time before its end.
+#[must_use]
+pub fn ceil_to_second(at: Timestamp) -> MicroTime {
+    let carry = i64::from(at.subsec_nanosecond() > 0);
+    let rounded = Timestamp::from_second(at.as_second().saturating_add(carry));
+    MicroTime(rounded.unwrap_or(at))
+}
+
+/// Copies the base backups and the restorable ranges from the inventory into the status.
+pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventory) {
+    let entries = inventory.backups.iter().take(MAX_LIST_ENTRIES).map(|backup| BackupSeen {
+        id: backup.id.clone(),
+        finished_at: ceil_to_second(backup.finished_at),
+        bytes: i64::try_from(backup.bytes).unwrap_or(i64::MAX),
+    });
+    status.backups = entries.collect();
+    status.earliest = inventory.earliest.map(ceil_to_second);
+    let end = inventory.wal_end.as_ref().map(|wal_end| wal_end.uploaded_at);
+    // WAL that was uploaded since the last full listing extends the range that contains the newest
+    // backup. The status lists the ranges newest first.
+    let extended_end = |span: &RestorableSpan| {
+        let newest = inventory.newest.as_ref().filter(|_| !inventory.has_wal_gap);
+        let is_current =
+            newest.is_some_and(|d| span.from <= d.finished_at && d.finished_at <= span.to);
+        end.filter(|_| is_current)
+            .map_or(span.to, |end| end.max(span.to))
+    };
+    let spans = inventory.spans.iter().rev().take(MAX_LIST_ENTRIES);
+    status.spans = spans
+        .map(|span| BackupSpan {
+            from: ceil_to_second(span.from),
+            to: ceil_to_second(extended_end(span)),
+        })
+        .collect();
+    // The last WAL upload may precede the end of the first backup if there has been no commit
+    // since.
+    let latest = inventory.earliest.zip(end);
+    status.latest = latest.map(|(earliest, end)| ceil_to_second(end.max(earliest)));
+}
+
+/// Writes the fields if they changed. A store that was deleted or replaced is not an error.
+pub async fn write(ctx: &Context, store: &PrivacyDataStore, new: &BackupStatusFields) -> anyhow::Result<()> {
+    if *new == BackupStatusFields::from_store(store) {
+        return Ok(());
+    }
+    let mut status = serde_json::Map::new();
+    if let Some(backup) = &new.backup {
+        status.insert("backup".to_owned(), serde_json::to_value(backup)?);
+    }
+    if let Some(restored) = &new.restored {
+        status.insert("restored".to_owned(), serde_json::to_value(restored)?);
+    }
+    let patch = json!({
+        "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
+        // The UID keeps the status of a deleted store from being applied to a new one with the same
+        // name.
+        "metadata": { "uid": store.uid() }, "status": Value::Object(status),
+    });
+    let namespace = store.namespace().unwrap_or_default();
+    let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
+    let (params, patch) = (PatchParams::apply(FIELD_MANAGER).force(), Patch::Apply(patch));
+    let name = store.name_any();
+    let request = api.patch_status(&name, &params, &patch);
+    match call_api("update the store's backup status", request).await {
+        Err(error) if !is_not_found(&error) && !is_conflict(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::inventory::WalArchiveEnd;
+    use super::*;
+
+    #[test]
+    fn latest_target_never_precedes_earliest() {
+        let at = |text: &str| text.parse::<Timestamp>().unwrap();
+        let finished = at("2026-11-22T02:10:05Z");
+        for (written, latest) in [
+            ("2026-11-22T02:10:00Z", finished),
+            ("2026-11-22T02:11:00Z", at("2026-11-22T02:11:00Z")),
+        ] {
+            let inventory = BackupInventory {
+                earliest: Some(finished),
+                wal_end: Some(WalArchiveEnd {
+                    dir: "f".into(),
+                    segment_bytes: 1,
+                    last_object: "l".into(),
+                    end_lsn: 1,
+                    uploaded_at: at(written),
+                }),
+                ..BackupInventory::default()
+            };
+            let mut status = BackupStatus::default();
+            fill_from_inventory(&mut status, &inventory);
+            assert_eq!(status.latest, Some(MicroTime(latest)));
+        }
+    }
+
+    #[test]
+    fn rounds_recovery_targets_up() {
+        let at = |text: &str| text.parse::<Timestamp>().unwrap();
+        let rounded = |text: &str| ceil_to_second(at(text)).0;
+        assert_eq!(rounded("2026-11-22T02:10:00Z"), at("2026-11-22T02:10:00Z"));
+        assert_eq!(rounded("2026-11-22T02:10:00.001Z"), at("2026-11-22T02:10:01Z"));
+    }
+}

@@ -1,0 +1,326 @@
+//! Caches the contents of a store's directory in the bucket between reconciles, and deletes expired
+//! objects.
+//!
+//! The whole directory is listed once an hour, after a base backup completes, and when the keys
+//! change. In between, only new WAL objects are listed. Listings are summarized page by page, so
+//! memory use does not grow with the WAL archive. A failed read never causes a deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::time::{Duration, Instant};
+
+use domicile_api::store_backup::WantedBackup;
+use domicile_backup::base_backup::BaseBackup;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::wal_summary::WalSummary;
+use domicile_backup::layout::{self, BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, base_backup_dir};
+use domicile_backup::mounted_secret::BackupDestination;
+use domicile_backup::retention::PrunePlan;
+use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::workflow_file::ObjectStore;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+
+use super::inventory::{self, AvailableKeys, BackupInventory, ExpiredObjects, LineageSummary, InventoryParams};
+use super::key_escrow::KeyEscrow;
+
+/// Maximum size of a JSON metadata object.
+const MAX_METADATA_BYTES: usize = 64 << 10;
+const FULL_LIST_INTERVAL: Duration = Duration::from_secs(3600);
+const WAL_POLL_INTERVAL: Duration = Duration::from_secs(300);
+/// Parallel uploads leave brief holes in the WAL archive, and only a full listing shows that one has closed.
+const GAP_RELIST_INTERVAL: Duration = Duration::from_secs(60);
+/// Number of objects per delete call.
+const DELETE_BATCH_SIZE: usize = 500;
+
+/// The cached state of a store's directory in the bucket. It is safe to lose.
+#[derive(Default)]
+pub struct BackupCatalog {
+    /// The summary of the last full listing, or `None` if no listing has succeeded yet.
+    pub inventory: Option<BackupInventory>,
+    /// The error of the last attempt to delete expired objects.
+    pub prune_error: Option<String>,
+    /// The bucket and directory that the cache describes.
+    location: Option<(ObjectStore, String)>,
+    last_full_list: Option<Instant>,
+    last_wal_poll: Option<Instant>,
+    pub key_escrow: KeyEscrow,
+    /// The available keys and the `forget` flag at the last full listing.
+    listed_with: Option<(AvailableKeys, bool)>,
+    /// WAL segment size in bytes, by lineage directory.
+    segment_sizes: BTreeMap<String, u64>,
+    /// Manifests of completed base backups, by object name.
+    manifests: BTreeMap<String, BaseBackup>,
+}
+
+fn corrupt_object_error(name: &str) -> TargetError {
+    let message = format!(
+        "failed to parse object {name} in the bucket; restore the object from a copy of the bucket, or delete the folder that contains \
+         it"
+    );
+    TargetError::new(FailureReason::Protocol, message)
+}
+
+async fn read_json<T: DeserializeOwned>(bucket: &BackupBucket, name: &str) -> Result<Option<T>, TargetError> {
+    let Some(bytes) = bucket.get(name, MAX_METADATA_BYTES).await? else {
+        return Ok(None);
+    };
+    let parsed = serde_json::from_slice(&bytes);
+    parsed.map(Some).map_err(|_| corrupt_object_error(name))
+}
+
+impl BackupCatalog {
+    /// Keeps the cache if it describes `place`, and otherwise returns an empty one.
+    #[must_use]
+    pub fn for_folder(self, place: &BackupDestination) -> Self {
+        let place = Some((place.bucket.clone(), place.folder.clone()));
+        if self.location == place {
+            return self;
+        }
+        Self {
+            location: place,
+            ..Self::default()
+        }
+    }
+
+    /// Updates the cache as far as is due. Returns whether it did a full listing, which is what
+    /// determines the expired objects.
+    ///
+    /// Fails if the bucket is unreachable or a metadata object is corrupt.
+    pub async fn refresh(
+        &mut self,
+        bucket: &BackupBucket,
+        params: &InventoryParams<'_>,
+        backup_completed: bool,
+        now: Timestamp,
+    ) -> Result<bool, TargetError> {
+        let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
+        let list_inputs = Some((params.keys.clone(), params.forget));
+        let mut full_list = backup_completed || self.listed_with != list_inputs || due(self.last_full_list, self.relist_interval());
+        if !full_list && due(self.last_wal_poll, WAL_POLL_INTERVAL) {
+            full_list = self.poll_new_wal(bucket).await?;
+            self.last_wal_poll = Some(Instant::now());
+        }
+        if full_list {
+            self.list_all(bucket, params, now).await?;
+            self.listed_with = list_inputs;
+            (self.last_full_list, self.last_wal_poll) = (Some(Instant::now()), Some(Instant::now()));
+        }
+        Ok(full_list)
+    }
+
+    /// How long a full listing stays valid.
+    fn relist_interval(&self) -> Duration {
+        if self.inventory.as_ref().is_some_and(|contents| contents.has_wal_gap) {
+            GAP_RELIST_INTERVAL
+        } else if self.prune_error.is_some() {
+            WAL_POLL_INTERVAL
+        } else {
+            FULL_LIST_INTERVAL
+        }
+    }
+
+    async fn list_all(&mut self, bucket: &BackupBucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), TargetError> {
+        let (mut lineages, mut keys) = (BTreeMap::<String, LineageSummary>::new(), BTreeSet::new());
+        let mut manifests = BTreeMap::new();
+        let mut pages = bucket.list_pages("", "");
+        while let Some(page) = pages.next_page().await? {
+            for mut object in page {
+                let (folder, name) = match inventory::object_kind(&object.name) {
+                    inventory::ObjectKind::Lineage(folder, name) => {
+                        (folder.to_owned(), name.to_owned())
+                    }
+                    inventory::ObjectKind::EscrowedKey => {
+                        keys.insert(object.name);
+                        continue;
+                    }
+                    inventory::ObjectKind::Other => continue,
+                };
+                if !lineages.contains_key(&folder) {
+                    let bytes = self.segment_bytes(bucket, &folder).await?;
+                    lineages.insert(folder.clone(), LineageSummary::new(&folder, bytes));
+                }
+                let Some(lineage) = lineages.get_mut(&folder) else {
+                    continue;
+                };
+                let full_name = mem::replace(&mut object.name, name);
+                lineage.add(&object);
+                if !object.name.starts_with("base/") || !object.name.ends_with(BACKUP_METADATA_FILE) {
+                    continue;
+                }
+                let manifest = match self.manifests.remove(&full_name) {
+                    Some(manifest) => Some(manifest),
+                    None => read_json::<BaseBackup>(bucket, &full_name).await?,
+                };
+                if let Some(manifest) = manifest {
+                    lineage.backups.push(manifest.clone());
+                    manifests.insert(full_name, manifest);
+                }
+            }
+        }
+        self.manifests = manifests;
+        self.key_escrow.set_listed(keys);
+        // A directory without lineage metadata was not written by Domicile, or is only now being
+        // created.
+        let lineages: Vec<LineageSummary> = lineages
+            .into_values()
+            .filter(|l| l.segment_bytes > 0)
+            .collect();
+        self.inventory = Some(inventory::build_inventory(&lineages, params, now));
+        Ok(())
+    }
+
+    /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
+    async fn segment_bytes(&mut self, bucket: &BackupBucket, folder: &str) -> Result<u64, TargetError> {
+        if let Some(cached) = self.segment_sizes.get(folder) {
+            return Ok(*cached);
+        }
+        let metadata = read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
+        let Some(metadata) = metadata else {
+            return Ok(0);
+        };
+        self.segment_sizes.insert(folder.to_owned(), metadata.segment_bytes);
+        Ok(metadata.segment_bytes)
+    }
+
+    /// Lists the WAL objects that were added since the last listing. Returns whether a full listing
+    /// is needed.
+    async fn poll_new_wal(&mut self, bucket: &BackupBucket) -> Result<bool, TargetError> {
+        let tail = self.inventory.as_mut().and_then(|c| c.wal_end.as_mut());
+        let Some(tail) = tail else {
+            return Ok(true);
+        };
+        let (prefix, after) = (
+            format!("{}wal/", tail.dir),
+            format!("{}{}", tail.dir, tail.last_object),
+        );
+        let (mut wal, mut last) = (WalSummary::new(tail.segment_bytes), None);
+        let mut pages = bucket.list_pages(&prefix, &after);
+        while let Some(page) = pages.next_page().await? {
+            for mut object in page {
+                object.name = object.name.split_off(tail.dir.len());
+                wal.add(&object);
+                last = Some(object.name);
+            }
+        }
+        if let Some((end, written)) = wal.end() {
+            if wal.first_gap(tail.end_lsn).is_some() {
+                return Ok(true);
+            }
+            if end > tail.end_lsn {
+                (tail.end_lsn, tail.uploaded_at) = (end, written);
+            }
+        }
+        if let Some(last) = last {
+            tail.last_object = last;
+        }
+        Ok(false)
+    }
+
+    /// Deletes the expired objects and returns their number. Objects under Object Lock are deleted
+    /// later.
+    ///
+    /// On error, some objects may already have been deleted.
+    pub async fn delete_expired(&mut self, bucket: &BackupBucket) -> Result<usize, TargetError> {
+        let expired = self.inventory.as_mut().map(|c| mem::take(&mut c.expired));
+        let expired = expired.unwrap_or_default();
+        // Delete the manifests first, so that a backup never appears complete while chunks are
+        // missing.
+        let mut manifest_names = Vec::new();
+        for (lineage_dir, expired) in &expired {
+            let (ExpiredObjects::All(bases) | ExpiredObjects::BeforeCutoff(PrunePlan { base_backups: bases, .. }, _)) = expired;
+            let names = bases.iter();
+            let names = names.map(|id| format!("{lineage_dir}{}{BACKUP_METADATA_FILE}", base_backup_dir(id)));
+            manifest_names.extend(names.filter(|name| self.manifests.contains_key(name)));
+        }
+        for names in manifest_names.chunks(DELETE_BATCH_SIZE) {
+            bucket.delete(names).await?;
+        }
+        self.manifests.retain(|name, _| !manifest_names.contains(name));
+        let mut count = manifest_names.len();
+        for (lineage_dir, expired) in expired {
+            count += prune_lineage(bucket, &lineage_dir, &expired).await?;
+        }
+        Ok(count)
+    }
+}
+
+/// Deletes the expired objects of one lineage.
+async fn prune_lineage(bucket: &BackupBucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, TargetError> {
+    let (mut count, mut pages) = (0, bucket.list_pages(lineage_dir, ""));
+    // Delete the lineage metadata last, because it is needed to interpret the other objects.
+    let mut metadata_object = None;
+    while let Some(page) = pages.next_page().await? {
+        let mut names = Vec::new();
+        for mut object in page {
+            let name = object.name.clone();
+            object.name = object.name.split_off(lineage_dir.len());
+            match expired {
+                ExpiredObjects::All(_) if object.name == LINEAGE_FILE => metadata_object = Some(name),
+                ExpiredObjects::BeforeCutoff(cutoff, wal) if !cutoff.should_delete(&object, wal) => {}
+                _ => names.push(name),
+            }
+        }
+        for names in names.chunks(DELETE_BATCH_SIZE) {
+            bucket.delete(names).await?;
+        }
+        count += names.len();
+    }
+    bucket.delete(metadata_object.as_slice()).await?;
+    Ok(count + metadata_object.iter().len())
+}
+
+/// The progress of a requested base backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BaseBackupProgress {
+    pub completed: bool,
+    /// When the last chunk was uploaded. Only set if the backup is late.
+    pub last_chunk_at: Option<Timestamp>,
+}
+
+/// Reads the progress of a requested base backup from the store's current lineage.
+pub async fn base_backup_progress(
+    bucket: &BackupBucket,
+    uid: &str,
+    requested: &WantedBackup,
+    late: bool,
+) -> Result<BaseBackupProgress, TargetError> {
+    let folders = bucket.list_dirs("").await?;
+    let own_lineages = folders.iter().filter_map(|folder| {
+        let term = layout::parse_lineage_term(folder, Some(uid))?;
+        Some((term, folder))
+    });
+    let Some((_, lineage_dir)) = own_lineages.max() else {
+        return Ok(BaseBackupProgress::default());
+    };
+    let folder = format!("{lineage_dir}{}", base_backup_dir(&requested.id));
+    let manifest = bucket.get(&format!("{folder}{BACKUP_METADATA_FILE}"), MAX_METADATA_BYTES).await?;
+    let chunks = match late && manifest.is_none() {
+        true => bucket.list(&folder, "").await?,
+        false => Vec::new(),
+    };
+    Ok(BaseBackupProgress {
+        completed: manifest.is_some(),
+        last_chunk_at: chunks.iter().map(|chunk| chunk.last_modified).max(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_with_gap_is_relisted_after_a_minute() {
+        let interval = |gap: bool| {
+            let catalog = BackupCatalog {
+                inventory: Some(BackupInventory {
+                    has_wal_gap: gap,
+                    ..BackupInventory::default()
+                }),
+                ..BackupCatalog::default()
+            };
+            catalog.relist_interval().as_secs()
+        };
+        assert_eq!((interval(true), interval(false)), (60, 3600));
+    }
+}

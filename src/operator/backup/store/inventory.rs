@@ -1,0 +1,662 @@
+//! Computes what can be restored from a store's directory in the bucket, and which objects have
+//! expired.
+//!
+//! The directory has one lineage for each WAL history: the current one, and those that were ended
+//! by a restore, by a new store with the same name, or by an accepted data loss. Another cluster
+//! may also write to the directory by mistake. A lineage that another writer still uses never
+//! expires. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile_backup::base_backup::BaseBackup;
+use domicile_backup::bucket::BucketObject;
+use domicile_backup::wal_summary::WalSummary;
+use domicile_backup::layout::{self, BACKUP_METADATA_FILE, Lsn};
+use domicile_backup::retention::{self, ChunkSummary, PrunePlan, format_day, days_before};
+use jiff::{SignedDuration, Timestamp};
+
+use super::spans::{RestorableSpan, restorable_spans};
+
+/// How long after a store's creation the pods of a deleted store with the same name may still
+/// write, including clock skew.
+const PREDECESSOR_GRACE_PERIOD: SignedDuration = SignedDuration::from_hours(1);
+
+/// The kind of an object in a store's directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ObjectKind<'a> {
+    /// An escrowed key.
+    EscrowedKey,
+    /// An object of a lineage: the lineage directory, and the name relative to it.
+    Lineage(&'a str, &'a str),
+    /// Any other object, such as a file that a user added.
+    Other,
+}
+
+/// Classifies an object by its name.
+#[must_use]
+pub fn object_kind(name: &str) -> ObjectKind<'_> {
+    if layout::day_from_key_path(name).is_some() || layout::parse_workflow_key_path(name).is_some() {
+        return ObjectKind::EscrowedKey;
+    }
+    let end = name.find('/').map_or(0, |at| at + 1);
+    let (folder, rest) = name.split_at(end);
+    match layout::parse_lineage_term(folder, None) {
+        Some(_) => ObjectKind::Lineage(folder, rest),
+        None => ObjectKind::Other,
+    }
+}
+
+/// A summary of one lineage's listing. Its size does not grow with the number of WAL segments or
+/// chunks.
+#[derive(Clone, Debug, Default)]
+pub struct LineageSummary {
+    /// The lineage directory, with a trailing slash.
+    pub dir: String,
+    /// WAL segment size in bytes.
+    pub segment_bytes: u64,
+    /// The archived WAL.
+    pub wal: WalSummary,
+    /// The name of the last WAL object.
+    pub last_wal_object: String,
+    /// The chunks of each base backup, by backup ID.
+    pub chunks: BTreeMap<String, ChunkSummary>,
+    /// The manifests of the completed base backups.
+    pub backups: Vec<BaseBackup>,
+    /// The first and last upload time of the objects that expire by age (erasure journal and
+    /// timeline history).
+    journal_upload_range: Option<(Timestamp, Timestamp)>,
+    /// The last upload time of any object.
+    last_upload: Option<Timestamp>,
+}
+
+impl LineageSummary {
+    #[must_use]
+    pub fn new(dir: &str, segment_bytes: u64) -> Self {
+        Self {
+            dir: dir.to_owned(),
+            segment_bytes,
+            wal: WalSummary::new(segment_bytes),
+            ..Self::default()
+        }
+    }
+
+    /// Adds a listed object. Its name must be relative to the lineage directory.
+    pub fn add(&mut self, object: &BucketObject) {
+        let at = object.last_modified;
+        self.last_upload = self.last_upload.max(Some(at));
+        if object.name.starts_with("wal/") && object.name > self.last_wal_object {
+            self.last_wal_object.clone_from(&object.name);
+        }
+        self.wal.add(object);
+        if retention::is_pruned_by_age(&object.name) {
+            let (first, last) = self.journal_upload_range.unwrap_or((at, at));
+            self.journal_upload_range = Some((first.min(at), last.max(at)));
+        }
+        if let Some((id, name)) = retention::parse_base_backup_path(&object.name) {
+            let empty = ChunkSummary {
+                count: 0,
+                first_written: at,
+                last_written: at,
+            };
+            let chunks = self.chunks.entry(id.to_owned()).or_insert(empty);
+            chunks.count += u64::from(name != BACKUP_METADATA_FILE);
+            chunks.first_written = chunks.first_written.min(at);
+            chunks.last_written = chunks.last_written.max(at);
+        }
+    }
+
+    /// Returns whether all chunks of a base backup are present.
+    fn is_intact(&self, backup: &BaseBackup) -> bool {
+        let chunks = self.chunks.get(&backup.id);
+        chunks.is_some_and(|chunks| chunks.count >= backup.pieces)
+    }
+
+    /// Returns whether a base backup lacks a chunk while a later backup is intact.
+    fn is_damaged_and_superseded(&self, backup: &BaseBackup) -> bool {
+        let mut others = self.backups.iter();
+        !self.is_intact(backup) && others.any(|other| other.end > backup.end && self.is_intact(other))
+    }
+
+    /// Returns the base backups that count for retention: the intact ones, or all of them if none
+    /// is intact.
+    fn retention_candidates(&self) -> Vec<BaseBackup> {
+        let intact = self.backups.iter().filter(|backup| self.is_intact(backup));
+        let intact: Vec<BaseBackup> = intact.cloned().collect();
+        if intact.is_empty() {
+            return self.backups.clone();
+        }
+        intact
+    }
+
+    /// Returns the upload time of the oldest retained object. Metadata outside the subdirectories
+    /// is ignored: it is not encrypted, and can be as old as the lineage.
+    fn oldest_retained(&self, cutoff: &PrunePlan) -> Option<Timestamp> {
+        let bases = self
+            .chunks
+            .iter()
+            .filter(|(id, _)| !cutoff.base_backups.contains(*id));
+        let bases = bases.map(|(_, chunks)| chunks.first_written).min();
+        let journal = self.journal_upload_range.filter(|(_, last)| *last >= cutoff.age_cutoff);
+        let journal = journal.map(|(first, _)| first.max(cutoff.age_cutoff));
+        let candidates = [bases, journal, self.wal.oldest_write_time(cutoff.wal_cutoff)];
+        candidates.into_iter().flatten().min()
+    }
+}
+
+/// Identifies the backup keys that are available, without any key material.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AvailableKeys {
+    /// The days that have a key, as `YYYY-MM-DD`.
+    pub days: BTreeSet<String>,
+    /// The last characters of each public key, which identify it.
+    pub suffixes: BTreeSet<String>,
+    /// When the key Secret was created. If an earlier Secret was lost, the generated keys cannot
+    /// decrypt anything older.
+    pub secret_created_at: Timestamp,
+}
+
+impl AvailableKeys {
+    /// Returns whether the key of a base backup is available.
+    fn can_decrypt(&self, backup: &BaseBackup) -> bool {
+        if let Some(key) = &backup.key {
+            return self.suffixes.contains(key);
+        }
+        // The manifest does not name its key, so infer from the dates. A Secret that a user
+        // restored has keys from before its own creation.
+        let (backup_day, secret_day) = (format_day(backup.begun_at), format_day(self.secret_created_at));
+        backup.begun_at >= self.secret_created_at || self.days.iter().any(|day| *day <= backup_day && *day < secret_day)
+    }
+}
+
+/// The last observed end of the current lineage's WAL archive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WalArchiveEnd {
+    /// The lineage directory.
+    pub dir: String,
+    /// WAL segment size in bytes.
+    pub segment_bytes: u64,
+    /// The name of the last WAL object.
+    pub last_object: String,
+    /// The LSN at which the archive ends.
+    pub end_lsn: Lsn,
+    /// When the WAL up to `end_lsn` was uploaded.
+    pub uploaded_at: Timestamp,
+}
+
+/// This store's base backups that no available key decrypts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UndecryptableBackups {
+    pub count: usize,
+    /// When the first of them completed.
+    pub from: Timestamp,
+    /// When the last of them completed.
+    pub to: Timestamp,
+}
+
+/// The objects of a lineage that can be deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExpiredObjects {
+    /// The whole lineage. Holds the IDs of its completed base backups.
+    All(BTreeSet<String>),
+    /// The objects before a retention cutoff. Also holds the lineage's WAL archive.
+    BeforeCutoff(PrunePlan, WalSummary),
+}
+
+/// The store's identity, retention settings and keys, by which a listing is evaluated.
+#[derive(Clone, Copy, Debug)]
+pub struct InventoryParams<'a> {
+    /// The store's UID.
+    pub uid: &'a str,
+    /// When the store was created, if known.
+    pub store_created_at: Option<Timestamp>,
+    /// The retention window for point-in-time recovery, in days.
+    pub keep_days: i64,
+    pub keys: &'a AvailableKeys,
+    /// Whether a user has asked to discard the backups that cannot be decrypted.
+    pub forget: bool,
+}
+
+/// What can be restored from a store's directory, and what can be deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupInventory {
+    /// The retained base backups that are intact and decryptable, newest first.
+    pub backups: Vec<BaseBackup>,
+    /// The newest usable base backup of the current lineage.
+    pub newest: Option<BaseBackup>,
+    /// The start of the current lineage's uninterrupted recovery window.
+    pub earliest: Option<Timestamp>,
+    /// The restorable ranges of all lineages, earliest first.
+    pub spans: Vec<RestorableSpan>,
+    pub wal_end: Option<WalArchiveEnd>,
+    /// Whether the WAL archive has a gap after the start of `newest`.
+    pub has_wal_gap: bool,
+    /// The ID of a base backup that is more recent than `newest` but lacks a chunk.
+    pub damaged_backup: Option<String>,
+    pub undecryptable: Option<UndecryptableBackups>,
+    /// The directories of lineages that another cluster writes.
+    pub foreign_lineages: Vec<String>,
+    /// Whether it is certain that no other cluster writes to the store's directory.
+    pub is_sole_writer: bool,
+    /// The objects that can be deleted, by lineage directory.
+    pub expired: BTreeMap<String, ExpiredObjects>,
+    /// When the oldest retained base backup started.
+    pub oldest_backup: Option<Timestamp>,
+    /// The upload time of the oldest retained object. `None` until a base backup has completed,
+    /// because until then every key may be needed.
+    pub oldest_object: Option<Timestamp>,
+}
+
+/// Evaluates all lineages in a store's directory.
+#[must_use]
+pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>, now: Timestamp) -> BackupInventory {
+    let is_ours = |lineage: &LineageSummary| layout::parse_lineage_term(&lineage.dir, Some(params.uid)).is_some();
+    // A previous store with the same name stopped before this one was created, so a later writer
+    // belongs to another cluster.
+    let is_foreign = |lineage: &LineageSummary| {
+        let since = params.store_created_at.and_then(|created_at| created_at.checked_add(PREDECESSOR_GRACE_PERIOD).ok());
+        !is_ours(lineage) && since.is_some_and(|since| lineage.last_upload > Some(since))
+    };
+    // A foreign writer can only be detected after the grace period.
+    let in_grace_period = params
+        .store_created_at
+        .and_then(|created_at| created_at.checked_add(PREDECESSOR_GRACE_PERIOD).ok())
+        .is_some_and(|since| now < since);
+    let may_be_foreign = |lineage: &LineageSummary| in_grace_period && !is_ours(lineage);
+    let (foreign, lineages): (Vec<&LineageSummary>, Vec<&LineageSummary>) =
+        lineages.iter().partition(|lineage| is_foreign(lineage));
+    let own_lineages = lineages.iter().copied().filter(|lineage| is_ours(lineage));
+    let current = own_lineages.max_by_key(|lineage| layout::parse_lineage_term(&lineage.dir, None));
+    let since = days_before(now, params.keep_days);
+    // Earlier lineages expire only once the current one has a base backup.
+    let replaced = current.is_some_and(|lineage| !lineage.backups.is_empty());
+    let is_expired = |lineage: &LineageSummary| {
+        let is_current = current.is_some_and(|current| current.dir == lineage.dir);
+        replaced && !is_current && lineage.last_upload.is_none_or(|last| last < since)
+    };
+    let retained_lineages = || lineages.iter().copied().filter(|lineage| !is_expired(lineage));
+    // Undecryptable backups can be discarded only once a decryptable one exists.
+    let can_decrypt = |backup: &BaseBackup| params.keys.can_decrypt(backup);
+    let forget = params.forget && current.is_some_and(|lineage| lineage.backups.iter().any(can_decrypt));
+    let candidates = |lineage: &LineageSummary| {
+        let mut all = lineage.retention_candidates();
+        all.retain(|backup| !forget || can_decrypt(backup));
+        all
+    };
+    let retained_backups = |lineage: &LineageSummary| -> Vec<BaseBackup> {
+        let all = candidates(lineage);
+        let retained_backups = retention::retained_backups(&all, params.keep_days, now);
+        retained_backups.into_iter().cloned().collect()
+    };
+    let start_times = retained_lineages().flat_map(retained_backups).map(|backup| backup.begun_at);
+    let oldest_backup = start_times.min();
+
+    let mut inventory = BackupInventory {
+        oldest_backup,
+        foreign_lineages: foreign.iter().map(|lineage| lineage.dir.clone()).collect(),
+        is_sole_writer: foreign.is_empty() && !lineages.iter().any(|lineage| may_be_foreign(lineage)),
+        ..BackupInventory::default()
+    };
+    for lineage in lineages.iter().copied() {
+        let ids = |all: &[BaseBackup]| all.iter().map(|backup| backup.id.clone()).collect();
+        if is_expired(lineage) {
+            let all = ExpiredObjects::All(ids(&lineage.backups));
+            if !may_be_foreign(lineage) {
+                inventory.expired.insert(lineage.dir.clone(), all);
+            }
+            continue;
+        }
+        let oldest = oldest_backup.unwrap_or(Timestamp::MIN);
+        let mut cutoff = PrunePlan::new(&lineage.chunks, &candidates(lineage), params.keep_days, oldest, now);
+        if forget {
+            let lost = lineage.backups.iter().filter(|backup| !can_decrypt(backup));
+            cutoff.base_backups.extend(lost.map(|backup| backup.id.clone()));
+        }
+        // A restore would pick the damaged backup and fail, although an earlier backup reaches the
+        // same recovery targets.
+        let damaged = lineage.backups.iter().filter(|backup| lineage.is_damaged_and_superseded(backup));
+        cutoff.base_backups.extend(damaged.map(|backup| backup.id.clone()));
+        inventory.oldest_object = [inventory.oldest_object, lineage.oldest_retained(&cutoff)]
+            .into_iter()
+            .flatten()
+            .min();
+        let has_expired_journal = lineage.journal_upload_range.is_some_and(|(first, _)| first < cutoff.age_cutoff);
+        let has_expired = !cutoff.base_backups.is_empty() || has_expired_journal || cutoff.wal_cutoff > 0 && lineage.wal.has_obsolete(cutoff.wal_cutoff);
+        if has_expired && !may_be_foreign(lineage) {
+            let expired = ExpiredObjects::BeforeCutoff(cutoff, lineage.wal.clone());
+            inventory.expired.insert(lineage.dir.clone(), expired);
+        }
+    }
+    inventory.oldest_object = match oldest_backup {
+        Some(start_times) => inventory.oldest_object.map(|oldest| oldest.min(start_times)),
+        None => None,
+    };
+    for lineage in retained_lineages() {
+        let (readable, lost): (Vec<BaseBackup>, Vec<BaseBackup>) = retained_backups(lineage).into_iter().partition(can_decrypt);
+        if is_ours(lineage) {
+            inventory.add_undecryptable(&lost);
+        }
+        let intact: Vec<&BaseBackup> = readable.iter().filter(|backup| lineage.is_intact(backup)).collect();
+        inventory.spans.extend(restorable_spans(&lineage.wal, &intact));
+        inventory.backups.extend(intact.into_iter().cloned());
+    }
+    inventory.spans.sort_unstable();
+    inventory
+        .backups
+        .sort_by_key(|backup| std::cmp::Reverse(backup.finished_at));
+    if let Some(lineage) = current {
+        inventory.summarize_current_lineage(lineage, &can_decrypt);
+    }
+    inventory
+}
+
+impl BackupInventory {
+    fn add_undecryptable(&mut self, lost: &[BaseBackup]) {
+        for backup in lost {
+            let at = backup.finished_at;
+            let summary = self.undecryptable.get_or_insert(UndecryptableBackups {
+                count: 0,
+                from: at,
+                to: at,
+            });
+            summary.count += 1;
+            summary.from = summary.from.min(at);
+            summary.to = summary.to.max(at);
+        }
+    }
+
+    /// Fills in the fields that describe the current lineage.
+    fn summarize_current_lineage(&mut self, lineage: &LineageSummary, can_decrypt: &dyn Fn(&BaseBackup) -> bool) {
+        let decryptable = lineage.backups.iter().filter(|backup| can_decrypt(backup));
+        let (mut backups, damaged): (Vec<&BaseBackup>, Vec<&BaseBackup>) =
+            decryptable.partition(|backup| lineage.is_intact(backup));
+        backups.sort_by_key(|backup| backup.end);
+        // If a later backup was encrypted with a lost key, the WAL since then cannot be decrypted
+        // either.
+        let last = backups.last().copied();
+        let lost = |backup: &BaseBackup| !can_decrypt(backup) && last.is_none_or(|last| backup.end > last.end);
+        let newest = last.filter(|_| !lineage.backups.iter().any(lost));
+        self.newest = newest.cloned();
+        let damaged = damaged.into_iter().max_by_key(|backup| backup.end);
+        let damaged = damaged.filter(|backup| newest.is_none_or(|newest| newest.end < backup.end));
+        self.damaged_backup = damaged.map(|backup| backup.id.clone());
+        let is_retained = |backup: &&&BaseBackup| self.backups.iter().any(|is_retained| is_retained.id == backup.id);
+        let has_continuous_wal = |backup: &&&BaseBackup| lineage.wal.first_gap(backup.start).is_none();
+        let first = backups.iter().filter(is_retained).find(has_continuous_wal);
+        let first = first.filter(|_| newest.is_some());
+        self.earliest = first.map(|backup| backup.finished_at);
+        self.has_wal_gap = newest.is_some_and(|backup| lineage.wal.first_gap(backup.start).is_some());
+        self.wal_end = lineage.wal.end().map(|(end, written)| WalArchiveEnd {
+            dir: lineage.dir.clone(),
+            segment_bytes: lineage.segment_bytes,
+            last_object: lineage.last_wal_object.clone(),
+            end_lsn: end,
+            uploaded_at: written,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use domicile_backup::layout::{LINEAGE_FILE, WalObject, base_backup_dir, base_backup_chunk_path, journal_object_path, segment_name};
+
+    const SEGMENT_BYTES: u64 = 1 << 30;
+
+    fn at(day: i64) -> Timestamp {
+        Timestamp::from_second(day * 86_400 + 7200).unwrap()
+    }
+
+    /// Builds the objects of a lineage with one base backup, WAL segment and erasure per day.
+    fn objects(term: u64, days: std::ops::RangeInclusive<i64>) -> Vec<BucketObject> {
+        let mut objects = Vec::new();
+        let mut add = |name: String, day| {
+            objects.push(BucketObject {
+                name,
+                bytes: 1,
+                last_modified: at(day),
+            });
+        };
+        add(LINEAGE_FILE.to_owned(), *days.start());
+        for day in days {
+            let number = u64::try_from(day).unwrap();
+            add(base_backup_chunk_path(&id(day), 0), day);
+            add(format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id(day))), day);
+            let file = segment_name(1, number, SEGMENT_BYTES);
+            let segment = WalObject {
+                term,
+                file,
+                partial_len: None,
+            };
+            add(segment.name(), day);
+            add(journal_object_path(term, number), day);
+        }
+        objects
+    }
+
+    fn id(day: i64) -> String {
+        at(day).strftime("%Y%m%dT%H%M%SZ").to_string()
+    }
+
+    fn summarize(uid: &str, term: u64, objects: &[BucketObject]) -> LineageSummary {
+        let mut lineage = LineageSummary::new(&layout::lineage_dir(uid, term), SEGMENT_BYTES);
+        for object in objects {
+            lineage.add(object);
+            if object.name.ends_with(BACKUP_METADATA_FILE) {
+                let day = object.last_modified.as_second() / 86_400;
+                let number = u64::try_from(day).unwrap();
+                lineage.backups.push(BaseBackup {
+                    id: id(day),
+                    begun_at: at(day),
+                    finished_at: at(day),
+                    start: number * SEGMENT_BYTES,
+                    end: number * SEGMENT_BYTES + 1,
+                    pieces: 1,
+                    bytes: 1,
+                    unpacked_bytes: 1,
+                    behind_seconds: None,
+                    key: None,
+                });
+            }
+        }
+        lineage
+    }
+
+    fn lineage(uid: &str, term: u64, days: std::ops::RangeInclusive<i64>) -> LineageSummary {
+        summarize(uid, term, &objects(term, days))
+    }
+
+    fn keys() -> AvailableKeys {
+        AvailableKeys {
+            days: (0..60).map(|n| format_day(at(n))).collect(),
+            secret_created_at: at(0),
+            ..AvailableKeys::default()
+        }
+    }
+
+    fn inventory_at(
+        lineages: &[LineageSummary],
+        uid: &str,
+        keys: &AvailableKeys,
+        keep_days: i64,
+        now: i64,
+    ) -> BackupInventory {
+        let params = InventoryParams {
+            uid,
+            store_created_at: None,
+            keep_days,
+            keys,
+            forget: false,
+        };
+        super::build_inventory(lineages, &params, at(now))
+    }
+
+    #[test]
+    fn classifies_objects_by_name() {
+        for (name, expected) in [
+            ("README.txt", ObjectKind::Other),
+            ("keys/2026-11-22.age", ObjectKind::EscrowedKey),
+            ("workflow-keys/readers/3f9a01c2/hash.age", ObjectKind::EscrowedKey),
+            ("u_00000001/wal/x", ObjectKind::Lineage("u_00000001/", "wal/x")),
+            ("notes/mine", ObjectKind::Other),
+        ] {
+            assert_eq!(object_kind(name), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn old_lineage_is_retained_then_expires_as_a_whole() {
+        let lineages = [lineage("u", 1, 1..=10), lineage("u", 4, 11..=15)];
+        let inventory = inventory_at(&lineages, "u", &keys(), 7, 15);
+        assert_eq!(inventory.newest.as_ref().map(|d| d.begun_at), Some(at(15)));
+        // The window starts on day 8 and covers two lineages. The current lineage starts on day 11.
+        assert_eq!(
+            (inventory.oldest_backup, inventory.earliest),
+            (Some(at(8)), Some(at(11)))
+        );
+        let span = |from, to| RestorableSpan {
+            from: at(from),
+            to: at(to),
+        };
+        assert_eq!(inventory.spans, [span(8, 10), span(11, 15)]);
+        assert_eq!(
+            inventory.oldest_object,
+            Some(at(7)),
+            "an erasure of the day before"
+        );
+        let later = inventory_at(&lineages, "u", &keys(), 4, 15);
+        assert!(matches!(later.expired[&lineages[0].dir], ExpiredObjects::All(_)));
+        assert!(later.backups.iter().all(|backup| backup.begun_at >= at(11)));
+        // A new store with the same name, which has no backup yet.
+        let new = inventory_at(&lineages, "v", &keys(), 1, 40);
+        assert!(new.newest.is_none() && !new.backups.is_empty() && new.spans.len() == 2);
+        assert!(!new.expired.values().any(|expired| matches!(expired, ExpiredObjects::All(_))));
+    }
+
+    #[test]
+    fn foreign_lineage_never_expires() {
+        let lineages = [lineage("theirs", 1, 1..=20), lineage("u", 1, 18..=30)];
+        let params = InventoryParams {
+            uid: "u",
+            store_created_at: Some(at(18)),
+            keep_days: 1,
+            keys: &keys(),
+            forget: false,
+        };
+        let inventory = super::build_inventory(&lineages, &params, at(30));
+        assert_eq!(inventory.foreign_lineages, ["theirs_00000001/"]);
+        assert!(!inventory.is_sole_writer);
+        // A newly created store cannot detect a foreign writer yet.
+        let young = [lineage("theirs", 1, 1..=20), lineage("u", 1, 20..=20)];
+        let just_created = InventoryParams {
+            store_created_at: at(20).checked_sub(PREDECESSOR_GRACE_PERIOD / 2).ok(),
+            ..params
+        };
+        let inventory = super::build_inventory(&young, &just_created, at(20));
+        assert!(inventory.expired.is_empty() && !inventory.is_sole_writer, "{inventory:?}");
+        let inventory = super::build_inventory(&lineages, &params, at(30));
+        assert!(!inventory.expired.contains_key("theirs_00000001/"));
+        assert_eq!(inventory.oldest_backup, Some(at(29)), "foreign backups must not affect key retention");
+        // A lineage that ended before the store was created belongs to a predecessor.
+        let later = InventoryParams {
+            store_created_at: Some(at(20)),
+            ..params
+        };
+        let inventory = super::build_inventory(&lineages, &later, at(30));
+        assert!(inventory.foreign_lineages.is_empty() && inventory.expired.contains_key("theirs_00000001/"));
+    }
+
+    #[test]
+    fn erasure_journal_is_retained_for_earlier_lineages() {
+        let mut second = lineage("u", 4, 11..=15);
+        // The lineage's first backup is taken days after its first erasure.
+        second.backups.retain(|backup| backup.begun_at >= at(14));
+        let first = lineage("u", 1, 1..=10);
+        let inventory = inventory_at(&[first, second.clone()], "u", &keys(), 7, 15);
+        let Some(ExpiredObjects::BeforeCutoff(cutoff, wal)) = inventory.expired.get(&second.dir) else {
+            panic!("WAL before the first backup should expire");
+        };
+        let erased = BucketObject {
+            name: journal_object_path(4, 11),
+            bytes: 1,
+            last_modified: at(11),
+        };
+        assert!(!cutoff.should_delete(&erased, wal));
+    }
+
+    #[test]
+    fn wal_gap_and_lost_key_make_backups_unusable() {
+        let missing = segment_name(1, 3, SEGMENT_BYTES);
+        let mut gap = objects(1, 1..=5);
+        gap.retain(|object| !object.name.contains(&missing));
+        let mut gap = summarize("u", 1, &gap);
+        let inventory = inventory_at(&[gap.clone()], "u", &keys(), 30, 5);
+        assert_eq!((inventory.earliest, inventory.has_wal_gap), (Some(at(4)), false));
+        assert_eq!(inventory.spans.len(), 2, "{:?}", inventory.spans);
+        gap.backups.truncate(2);
+        assert!(inventory_at(&[gap.clone()], "u", &keys(), 30, 5).has_wal_gap);
+        let lost = AvailableKeys {
+            days: [format_day(at(9)), format_day(at(10))].into(),
+            secret_created_at: at(9),
+            ..AvailableKeys::default()
+        };
+        let inventory = inventory_at(&[gap], "u", &lost, 30, 9);
+        assert!(inventory.newest.is_none() && inventory.backups.is_empty() && inventory.spans.is_empty());
+        let unreadable = inventory.undecryptable.unwrap();
+        assert_eq!((unreadable.count, unreadable.to), (2, at(2)));
+    }
+
+    #[test]
+    fn matches_backup_to_key_named_in_its_manifest() {
+        let mut summary = lineage("u", 1, 1..=5);
+        summary.backups[4].key = Some("new".into());
+        summary.backups[3].key = Some("old".into());
+        let keys = |suffixes: &[&str]| AvailableKeys {
+            days: [format_day(at(5))].into(),
+            suffixes: suffixes.iter().map(|suffix| (*suffix).to_owned()).collect(),
+            secret_created_at: at(5),
+        };
+        let count = |keys: &AvailableKeys| {
+            let inventory = inventory_at(&[summary.clone()], "u", keys, 30, 5);
+            (inventory.backups.len(), inventory.undecryptable.map(|lost| lost.count))
+        };
+        assert_eq!(count(&keys(&["new"])), (1, Some(4)));
+        // The backup is no older than the Secret, but was encrypted with a key from the previous
+        // Secret.
+        assert_eq!(count(&keys(&["other"])), (0, Some(5)));
+        assert_eq!(count(&keys(&["new", "old"])), (2, Some(3)));
+        // The user discards the undecryptable backups.
+        let keys = keys(&["new"]);
+        let params = InventoryParams {
+            uid: "u",
+            store_created_at: None,
+            keep_days: 30,
+            keys: &keys,
+            forget: true,
+        };
+        let inventory = super::build_inventory(&[summary.clone()], &params, at(5));
+        let Some(ExpiredObjects::BeforeCutoff(cutoff, _)) = inventory.expired.get(&summary.dir) else {
+            panic!("undecryptable backups should expire");
+        };
+        assert_eq!((cutoff.base_backups.len(), inventory.undecryptable), (4, None));
+    }
+
+    #[test]
+    fn backup_with_missing_chunk_is_unusable() {
+        let without_chunk = |day| {
+            let mut objects = objects(1, 1..=5);
+            objects.retain(|object| object.name != base_backup_chunk_path(&id(day), 0));
+            inventory_at(&[summarize("u", 1, &objects)], "u", &keys(), 30, 5)
+        };
+        let expired_ids = |inventory: &BackupInventory| match inventory.expired.values().next() {
+            Some(ExpiredObjects::BeforeCutoff(cutoff, _)) => cutoff.base_backups.iter().cloned().collect(),
+            _ => Vec::new(),
+        };
+        let newest = without_chunk(5);
+        assert_eq!(newest.damaged_backup, Some(id(5)));
+        assert!(expired_ids(&newest).is_empty(), "no later intact backup exists yet");
+        assert_eq!(newest.newest.map(|backup| backup.begun_at), Some(at(4)));
+        let first = without_chunk(1);
+        assert_eq!(expired_ids(&first), [id(1)]);
+        assert_eq!((first.damaged_backup, first.earliest), (None, Some(at(2))));
+    }
+}

@@ -1,0 +1,237 @@
+//! Escrows keys in the bucket, encrypted for `spec.backup.recoveryRecipient`.
+//!
+//! The escrow holds the backup keys, and the keys of the workflows whose ledger is in the store.
+//! After the loss of the Kubernetes cluster, they allow an administrator to decrypt the backups and
+//! execute the requests in them. Each key is uploaded before anything that it decrypts. A key is
+//! never deleted because its Secret was lost, since that is when the escrowed copy is needed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile_api::{RightsWorkflow, names};
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
+use domicile_backup::retention;
+use domicile_shared::encryption::{derive_public_key, encrypt};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
+use sha2::{Digest as _, Sha256};
+
+use super::keys::BackupKeys;
+use crate::common::context::call_api;
+use crate::common::owned_objects::OwnedObjects;
+use crate::workflow::keys::{DAILY_KEY_PREFIX, HASH_KEY};
+use crate::workflow::lost_keys::current_confirmation_code;
+
+/// The cached state of the escrowed keys in a bucket.
+#[derive(Default)]
+pub struct KeyEscrow {
+    /// The object names of the escrowed keys, or `None` before the first listing.
+    object_names: Option<BTreeSet<String>>,
+    /// The recipient for which the keys were last encrypted.
+    recipient: Option<String>,
+}
+
+/// The current contents of a workflow's key Secret.
+pub struct WorkflowKeySet {
+    name: String,
+    /// Identifies the Secret, because the replacement of a lost Secret has different keys.
+    set_id: String,
+    keys: BTreeMap<String, Vec<u8>>,
+    /// Whether keys that the workflow needs are missing.
+    has_lost_keys: bool,
+}
+
+impl WorkflowKeySet {
+    /// Returns `None` if the Secret has no hash key, which means that it is still incomplete.
+    fn new(workflow: &RightsWorkflow, secret: Secret) -> Option<Self> {
+        let keys = secret.data.unwrap_or_default().into_iter();
+        let keys: BTreeMap<String, Vec<u8>> = keys.map(|(name, key)| (name, key.0)).collect();
+        let digest = Sha256::digest(keys.get(HASH_KEY)?);
+        let set_id = digest.iter().take(4).map(|byte| format!("{byte:02x}"));
+        Some(Self {
+            name: workflow.name_any(),
+            set_id: set_id.collect(),
+            keys,
+            has_lost_keys: current_confirmation_code(workflow).is_some(),
+        })
+    }
+}
+
+/// Reads the keys of the workflows whose ledger is in the store.
+pub async fn read_workflow_keys(
+    owned: &OwnedObjects<'_>,
+    workflows: &[std::sync::Arc<RightsWorkflow>],
+) -> anyhow::Result<Vec<WorkflowKeySet>> {
+    let mut key_sets = Vec::new();
+    for workflow in workflows {
+        let same_namespace = workflow.namespace().as_deref() == Some(owned.namespace());
+        // The keys of a shadow workflow are deleted with it and need no escrow.
+        if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_shadow() {
+            continue;
+        }
+        let name = names::rights::keys(&workflow.name_any());
+        let secrets = owned.secrets();
+        let existing = call_api("get the workflow's keys Secret", secrets.get_opt(&name)).await?;
+        key_sets.extend(existing.and_then(|secret| WorkflowKeySet::new(workflow, secret)));
+    }
+    Ok(key_sets)
+}
+
+impl KeyEscrow {
+    /// Replaces the cached object names with those of a full listing.
+    pub fn set_listed(&mut self, names: BTreeSet<String>) {
+        self.object_names = Some(names);
+    }
+
+    /// Uploads every key that is not yet escrowed for `recipient`.
+    ///
+    /// Returns an error message if the recipient is invalid or a bucket request fails.
+    pub async fn upload_missing(
+        &mut self,
+        bucket: &BackupBucket,
+        recipient: Option<&str>,
+        keys: &BackupKeys,
+        workflows: &[WorkflowKeySet],
+    ) -> Result<(), String> {
+        let Some(recipient) = recipient else {
+            self.recipient = None;
+            return Ok(());
+        };
+        if self.object_names.is_none() {
+            let mut escrowed = BTreeSet::new();
+            for prefix in [KEYS_DIR, WORKFLOW_KEYS_DIR] {
+                let listed = bucket.list(prefix, "").await;
+                let listed =
+                    listed.map_err(|e| format!("failed to list recovery keys: {}", e.detail))?;
+                escrowed.extend(listed.into_iter().map(|object| object.name));
+            }
+            self.object_names = Some(escrowed);
+        }
+        let escrowed = self.object_names.get_or_insert_default();
+        // Existing objects may be encrypted for a different recipient.
+        let same_recipient = self.recipient.as_deref() == Some(recipient);
+        let desired = backup_key_objects(keys)?.into_iter().chain(workflow_key_objects(workflows));
+        for (name, key) in desired {
+            if same_recipient && escrowed.contains(&name) {
+                continue;
+            }
+            let encrypted = encrypt(recipient, key)
+                .map_err(|error| format!("spec.backup.recoveryRecipient: {error}"))?;
+            let uploaded = bucket.put(&name, encrypted).await;
+            uploaded.map_err(|e| format!("failed to upload recovery keys: {}", e.detail))?;
+            escrowed.insert(name);
+        }
+        self.recipient = Some(recipient.to_owned());
+        Ok(())
+    }
+
+    /// Deletes the escrowed keys that no object written since `oldest` needs, and the request keys
+    /// that their workflow has destroyed.
+    pub async fn expire(
+        &mut self,
+        bucket: &BackupBucket,
+        workflows: &[WorkflowKeySet],
+        oldest: Option<Timestamp>,
+    ) -> Result<(), String> {
+        let Some(escrowed) = &mut self.object_names else {
+            return Ok(());
+        };
+        let expired_names = expired_objects(escrowed, workflows, oldest);
+        if !expired_names.is_empty() {
+            let deleted = bucket.delete(&expired_names).await;
+            deleted.map_err(|e| format!("failed to delete expired recovery keys: {}", e.detail))?;
+            escrowed.retain(|name| !expired_names.contains(name));
+        }
+        Ok(())
+    }
+}
+
+fn backup_key_objects(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, String> {
+    let mut objects = BTreeMap::new();
+    for (day, private) in keys.private_keys_by_day() {
+        let text = std::str::from_utf8(private).map_err(|e| e.to_string())?;
+        objects.insert(layout::daily_key_path(day, &derive_public_key(text)?), private);
+    }
+    Ok(objects)
+}
+
+fn workflow_key_objects(workflows: &[WorkflowKeySet]) -> impl Iterator<Item = (String, &[u8])> {
+    workflows.iter().flat_map(|key_set| {
+        let entries = key_set.keys.iter();
+        entries.map(|(name, key)| {
+            let name = layout::workflow_key_path(&key_set.name, &key_set.set_id, name);
+            (name, key.as_slice())
+        })
+    })
+}
+
+fn expired_objects(
+    escrowed: &BTreeSet<String>,
+    workflows: &[WorkflowKeySet],
+    oldest: Option<Timestamp>,
+) -> Vec<String> {
+    let days = escrowed.iter().filter_map(|name| layout::day_from_key_path(name));
+    let days: BTreeSet<&str> = days.collect();
+    let days = oldest.map(|oldest| retention::expired_key_days(days.into_iter(), oldest));
+    let days: BTreeSet<&str> = days.into_iter().flatten().collect();
+    let first = oldest.map(retention::format_day);
+    let is_expired = |name: &&String| {
+        if let Some(day) = layout::day_from_key_path(name) {
+            return days.contains(day);
+        }
+        let Some((workflow, set, key)) = layout::parse_workflow_key_path(name) else {
+            return false;
+        };
+        let Some(day) = key.strip_prefix(DAILY_KEY_PREFIX) else {
+            return false;
+        };
+        match workflows
+            .iter()
+            .find(|key_set| key_set.name == workflow && key_set.set_id == set)
+        {
+            // The workflow destroyed the key, so no copy may reveal the data subjects of that day's
+            // requests.
+            Some(key_set) => !key_set.has_lost_keys && !key_set.keys.contains_key(key),
+            // The Secret or the workflow was lost. Keep the key while a backup may contain requests
+            // of that day.
+            None => first.as_deref().is_some_and(|first| day < first),
+        }
+    };
+    escrowed.iter().filter(is_expired).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expires_destroyed_keys_but_keeps_lost_ones() {
+        let key_set = |set: &str, has_lost_keys: bool| WorkflowKeySet {
+            name: "readers".into(),
+            set_id: set.into(),
+            keys: [(HASH_KEY, 1), ("epoch-2026-11-22", 2)]
+                .map(|(name, key)| (name.to_owned(), vec![key]))
+                .into(),
+            has_lost_keys,
+        };
+        let name = |key: &str| layout::workflow_key_path("readers", "a", key);
+        let escrowed: BTreeSet<String> = [
+            name(HASH_KEY),
+            name("epoch-2026-11-20"),
+            name("epoch-2026-11-22"),
+            "keys/2026-11-18.x.age".to_owned(),
+            "keys/2026-11-19.x.age".to_owned(),
+            "keys/2026-11-20.x.age".to_owned(),
+        ]
+        .into();
+        let oldest = Some("2026-11-20T01:00:00Z".parse().unwrap());
+        let expired_for = |workflows: &[WorkflowKeySet], oldest| expired_objects(&escrowed, workflows, oldest);
+        assert_eq!(expired_for(&[key_set("a", false)], None), [name("epoch-2026-11-20")]);
+        assert!(expired_for(&[key_set("a", true)], None).is_empty(), "some are lost");
+        assert!(expired_for(&[key_set("b", false)], None).is_empty(), "all were lost");
+        assert_eq!(expired_for(&[], oldest), ["keys/2026-11-18.x.age"]);
+        let later = Some("2026-11-21T01:00:00Z".parse().unwrap());
+        assert!(expired_for(&[], later).contains(&name("epoch-2026-11-20")));
+    }
+}

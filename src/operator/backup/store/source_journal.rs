@@ -1,0 +1,118 @@
+//! Reads the erasure journal entries that the source store of a restore has not uploaded to the
+//! bucket.
+//!
+//! A store keeps these entries in `domicile.erased` while its backups are disabled or its bucket is
+//! unreachable. The query runs as the database owner, which can read the entries but cannot decrypt
+//! them. If a source store with disabled backups does not respond, the restore waits instead of
+//! assuming that there are no entries.
+
+use std::time::Duration;
+
+use domicile_api::conditions::reasons;
+use domicile_api::{PrivacyDataStore, names};
+use domicile_backup::erasure_journal::{JournalRow, JournalBatch};
+use domicile_backup::mounted_secret::SUSPENDED_FILE;
+use domicile_shared::postgres::PgConnector;
+use k8s_openapi::api::core::v1::Secret;
+use kube::{Api, Client};
+
+use crate::common::context::call_api;
+use crate::common::effective_policy::Problem;
+
+/// Timeout for the connection, and again for the queries.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The space for journal entries in the restore Secret, which leaves room for its other contents.
+const MAX_JOURNAL_BYTES: usize = 700 << 10;
+/// Restricts `search_path` so that the queries cannot call application-defined functions.
+const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s";
+const JOURNAL_EXISTS_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL";
+/// Selects entries that are not uploaded, with their cumulative size and total count, so that the
+/// caller can keep only as many as fit in a Secret.
+const UNARCHIVED_ENTRIES_SQL: &str = "SELECT id::text, sealed, (sum(length(sealed)) OVER (ORDER BY id))::bigint, (count(*) OVER ())::bigint \
+    FROM domicile.erased WHERE object IS NULL ORDER BY id LIMIT 1000";
+
+/// Returns the source store's unarchived entries as JSON for the restore Secret, or `None` if there
+/// are none.
+///
+/// The inner error explains why the journal may be incomplete. The outer error is a Kubernetes API
+/// failure.
+pub async fn read_unarchived_entries(
+    client: &Client,
+    (namespace, name): (&str, &str),
+) -> anyhow::Result<Result<Option<Vec<u8>>, Problem>> {
+    let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
+    let store = call_api("get the source store of the restore", stores.get_opt(name)).await?;
+    let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
+    let backup = names::backup_secret(name);
+    let backup = call_api("get a Secret of the source store", secrets.get_opt(&backup)).await?;
+    let (Some(_), Some(backup)) = (store, backup) else {
+        return Ok(Ok(None));
+    };
+    let app = call_api(
+        "get a Secret of the source store",
+        secrets.get_opt(&names::app_secret(name)),
+    )
+    .await?;
+    let result = match app {
+        Some(app) => Box::pin(query_journal(&app)).await,
+        None => Err("its application Secret does not exist".to_owned()),
+    };
+    let problem = |message| {
+        let reason = reasons::LIST_INCOMPLETE;
+        Ok(Err(Problem { reason, message }))
+    };
+    let backups_suspended = backup.data.is_some_and(|files| files.contains_key(SUSPENDED_FILE));
+    match result {
+        Ok((rows, total)) if rows.rows.len() < total => problem(format!(
+            "{total} erasure journal entries of source store {namespace}/{name} are not in the bucket, because its backups are disabled or \
+             failing; enable or fix its backups (spec.backup). The restore starts once the entries are uploaded"
+        )),
+        Ok((rows, _)) if rows.rows.is_empty() => Ok(Ok(None)),
+        Ok((rows, _)) => Ok(Ok(Some(serde_json::to_vec(&rows)?))),
+        // While backups are enabled, no request completes before its entry is in the bucket.
+        Err(_) if !backups_suspended => Ok(Ok(None)),
+        Err(error) => problem(format!(
+            "failed to read the erasure journal from source store {namespace}/{name}: {error}. That store's backups are disabled, so the \
+             journal in the bucket may lack recent erasures; make the source store available again, or enable its backups (spec.backup)"
+        )),
+    }
+}
+
+/// Connects with the application Secret `app`, and returns as many unarchived entries as fit in a
+/// Secret, together with the total count.
+pub async fn query_journal(app: &Secret) -> Result<(JournalBatch, usize), String> {
+    let secret_value = |name: &str| app.data.as_ref().and_then(|data| data.get(name));
+    let uri = secret_value("uri").and_then(|uri| std::str::from_utf8(&uri.0).ok());
+    let uri = uri.ok_or("its application Secret has no uri key")?;
+    // The query parameters are meant for application drivers.
+    let uri = uri.split('?').next().unwrap_or_default();
+    let ca = secret_value("ca.crt").map(|ca| ca.0.as_slice());
+    let address = PgConnector::from_url(uri, ca, "domicile-operator").map_err(|e| e.to_string())?;
+    let address = address.with_options(SESSION_OPTIONS);
+    let session = Box::pin(address.connect_primary(QUERY_TIMEOUT));
+    let session = session.await.map_err(|e| e.to_string())?;
+    let query_failed = |_| "the query on domicile.erased failed".to_owned();
+    let query = async {
+        let exists = session.client.query_one(JOURNAL_EXISTS_SQL, &[]).await?;
+        match exists.try_get(0)? {
+            true => session.client.query(UNARCHIVED_ENTRIES_SQL, &[]).await,
+            false => Ok(Vec::new()),
+        }
+    };
+    let query = tokio::time::timeout(QUERY_TIMEOUT, query).await;
+    let query = query.map_err(|_| format!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
+    let (mut rows, mut total) = (JournalBatch::default(), 0);
+    for row in query.map_err(query_failed)? {
+        let count: i64 = row.try_get(3).map_err(query_failed)?;
+        total = usize::try_from(count).unwrap_or(usize::MAX);
+        let bytes: i64 = row.try_get(2).map_err(query_failed)?;
+        // Allow for base64 encoding and for the JSON around each entry.
+        let fits = usize::try_from(bytes).is_ok_and(|bytes| bytes / 3 * 4 + total * 100 <= MAX_JOURNAL_BYTES);
+        let id: String = row.try_get(0).map_err(query_failed)?;
+        if let Some(id) = id.parse().ok().filter(|_| fits) {
+            let ciphertext = row.try_get(1).map_err(query_failed)?;
+            rows.rows.push(JournalRow { id, sealed: ciphertext });
+        }
+    }
+    Ok((rows, total))
+}

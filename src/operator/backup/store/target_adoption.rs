@@ -1,0 +1,140 @@
+//! Checks that workflows have adopted a new store as a target before its restore starts.
+//!
+//! The restore replays earlier erasures from the erasure journal. Any request that completes later
+//! must be executed on the new store by the workers, so they need to know the store first. The
+//! restore does not wait for a workflow that cannot complete any request, such as one whose ledger
+//! was lost with the source store.
+
+use std::collections::BTreeSet;
+
+use domicile_api::conditions::reasons;
+use domicile_api::{RightsWorkflow, labels, names};
+use domicile_ledger::workflow_file::Workflow;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
+use kube::api::ListParams;
+use kube::{Api, ResourceExt};
+
+use crate::common::context::call_api;
+use crate::common::mounted_files::refresh_mounted_files;
+use crate::common::effective_policy::Problem;
+use crate::topology::ReferenceCaches;
+use crate::workflow::backlog::connect_to_ledger;
+use crate::workflow::build::{CONFIG_KEY, WORKER};
+use crate::workflow::controller_state::WorkflowControllerState;
+
+/// Returns a problem if a workflow could still complete requests without executing them on `store`.
+pub async fn find_pending_adoption(
+    workflows: &WorkflowControllerState,
+    references: &ReferenceCaches,
+    namespace: &str,
+    store: &str,
+) -> anyhow::Result<Option<Problem>> {
+    for workflow in references.workflows.state() {
+        let store_targets = targets_for_store(&workflow, store);
+        if workflow.namespace().as_deref() != Some(namespace) || store_targets.is_empty() {
+            continue;
+        }
+        let name = workflow.name_any();
+        let client = &workflows.ctx.client;
+        let config_maps: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
+        let config = names::rights::config(&name);
+        let config = call_api("get the workflow's ConfigMap", config_maps.get_opt(&config));
+        // A workflow without a ConfigMap has no workers yet, and its first worker will load the
+        // store.
+        let Some(config) = config.await? else {
+            continue;
+        };
+        let problem = |message| {
+            Ok(Some(Problem {
+                reason: reasons::NOT_A_TARGET,
+                message,
+            }))
+        };
+        if !store_targets.is_subset(&configured_targets(&config)) {
+            return problem(format!(
+                "store {store} is a target of RightsWorkflow {name}, but the operator cannot update the configuration of the \
+                 workflow's workers. Fix the problem that the workflow's Ready condition reports (for example, remove any target whose \
+                 store no longer exists)"
+            ));
+        }
+        let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
+        let workers = format!("{}={name},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
+        let workers = ListParams::default().labels(&workers);
+        let workers = call_api("list worker Pods", pods.list(&workers))
+            .await?
+            .items;
+        if workers.is_empty() {
+            continue;
+        }
+        if let Some(active_targets) = adopted_targets(workflows, references, &workflow).await
+            && !store_targets.is_subset(&active_targets)
+        {
+            let version = config.resource_version().unwrap_or_default();
+            refresh_mounted_files(&pods, &workers, &version).await;
+            return problem(format!(
+                "waiting for the workers of RightsWorkflow {name} to load store {store} as a target"
+            ));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the names of the workflow's targets that refer to `store`. A shadow workflow has none,
+/// because it erases only synthetic data.
+pub(super) fn targets_for_store(workflow: &RightsWorkflow, store: &str) -> BTreeSet<String> {
+    if workflow.is_shadow() {
+        return BTreeSet::new();
+    }
+    let targets = workflow.spec.targets.iter();
+    let matching = targets.filter(|target| {
+        let postgresql = target.postgresql.as_ref();
+        let store_ref = postgresql.and_then(|p| p.store_ref.as_ref());
+        store_ref.is_some_and(|store_ref| store_ref.name == store)
+    });
+    matching.map(|target| target.name.clone()).collect()
+}
+
+/// Returns the target names in the workers' ConfigMap.
+fn configured_targets(config: &ConfigMap) -> BTreeSet<String> {
+    let text = config.data.as_ref().and_then(|data| data.get(CONFIG_KEY));
+    let workflow = text.and_then(|text| Workflow::from_json(text).ok());
+    let targets = workflow.into_iter().flat_map(|workflow| workflow.targets);
+    targets.map(|target| target.name).collect()
+}
+
+/// Returns the targets on which the ledger requires a request to run before it completes. Returns
+/// `None` if the ledger is unavailable, in which case no request can complete.
+async fn adopted_targets(
+    workflows: &WorkflowControllerState,
+    references: &ReferenceCaches,
+    workflow: &RightsWorkflow,
+) -> Option<BTreeSet<String>> {
+    let ledger = references.ledger_store(workflow)?;
+    let session = connect_to_ledger(workflows, workflow, &ledger).await.ok()?;
+    let row = session
+        .client
+        .query_one("SELECT observer.targets()", &[])
+        .await;
+    let targets: Vec<String> = row.ok()?.try_get(0).ok()?;
+    Some(targets.into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn finds_workflow_targets_by_store() {
+        let target = |name: &str, store: &str| json!({ "name": name, "type": "PostgreSQL", "postgresql": { "storeRef": { "name": store }, "erase": [] } });
+        let workflow = json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "w" },
+            "spec": { "ledgerRef": { "name": "old" }, "residencyPolicyRef": { "name": "p" }, "regimes": ["eu-gdpr"],
+                      "identifiers": ["id"], "targets": [target("accounts", "old"), target("again", "new")], "workers": { "pools": [] } },
+        });
+        let workflow: RightsWorkflow = serde_json::from_value(workflow).unwrap();
+        assert_eq!(targets_for_store(&workflow, "new"), ["again".to_owned()].into());
+        assert!(targets_for_store(&workflow, "other").is_empty());
+        assert!(configured_targets(&ConfigMap::default()).is_empty());
+    }
+}

@@ -1,0 +1,132 @@
+//! Computes the status of a store whose reconciliation is on hold: it is being deleted, is paused,
+//! or is waiting for a node or for user action.
+//!
+//! Previously recorded facts are preserved, because nothing is known to have changed them.
+
+use super::available::{available_condition, durable_condition};
+use super::ready::no_node_message;
+use super::{StatusDraft, desired_instances};
+use crate::common::effective_policy::{Problem, summarize_problems};
+use crate::common::progress::Progress;
+use crate::store::observe::ObservedState;
+use crate::store::primary;
+use crate::store::validate::ValidatedSpec;
+use domicile_api::conditions::{self, ConditionDraft, reasons};
+use domicile_api::labels;
+use domicile_api::privacy_data_store::InstanceStatus;
+use domicile_rules::placement::Placement;
+
+/// Returns a draft that preserves the recorded status and starts with the three progress
+/// conditions.
+fn preserve_status(observed: &ObservedState, progress: Progress, (reason, message): (&'static str, &str)) -> StatusDraft {
+    let status = observed.store.status.clone().unwrap_or_default();
+    let mut drafts = progress.conditions(reason, message).to_vec();
+    // Failovers happen without the operator, so the current primary is still reported.
+    let leader = primary::current(&observed.store);
+    let (primary, term) = (leader.map(|l| l.name), leader.map(|l| l.term));
+    drafts.push(available_condition(observed, primary));
+    drafts.push(ConditionDraft::unknown(
+        conditions::RESIDENT,
+        reasons::UNKNOWN,
+        "residency is not checked while reconciliation of the store is on hold; see the Ready condition for the cause",
+    ));
+    drafts.push(durable_condition(observed, primary));
+    StatusDraft {
+        conditions: drafts,
+        summary: status.summary,
+        term: term.or(status.term),
+        primary: primary.map(str::to_owned),
+        volume_size: status.volume_size,
+        retained_volumes: status.kept_volumes,
+        refused_image: status.refused_image,
+        system_identifier: status.system_identifier,
+        instances: status
+            .instances
+            .into_iter()
+            .filter(|i| i.region.is_some())
+            .map(|i| InstanceStatus {
+                name: i.name,
+                region: i.region,
+                zone: i.zone,
+                node: i.node,
+                may_be_primary: i.may_be_primary,
+                leaving: i.leaving,
+                ..Default::default()
+            })
+            .collect(),
+    }
+}
+
+/// Returns the status of a store that is being deleted.
+#[must_use]
+pub fn deleting(observed: &ObservedState) -> StatusDraft {
+    preserve_status(
+        observed,
+        Progress::Reconciling,
+        (reasons::DELETING, "the store is being deleted"),
+    )
+}
+
+/// Replaces the progress conditions to report that deletion is blocked by the workflows whose
+/// ledger the store holds.
+pub fn set_deletion_blocked(draft: &mut StatusDraft, workflows: &[String]) {
+    let message = format!(
+        "deletion is blocked because the store holds the ledger of a workflow: delete RightsWorkflow {} first",
+        workflows.join(", ")
+    );
+    for condition in Progress::Reconciling.conditions(reasons::REQUESTS_OPEN, &message) {
+        let mut drafts = draft.conditions.iter_mut();
+        if let Some(existing) = drafts.find(|v| v.kind == condition.kind) {
+            *existing = condition;
+        }
+    }
+}
+
+/// Returns the status of a store that has the pause annotation.
+#[must_use]
+pub fn paused(observed: &ObservedState) -> StatusDraft {
+    let message = format!(
+        "reconciliation is paused while the annotation {} is \"true\"",
+        labels::PAUSE
+    );
+    preserve_status(observed, Progress::Idle, (reasons::PAUSED, &message))
+}
+
+/// Returns the status of a store that waits for the objects of a deleted store with the same name
+/// to disappear.
+#[must_use]
+pub fn waiting_for_predecessor(observed: &ObservedState, message: &str) -> StatusDraft {
+    let mut draft = preserve_status(
+        observed,
+        Progress::Reconciling,
+        (reasons::STARTING, message),
+    );
+    draft.summary = Some(format!("0/{}", desired_instances(observed)));
+    draft
+}
+
+/// Returns the status of a store that needs user action.
+#[must_use]
+pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
+    let (reason, message) = summarize_problems(problems);
+    preserve_status(observed, Progress::Stalled, (reason, &message))
+}
+
+/// Returns the status of a store for which no primary candidate can be placed yet.
+#[must_use]
+pub fn waiting_for_node(observed: &ObservedState, validated: &ValidatedSpec, placement: &Placement) -> StatusDraft {
+    let mut message = no_node_message(observed, placement);
+    if message.is_empty() {
+        message = format!(
+            "no instance is in a region where ResidencyPolicy {} permits a primary",
+            validated.permissions.policy_name()
+        );
+    }
+    let mut draft = preserve_status(
+        observed,
+        Progress::Reconciling,
+        (reasons::NO_LAWFUL_NODE, &message),
+    );
+    draft.summary = Some(format!("0/{}", desired_instances(observed)));
+    draft
+}

@@ -1,0 +1,82 @@
+//! Holds the in-memory state that the store controller keeps between reconciliations.
+//!
+//! All of it may be lost on a restart, because the next operator process recovers it from the
+//! cluster.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use jiff::Timestamp;
+use kube::ResourceExt;
+use kube::runtime::reflector::Store;
+
+use super::attest::Attestor;
+use super::residency_violations;
+use super::plan::StopMode;
+use super::stop_limiter::StopLimiter;
+use crate::common::context::Context;
+use domicile_api::PrivacyDataStore;
+
+/// The state shared by the reconciliations of all stores.
+pub struct StoreControllerState {
+    /// The context shared with the other controllers.
+    pub ctx: Arc<Context>,
+    /// The in-memory state of the attestation chains.
+    pub attestor: Attestor,
+    /// The reflector cache of all stores.
+    cache: Store<PrivacyDataStore>,
+    /// Rate-limits stopping stores for residency violations.
+    stop_limiter: Mutex<StopLimiter>,
+    /// The term of the last reported failover, by store UID. It only avoids retrying the event on
+    /// every reconciliation.
+    reported_failovers: Mutex<HashMap<String, i64>>,
+}
+
+impl StoreControllerState {
+    #[must_use]
+    pub fn new(ctx: Arc<Context>, cache: Store<PrivacyDataStore>, attestor: Attestor) -> Self {
+        Self {
+            ctx,
+            attestor,
+            cache,
+            stop_limiter: Mutex::default(),
+            reported_failovers: Mutex::default(),
+        }
+    }
+
+    /// Returns the term of the last failover that was reported for the store with this UID.
+    #[must_use]
+    pub fn reported_failover_term(&self, uid: &str) -> Option<i64> {
+        let reported = self.reported_failovers.lock();
+        let reported = reported.unwrap_or_else(PoisonError::into_inner);
+        reported.get(uid).copied()
+    }
+
+    /// Records that the failover of this term has been reported.
+    pub fn record_reported_failover(&self, uid: &str, term: i64) {
+        let reported = self.reported_failovers.lock();
+        let mut reported = reported.unwrap_or_else(PoisonError::into_inner);
+        reported.insert(uid.to_owned(), term);
+    }
+
+    /// Returns whether a serving store may be stopped now for a residency violation. If so, the
+    /// stop counts against the rate limit.
+    #[must_use]
+    pub fn try_acquire_stop_permit(&self, store: &PrivacyDataStore, mode: StopMode, now: Timestamp) -> bool {
+        let mut limiter = self.stop_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let stores = self.cache.state();
+        // Also count the stores that a previous operator process stopped.
+        for other in &stores {
+            if let Some(stopped_at) = residency_violations::stopped_since(other) {
+                limiter.record_observed(&other.uid().unwrap_or_default(), stopped_at);
+            }
+        }
+        let uid = store.uid().unwrap_or_default();
+        if mode == StopMode::Immediate {
+            limiter.grant(&uid, now);
+            return true;
+        }
+        let percent = self.ctx.settings.enforcement_limits.max_stopped_percent;
+        limiter.try_acquire(&uid, stores.len(), percent, now)
+    }
+}

@@ -1,0 +1,236 @@
+//! Plans the removal of surplus instances and their objects, and the deletion of a store.
+//!
+//! An instance is removed only after all remaining and new instances are ready and it has left the
+//! quorum. The primary is never removed.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
+
+use super::instances::Instance;
+use super::lifecycle::{delete_pod, is_pvc_terminating, instance_status};
+use super::observe::ObservedState;
+use super::residency_violations::ResidencyViolations;
+use super::primary::{self, Leader, instance_name};
+use super::temporary_standby::is_pvc_disposable;
+use super::step::{ObjectKind, Step};
+use super::validate::ValidatedSpec;
+use crate::common::pods::is_pod_ready;
+use domicile_api::privacy_data_store::DeletionPolicy;
+use domicile_api::residency_policy::Data;
+use domicile_api::{labels, names};
+use domicile_rules::placement::Placement;
+
+/// The instances that are being removed from a store.
+///
+/// An instance is first marked as `leaving` in the status. The primary then removes it from the
+/// voters, or performs a switchover if it is leaving itself. Only then is the pod deleted.
+#[derive(Clone, Debug, Default)]
+pub struct InstanceRemovals {
+    /// The instances that are marked as leaving, or are to be marked now.
+    pub leaving: BTreeSet<String>,
+    /// The leaving instances that are no longer in the quorum, so that their pods can be deleted.
+    pub released: BTreeSet<String>,
+}
+
+impl InstanceRemovals {
+    /// Determines which instances must leave, and which of them have left the quorum.
+    #[must_use]
+    pub fn compute(
+        observed: &ObservedState,
+        validated: &ValidatedSpec,
+        placement: &Placement,
+        instances: &[Instance<'_>],
+        violations: &ResidencyViolations,
+        leader: Leader<'_>,
+    ) -> Self {
+        let mut removals = Self {
+            leaving: violations.leaving_instances(observed, validated, instances, leader),
+            ..Self::default()
+        };
+        if !validated.problems.is_empty() {
+            return removals;
+        }
+        let all_ready = placement.waiting.is_empty()
+            && instances
+                .iter()
+                .all(|i| i.pod.is_some_and(|p| is_pod_ready(Some(p))));
+        let is_marked_leaving =
+            |name: &str| instance_status(observed, name).is_some_and(|e| e.leaving == Some(true));
+        let store = observed.store.name_any();
+        for pod in &observed.pods {
+            let name = pod.name_any();
+            let surplus = names::slot(&store, &name).is_some()
+                && name != leader.name
+                && instances.iter().all(|i| i.name != name);
+            if surplus && (all_ready || is_marked_leaving(&name)) {
+                if is_marked_leaving(&name) && has_left_quorum(observed, leader, &name) {
+                    removals.released.insert(name.clone());
+                }
+                removals.leaving.insert(name);
+            }
+        }
+        // A primary in a region that the spec no longer lists stays until another instance can take
+        // over.
+        let is_misplaced_primary = |i: &&Instance<'_>| {
+            i.name == leader.name && validated.placements.iter().all(|w| w.region != i.placement.region)
+        };
+        let can_take_over = |i: &Instance<'_>| {
+            i.name != leader.name
+                && validated.permissions.permits(Data::Primary, &i.placement.region)
+                && instance_status(observed, &i.name).is_some_and(|e| e.ready == Some(true))
+        };
+        if let Some(primary) = instances.iter().find(is_misplaced_primary)
+            && (is_marked_leaving(&primary.name) || (all_ready && instances.iter().any(can_take_over)))
+        {
+            removals.leaving.insert(primary.name.clone());
+        }
+        removals
+    }
+}
+
+/// Returns whether an instance is, or may still be, a voter or synchronous standby of the current
+/// primary.
+///
+/// A configuration from an earlier term is stale, so it counts as true. Without any configuration
+/// the result is false.
+pub(super) fn may_be_in_quorum(observed: &ObservedState, leader: Leader<'_>, name: &str) -> bool {
+    let status = observed.store.status.as_ref();
+    status
+        .and_then(|s| s.configuration.as_ref())
+        .is_some_and(|c| {
+            c.term < leader.term
+                || c.voters
+                    .iter()
+                    .chain(&c.sync_members)
+                    .any(|v| instance_name(v) == name)
+        })
+}
+
+/// Returns whether a leaving instance has definitely left the quorum.
+///
+/// This is false during a change of primary, when the old primary has withdrawn its configuration
+/// and the new one has reported none. The instance may then hold the latest acknowledged commits,
+/// or become the next primary.
+pub(super) fn has_left_quorum(observed: &ObservedState, leader: Leader<'_>, name: &str) -> bool {
+    let status = observed.store.status.as_ref();
+    let is_configuration_known = leader.term <= 1 || status.is_some_and(|s| s.configuration.is_some());
+    is_configuration_known && !may_be_in_quorum(observed, leader, name)
+}
+
+/// Plans the deletion of surplus instances and of the objects named after them.
+///
+/// Waits until all remaining instances are ready, no instance is waiting for a node, and the
+/// surplus instance has left the quorum. Never deletes the primary.
+pub fn remove_surplus_instances(
+    observed: &ObservedState,
+    placement: &Placement,
+    removals: &InstanceRemovals,
+    primary: &str,
+    steps: &mut Vec<Step>,
+) {
+    let store = observed.store.name_any();
+    let remaining: Vec<String> = placement
+        .assignments
+        .iter()
+        .map(|p| names::instance(&store, p.slot))
+        .collect();
+    let pod = |name: &str| observed.pods.iter().find(|p| p.name_any() == name);
+    let all_ready = placement.waiting.is_empty() && remaining.iter().all(|name| is_pod_ready(pod(name)));
+    if !placement.surplus.is_empty() && !all_ready {
+        return;
+    }
+    let is_removable = |name: &str| {
+        name != primary
+            && names::slot(&store, name).is_some()
+            && remaining.iter().all(|s| s != name)
+            && pod(name).is_none_or(|p| {
+                removals.released.contains(name) || p.metadata.deletion_timestamp.is_some()
+            })
+    };
+    for pod in &observed.pods {
+        if is_removable(&pod.name_any()) && pod.metadata.deletion_timestamp.is_none() {
+            steps.push(delete_pod(pod));
+        }
+    }
+    let obsolete = observed.children.iter();
+    let obsolete = obsolete.filter(|((_, name), _)| is_removable(name));
+    steps.extend(obsolete.map(|((kind, _), object)| Step::delete_child(*kind, object)));
+    for (secret, uid) in &observed.secret_uids {
+        if secret.strip_suffix("-tls").is_some_and(is_removable) {
+            steps.push(Step::delete_secret(secret, uid));
+        }
+    }
+    let retain_volumes = observed.store.spec.deletion_policy == DeletionPolicy::Retain;
+    steps.extend(delete_pvcs(observed, |name| {
+        is_removable(name) && (!retain_volumes || is_pvc_disposable(observed, name))
+    }));
+    let statuses = observed.store.status.iter().flat_map(|s| &s.instances);
+    for entry in statuses.filter(|e| is_removable(&e.name) && pod(&e.name).is_none()) {
+        steps.push(Step::RemoveInstanceStatus {
+            name: entry.name.clone(),
+        });
+    }
+}
+
+/// Returns whether the operator created a PVC. A user's own PVC may also carry the store label.
+pub(super) fn is_managed_pvc(observed: &ObservedState, pvc: &PersistentVolumeClaim) -> bool {
+    names::slot(&observed.store.name_any(), &pvc.name_any()).is_some()
+        && pvc
+            .labels()
+            .get(labels::MANAGED_BY)
+            .is_some_and(|v| v == labels::MANAGED_BY_VALUE)
+}
+
+fn delete_pvcs(observed: &ObservedState, should_delete: impl Fn(&str) -> bool) -> Vec<Step> {
+    observed
+        .pvcs
+        .iter()
+        .filter(|c| is_managed_pvc(observed, c))
+        .filter(|c| should_delete(&c.name_any()) && !is_pvc_terminating(c))
+        .map(|c| Step::Delete {
+            object: ObjectKind::Claim,
+            name: c.name_any(),
+            uid: c.uid().unwrap_or_default(),
+        })
+        .collect()
+}
+
+/// Returns the steps for a deleted store: apply the deletion policy to its PVCs, then remove the
+/// finalizer. All other objects are garbage-collected through owner references.
+#[must_use]
+pub fn deletion_steps(observed: &ObservedState) -> Vec<Step> {
+    if !observed
+        .store
+        .finalizers()
+        .iter()
+        .any(|f| f == labels::STORE_FINALIZER)
+    {
+        return Vec::new();
+    }
+    let mut steps = match observed.store.spec.deletion_policy {
+        DeletionPolicy::Delete => delete_pvcs(observed, |_| true),
+        DeletionPolicy::Retain => annotate_last_primary_pvc(observed).into_iter().collect(),
+    };
+    steps.push(Step::RemoveFinalizer);
+    steps
+}
+
+/// Annotates the primary's PVC with the current term if it is not up to date, so that a store that
+/// adopts the retained PVCs starts from this one.
+fn annotate_last_primary_pvc(observed: &ObservedState) -> Option<Step> {
+    let leader = primary::current(&observed.store)?;
+    instance_status(observed, leader.name)?.system_identifier.as_ref()?;
+    let mut pvcs = observed.pvcs.iter();
+    let pvc = pvcs.find(|c| c.name_any() == leader.name && !is_pvc_terminating(c))?;
+    let annotated_term = pvc.annotations().get(labels::PRIMARY_TERM);
+    let annotated_term = annotated_term.and_then(|term| term.parse::<i64>().ok());
+    annotated_term
+        .is_none_or(|term| term < leader.term)
+        .then(|| Step::AnnotatePrimaryPvc {
+            name: pvc.name_any(),
+            uid: pvc.uid().unwrap_or_default(),
+            term: leader.term,
+        })
+}

@@ -1,0 +1,118 @@
+//! Builds the init container that restores a backup into the first primary's volume before
+//! PostgreSQL starts.
+//!
+//! This is the only container of a store that mounts the private backup keys and the restore
+//! request. It is excluded from the pod hash, so it never causes a restart after the restore has
+//! completed.
+
+use domicile_api::PrivacyDataStore;
+use domicile_api::names::{self, paths};
+use domicile_api::store_backup::Restore;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use serde_json::{Value, json};
+
+use super::build::volume_mounts;
+use crate::common::manifests::{container_security, resources};
+
+/// The name of the container. The operator reads the result of the restore from its status.
+pub const RESTORE_CONTAINER: &str = "restore";
+/// The annotations that stop Cluster Autoscaler and Karpenter from evicting a pod.
+pub const NO_EVICTION_ANNOTATIONS: [(&str, &str); 2] = [
+    ("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
+    ("karpenter.sh/do-not-disrupt", "true"),
+];
+/// The names of the volumes that only the restore container mounts.
+const REQUEST_VOLUME: &str = "restore";
+const KEYS_VOLUME: &str = "backup-keys";
+
+/// Adds the restore container and its volumes to `pod` if the store has `spec.restore`.
+pub fn add_restore_container(pod: &mut Value, store: &PrivacyDataStore) {
+    let Some(restore) = &store.spec.restore else {
+        return;
+    };
+    let request_secret = names::restore_secret(&store.name_any());
+    let spec = &mut pod["spec"];
+    if let Some(containers) = spec["initContainers"].as_array_mut() {
+        containers.push(container(store, false));
+    }
+    if let Some(pod_volumes) = spec["volumes"].as_array_mut() {
+        pod_volumes.extend(volumes(&request_secret, &keys_secret_name(restore)));
+    }
+    prevent_autoscaler_eviction(pod);
+}
+
+/// Annotates a pod so that node autoscalers do not evict it.
+///
+/// A large restore takes hours and would start over on another node, and a PodDisruptionBudget does
+/// not protect a pod that is not ready yet.
+pub fn prevent_autoscaler_eviction(pod: &mut Value) {
+    for (name, value) in NO_EVICTION_ANNOTATIONS {
+        pod["metadata"]["annotations"][name] = json!(value);
+    }
+}
+
+/// Returns whether a pod has a restore container although the store no longer requests a restore.
+/// Such a pod would wait forever.
+#[must_use]
+pub fn is_restore_canceled(pod: &Pod, store: &PrivacyDataStore) -> bool {
+    let spec = pod.spec.iter();
+    let mut init_containers = spec.flat_map(|spec| spec.init_containers.iter().flatten());
+    store.spec.restore.is_none() && init_containers.any(|container| container.name == RESTORE_CONTAINER)
+}
+
+/// Returns the name of the Secret that holds the private keys of the backups to restore.
+#[must_use]
+pub fn keys_secret_name(restore: &Restore) -> String {
+    let reference = restore.keys_secret_ref.as_ref();
+    reference.map_or_else(
+        || {
+            let name = restore.store.rsplit('/').next().unwrap_or_default();
+            names::backup_keys(name)
+        },
+        |secret| secret.name.clone(),
+    )
+}
+
+/// Returns whether a pod mounts a different keys Secret than the restore now needs. The volumes of
+/// a pod are immutable.
+#[must_use]
+pub fn has_outdated_keys_secret(pod: &Pod, restore: &Restore) -> bool {
+    let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
+    let mut keys = volumes.filter(|volume| volume.name == KEYS_VOLUME);
+    let desired = keys_secret_name(restore);
+    keys.any(|volume| {
+        let secret = volume.secret.as_ref();
+        secret.and_then(|s| s.secret_name.as_ref()) != Some(&desired)
+    })
+}
+
+/// Builds the restore container. With `drill`, it runs a restore test.
+///
+/// The pod needs the volumes of an instance pod, plus [`volumes`].
+#[must_use]
+pub fn container(store: &PrivacyDataStore, drill: bool) -> Value {
+    let mut command = vec![format!("{}/domicile", paths::BIN), "restore".to_owned()];
+    if drill {
+        command.push("--drill".to_owned());
+    }
+    json!({
+        "name": RESTORE_CONTAINER, "image": store.spec.postgres.image, "imagePullPolicy": "IfNotPresent",
+        "command": command,
+        "securityContext": container_security(),
+        "resources": store.spec.resources.as_ref().map_or_else(|| json!({}), resources),
+        "volumeMounts": volume_mounts(&[(REQUEST_VOLUME, paths::RESTORE), (KEYS_VOLUME, paths::BACKUP_KEYS)]),
+    })
+}
+
+/// Returns the Secret volumes of the restore container.
+///
+/// The pod waits for the request Secret, which is created only once the keys Secret exists. The
+/// keys Secret is optional, so that the pod can still start after a node reboot if that Secret was
+/// deleted after the restore.
+#[must_use]
+pub fn volumes(request_secret: &str, keys_secret: &str) -> [Value; 2] {
+    [(REQUEST_VOLUME, request_secret, false), (KEYS_VOLUME, keys_secret, true)].map(|(name, secret, optional)| {
+        json!({ "name": name, "secret": { "secretName": secret, "defaultMode": 0o440, "optional": optional } })
+    })
+}

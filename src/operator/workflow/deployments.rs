@@ -1,0 +1,416 @@
+//! Builds the gateway and worker Deployments of a workflow, and the parts that the desk's
+//! Deployment shares with them.
+//!
+//! This module does no I/O. Node affinity combines the operator's verified region label with the
+//! node labels that the Region specifies, so that a stale verified label alone cannot attract a
+//! pod.
+
+use kube::ResourceExt;
+use kube::api::DynamicObject;
+use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+use super::build::{BuildInput, GATEWAY, WORKER, parent_dir, workflow_labels, metadata, is_autoscaled, selector};
+use crate::common::manifests;
+use crate::store::node_affinity::NodeRequirements;
+use domicile_api::names::rights::{self as names, paths};
+use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
+use domicile_api::privacy_data_store::Resources;
+use domicile_api::rights_targets::files;
+use domicile_api::rights_workflow::WorkerPool;
+use domicile_api::{RightsWorkflow, labels};
+use domicile_ledger::workflow_file::V2_KEY;
+
+/// The name of the HTTPS port of the gateway and the desk.
+pub const HTTPS_PORT_NAME: &str = "https";
+/// The pod annotation that holds the hash of the startup configuration. A changed hash rolls the
+/// pods.
+const CONFIG_HASH_ANNOTATION: &str = "domicile.dev/config-hash";
+/// The configuration field that increases with every spec change, even one that does not affect the
+/// pods. It is excluded from the hash, because the pods reload it themselves.
+const REVISION_FIELD: &str = "revision";
+/// The user ID that the image's processes run as.
+const RUN_AS_USER: i64 = 65532;
+/// The time that a terminating gateway has to finish in-flight requests.
+pub(super) const GATEWAY_GRACE_SECONDS: u32 = 45;
+/// The time that a terminating worker has to finish its current batch. Otherwise its lease expires.
+const WORKER_GRACE_SECONDS: u32 = 60;
+
+pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
+    let workflow = input.workflow;
+    let name = workflow.name_any();
+    let volumes = [
+        ("config", config_volume(&name), parent_dir(paths::CONFIG)),
+        ("tls", secret_volume(&names::gateway_tls(&name)), paths::TLS),
+        ("keys", secret_volume(&names::keys(&name)), paths::KEYS),
+        ("serving", secret_volume(&names::serving(&name)), paths::SERVING),
+    ];
+    let ports = json!([
+        { "name": HTTPS_PORT_NAME, "containerPort": names::GATEWAY_PORT, "protocol": "TCP" },
+        { "name": probe_port_name(workflow), "containerPort": HTTP_PORT, "protocol": "TCP" },
+    ]);
+    let mut command = vec!["gateway"];
+    if input.draining {
+        command.push("--no-new-requests");
+    }
+    let ca_path = format!("{}/ca.crt", paths::TLS);
+    if workflow.is_shadow() {
+        // The drill client has a certificate from the store's CA, with the run's name as its CN.
+        command.extend(["--client-ca", &ca_path, "--allow-cn", &name]);
+    }
+    let spec = &workflow.spec.gateway;
+    let regions: Vec<&str> = input.validated.gateway_regions.iter().map(String::as_str).collect();
+    let mut pod = pod_spec(
+        input,
+        &ComponentSpec {
+            component: GATEWAY,
+            service_account: &names::gateway(&name),
+            command: container_command(
+                input,
+                &command,
+                &[("--https", names::GATEWAY_PORT), ("--http", HTTP_PORT)],
+            ),
+            ports,
+            resources: spec.resources.as_ref(),
+            grace_seconds: GATEWAY_GRACE_SECONDS,
+            // The gateway authenticates bearer tokens through the API server.
+            mount_token: true,
+        },
+        &regions,
+        &volumes,
+    );
+    manifests::set_scheduling(
+        &mut pod,
+        &spec.tolerations,
+        spec.priority_class_name.as_deref(),
+    );
+    pod["topologySpreadConstraints"] = json!([
+        spread_constraint(&name, GATEWAY, labels::NODE_REGION),
+        spread_constraint(&name, GATEWAY, labels::NODE_ZONE),
+        spread_constraint(&name, GATEWAY, labels::NODE_HOSTNAME),
+    ]);
+    let replicas = if input.frontends_stopped {
+        Some(0)
+    } else {
+        // If the gateway is autoscaled, leave the replica count to the HPA.
+        (!is_autoscaled(&spec.replicas)).then_some(spec.replicas.min)
+    };
+    deployment(
+        workflow,
+        &names::gateway(&name),
+        &workflow_labels(&name, Some(GATEWAY)),
+        replicas,
+        config,
+        &pod,
+    )
+}
+
+/// Builds the worker Deployment of one region.
+pub fn worker_deployment(input: &BuildInput<'_>, pool: &WorkerPool, config: &str) -> Value {
+    let workflow = input.workflow;
+    let name = workflow.name_any();
+    let tls = names::worker_tls(&name, &workflow.spec.ledger_ref.name);
+    let volumes = [
+        ("config", config_volume(&name), parent_dir(paths::CONFIG)),
+        ("tls", secret_volume(&tls), paths::TLS),
+        ("keys", secret_volume(&names::keys(&name)), paths::KEYS),
+        (
+            "targets",
+            target_credentials_volume(workflow, &pool.region),
+            paths::TARGETS,
+        ),
+    ];
+    let command = ["worker", "--region", &pool.region];
+    let mut pod = pod_spec(
+        input,
+        &ComponentSpec {
+            component: WORKER,
+            service_account: &names::workers(&name),
+            command: container_command(input, &command, &[("--listen", HTTP_PORT)]),
+            ports: json!([{ "name": probe_port_name(workflow), "containerPort": HTTP_PORT, "protocol": "TCP" }]),
+            resources: pool.resources.as_ref(),
+            grace_seconds: WORKER_GRACE_SECONDS,
+            mount_token: false,
+        },
+        &[pool.region.as_str()],
+        &volumes,
+    );
+    let workers = &workflow.spec.workers;
+    manifests::set_scheduling(
+        &mut pod,
+        &workers.tolerations,
+        workers.priority_class_name.as_deref(),
+    );
+    let constraint = |key: &str| {
+        let mut constraint = spread_constraint(&name, WORKER, key);
+        constraint["labelSelector"]["matchLabels"] = selector(&name, WORKER, Some(&pool.region));
+        constraint
+    };
+    pod["topologySpreadConstraints"] = json!([
+        constraint(labels::NODE_ZONE),
+        constraint(labels::NODE_HOSTNAME)
+    ]);
+    let mut worker_labels = workflow_labels(&name, Some(WORKER));
+    worker_labels.insert(labels::REGION.to_owned(), pool.region.clone());
+    deployment(
+        workflow,
+        &names::worker(&name, &pool.region),
+        &worker_labels,
+        // The replica count is set by the `scaling` module or by an external scaler.
+        None,
+        config,
+        &pod,
+    )
+}
+
+pub(super) fn deployment(
+    workflow: &RightsWorkflow,
+    name: &str,
+    labels: &BTreeMap<String, String>,
+    replicas: Option<i32>,
+    config: &str,
+    pod: &Value,
+) -> Value {
+    let mut metadata = metadata(workflow, name, None);
+    metadata["labels"] = json!(labels);
+    let mut spec = json!({
+        "selector": { "matchLabels": labels },
+        "revisionHistoryLimit": 2,
+        // A new one is ready before an old one goes.
+        "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 0, "maxSurge": 1 } },
+        "template": {
+            "metadata": {
+                "labels": labels,
+                "annotations": { CONFIG_HASH_ANNOTATION: config_hash(config) },
+            },
+            "spec": pod,
+        },
+    });
+    if let Some(replicas) = replicas {
+        spec["replicas"] = json!(replicas);
+    }
+    json!({ "metadata": metadata, "spec": spec })
+}
+
+fn config_hash(config: &str) -> String {
+    let mut content: Value = serde_json::from_str(config).unwrap_or_else(|_| json!(config));
+    if let Value::Object(fields) = &mut content {
+        fields.remove(REVISION_FIELD);
+        if let Some(Value::Object(section)) = fields.get_mut(V2_KEY) {
+            section.remove(REVISION_FIELD);
+        }
+    }
+    manifests::hash(&content)
+}
+
+/// Returns the container command, with listen addresses that match the cluster's IP family.
+pub(super) fn container_command(
+    input: &BuildInput<'_>,
+    command: &[&str],
+    ports: &[(&str, u16)],
+) -> Vec<String> {
+    let mut args: Vec<String> = std::iter::once("/domicile")
+        .chain(command.iter().copied())
+        .map(str::to_owned)
+        .collect();
+    // Without these flags, the process listens on all IPv4 addresses.
+    if input.settings.ipv6 {
+        for (flag, port) in ports {
+            args.extend([(*flag).to_owned(), format!("[::]:{port}")]);
+        }
+    }
+    args
+}
+
+/// Returns the name of the probe and metrics port. A shadow workflow uses a different name, so that
+/// the metrics of its synthetic requests are not scraped with those of real workflows.
+fn probe_port_name(workflow: &RightsWorkflow) -> &'static str {
+    if workflow.is_shadow() {
+        "drill"
+    } else {
+        HTTP_PORT_NAME
+    }
+}
+
+/// The pod settings that differ between components.
+pub(super) struct ComponentSpec<'a> {
+    pub(super) component: &'a str,
+    pub(super) service_account: &'a str,
+    pub(super) command: Vec<String>,
+    pub(super) ports: Value,
+    pub(super) resources: Option<&'a Resources>,
+    pub(super) grace_seconds: u32,
+    /// Whether the component calls the API server and needs a ServiceAccount token.
+    pub(super) mount_token: bool,
+}
+
+pub(super) fn pod_spec(
+    input: &BuildInput<'_>,
+    component: &ComponentSpec<'_>,
+    regions: &[&str],
+    volumes: &[(&str, Value, &str)],
+) -> Value {
+    let port = probe_port_name(input.workflow);
+    let probe = |path: &str| json!({ "path": path, "port": port });
+    let mounts: Vec<Value> = volumes
+        .iter()
+        .map(|(name, _, path)| json!({ "name": name, "mountPath": path, "readOnly": true }))
+        .collect();
+    let volumes: Vec<Value> = volumes
+        .iter()
+        .map(|(name, source, _)| {
+            let mut volume = source.clone();
+            volume["name"] = json!(name);
+            volume
+        })
+        .collect();
+    let mut pod = json!({
+        "serviceAccountName": component.service_account,
+        "automountServiceAccountToken": component.mount_token,
+        "enableServiceLinks": false,
+        "terminationGracePeriodSeconds": component.grace_seconds,
+        "securityContext": manifests::pod_security(input.settings.run_as_user(RUN_AS_USER)),
+        "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": {
+            "nodeSelectorTerms": node_selector_terms(input, regions),
+        } } },
+        "containers": [{
+            "name": component.component, "image": input.settings.image, "imagePullPolicy": "IfNotPresent",
+            "command": component.command,
+            // Use one malloc arena. With glibc's per-thread arenas, memory allocated in a burst
+            // stays in each arena, and a worker that drained a backlog used 53 MiB instead of 45.
+            "env": [{ "name": "MALLOC_ARENA_MAX", "value": "1" }],
+            "ports": component.ports,
+            "startupProbe": { "httpGet": probe("/livez"), "periodSeconds": 1, "timeoutSeconds": 3, "failureThreshold": 60 },
+            "livenessProbe": { "httpGet": probe("/livez"), "periodSeconds": 10, "timeoutSeconds": 5, "failureThreshold": 6 },
+            "readinessProbe": { "httpGet": probe("/readyz"), "periodSeconds": 2, "timeoutSeconds": 3, "failureThreshold": 2 },
+            "resources": container_resources(component.resources),
+            "securityContext": manifests::container_security(),
+            "volumeMounts": mounts,
+        }],
+        "volumes": volumes,
+    });
+    if !input.pull_secrets.is_empty() {
+        pod["imagePullSecrets"] = json!(input.pull_secrets);
+    }
+    pod
+}
+
+/// Returns the node selector terms for `regions`, one or two per region.
+fn node_selector_terms(input: &BuildInput<'_>, regions: &[&str]) -> Vec<Value> {
+    let region_terms = |region: &&str| NodeRequirements::for_region(input.regions, region).selector_terms(region, &[]);
+    regions.iter().flat_map(region_terms).collect()
+}
+
+/// Returns the container resources from the spec, or defaults that cover measured usage with
+/// headroom. A CPU request is always set, because the HPA measures utilization against it.
+fn container_resources(specified: Option<&Resources>) -> Value {
+    let Some(specified) = specified else {
+        return json!({
+            "requests": { "cpu": DEFAULT_CPU_REQUEST, "memory": "64Mi" }, "limits": { "memory": "256Mi" },
+        });
+    };
+    let mut result = manifests::resources(specified);
+    // If only a limit is set, Kubernetes uses it as the request.
+    if result["requests"]["cpu"].is_null() && result["limits"]["cpu"].is_null() {
+        result["requests"]["cpu"] = json!(DEFAULT_CPU_REQUEST);
+    }
+    if result["limits"].is_null()
+        && let Value::Object(map) = &mut result
+    {
+        map.remove("limits");
+    }
+    result
+}
+
+const DEFAULT_CPU_REQUEST: &str = "100m";
+
+pub(super) fn spread_constraint(workflow: &str, component: &str, key: &str) -> Value {
+    json!({
+        "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway",
+        "labelSelector": { "matchLabels": selector(workflow, component, None) },
+    })
+}
+
+pub(super) fn config_volume(workflow: &str) -> Value {
+    json!({ "configMap": { "name": names::config(workflow) } })
+}
+
+pub(super) fn secret_volume(name: &str) -> Value {
+    json!({ "secret": { "secretName": name, "defaultMode": 0o440 } })
+}
+
+/// Returns a projected volume with the credentials of each target, in a directory named after the
+/// target.
+///
+/// A connection URL is accompanied by `ca.crt` if its Secret has that key. For a target in a store
+/// other than the ledger's, the directory holds the workers' client certificate for that store.
+///
+/// All sources are optional, so that a missing Secret makes only one target fail and report the
+/// error.
+fn target_credentials_volume(workflow: &RightsWorkflow, region: &str) -> Value {
+    let mut sources = Vec::new();
+    let ledger = &workflow.spec.ledger_ref.name;
+    let mut add = |secret: &str, items: &[(&str, String)]| {
+        let items: Vec<Value> = items
+            .iter()
+            .map(|(key, path)| json!({ "key": key, "path": path }))
+            .collect();
+        sources.push(json!({ "secret": { "name": secret, "items": items, "optional": true } }));
+    };
+    for target in &workflow.spec.targets {
+        let name = &target.name;
+        let path_of = |file: &str| format!("{name}/{file}");
+        // Workers get no credentials for targets in other regions.
+        let in_region = target.region.as_deref().is_none_or(|r| r == region);
+        let credentials = if in_region {
+            target.credentials()
+        } else {
+            Vec::new()
+        };
+        for (file, key) in &credentials {
+            add(&key.name, &[(&key.key, path_of(file))]);
+        }
+        let has_ca = credentials.iter().any(|(file, _)| *file == files::CA);
+        let url = credentials.iter().find(|(file, _)| *file == files::URL);
+        // Unless a CA is configured explicitly, take it from the URL's Secret.
+        if let Some((_, url)) = url.filter(|(_, url)| !has_ca && url.key != files::CA) {
+            add(&url.name, &[(files::CA, path_of(files::CA))]);
+        }
+        let store = target
+            .postgresql
+            .as_ref()
+            .and_then(|p| p.store_ref.as_ref());
+        if let Some(store) = store.filter(|s| s.name != *ledger) {
+            let files = ["ca.crt", "tls.crt", "tls.key"];
+            let items: Vec<(&str, String)> = files.iter().map(|f| (*f, path_of(f))).collect();
+            add(
+                &names::worker_tls(&workflow.name_any(), &store.name),
+                &items,
+            );
+        }
+    }
+    if sources.is_empty() {
+        return json!({ "emptyDir": {} });
+    }
+    json!({ "projected": { "defaultMode": 0o440, "sources": sources } })
+}
+
+/// Returns the initial replica count of a Deployment that is scaled separately afterward.
+#[must_use]
+pub fn initial_replicas(workflow: &RightsWorkflow, desired: &DynamicObject) -> i32 {
+    let region = desired.labels().get(labels::REGION);
+    let mut pools = workflow.spec.workers.pools.iter();
+    match pools.find(|p| Some(&p.region) == region) {
+        Some(pool) => pool.min,
+        None => workflow.spec.gateway.replicas.min,
+    }
+}
+
+/// Sets `spec.replicas` of a new Deployment, unless it is already set.
+pub fn with_default_replicas(mut value: Value, replicas: i32) -> Value {
+    if let Some(spec) = value["spec"].as_object_mut() {
+        let spec: &mut Map<String, Value> = spec;
+        spec.entry("replicas").or_insert_with(|| json!(replicas));
+    }
+    value
+}

@@ -1,0 +1,225 @@
+//! Plans the creation, update and deletion of a workflow's child objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::api::DynamicObject;
+use serde_json::json;
+
+use super::certificates::desired_certificates;
+use crate::common::manifests;
+use crate::common::settings::Settings;
+use crate::workflow::build::{self, CONFIG_KEY, DESK, GATEWAY, WORKER};
+use crate::workflow::child_kinds::ChildKind;
+use crate::workflow::observe::ObservedState;
+use crate::workflow::deployments;
+use crate::workflow::step::{ObjectKind, Step};
+use crate::workflow::validate::ValidatedSpec;
+use domicile_api::labels;
+use domicile_api::names::rights as names;
+
+/// Options for reconciling the child objects.
+#[derive(Clone, Copy)]
+pub(super) struct ChildOptions<'a> {
+    /// Whether missing objects are created.
+    pub(super) may_create: bool,
+    /// Whether gateways and desks are scaled to zero.
+    pub(super) frontends_stopped: bool,
+    /// Whether gateways and desks reject new requests. They still accept the calls that complete
+    /// open ones.
+    pub(super) draining: bool,
+    /// The pods that keep running although their location is forbidden or unverified.
+    pub(super) spared_pods: &'a BTreeSet<String>,
+}
+
+/// Appends the steps that bring the child objects to their desired state.
+pub(super) fn ensure_children(
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
+    settings: &Settings,
+    options: ChildOptions<'_>,
+    steps: &mut Vec<Step>,
+) {
+    let ChildOptions {
+        may_create,
+        frontends_stopped,
+        draining,
+        spared_pods,
+    } = options;
+    let workflow = &observed.workflow;
+    let name = workflow.name_any();
+    let store_ca = observed.store_cas.get(&workflow.spec.ledger_ref.name);
+    let get_child = |kind: ChildKind, name: String| observed.children.get(&(kind, name));
+    let ca = store_ca.map(|s| s.bundle.clone()).or_else(|| {
+        let existing = get_child(ChildKind::ConfigMap, names::gateway_ca(&name))?;
+        Some(existing.data["data"]["ca.crt"].as_str()?.to_owned())
+    });
+    let Some(ca_bundle) = ca else {
+        return;
+    };
+    // Keep the existing configuration while the spec cannot be resolved.
+    let config = match &validated.config {
+        Some(config) => config.to_json().ok(),
+        None => get_child(ChildKind::ConfigMap, names::config(&name))
+            .and_then(|existing| existing.data["data"][CONFIG_KEY].as_str().map(str::to_owned)),
+    };
+    let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
+    let own_pull_secrets = &workflow.spec.image_pull_secrets;
+    let input = build::BuildInput {
+        workflow,
+        validated,
+        regions: &observed.regions,
+        settings,
+        config,
+        ca_bundle: &ca_bundle,
+        pull_secrets: settings.pull_secrets(match ledger {
+            // The store runs the same image.
+            Some(store) if own_pull_secrets.is_empty() => &store.spec.postgres.image_pull_secrets,
+            _ => own_pull_secrets,
+        }),
+        frontends_stopped,
+        draining,
+    };
+    let desired = build::children(&input);
+    for (kind, desired) in &desired {
+        match observed.children.get(&(*kind, desired.name_any())) {
+            None if may_create => steps.push(create_step(
+                deployments::initial_replicas(workflow, desired),
+                *kind,
+                desired,
+            )),
+            None => {}
+            Some(existing) if existing.metadata.deletion_timestamp.is_some() => {}
+            Some(existing) if manifests::needs_update(desired, existing) || is_stuck_at_zero(desired, existing) => {
+                let mut desired = desired.clone();
+                if is_stuck_at_zero(&desired, existing) {
+                    desired.data["spec"]["replicas"] = json!(workflow.spec.gateway.replicas.min);
+                }
+                desired.metadata.uid.clone_from(&existing.metadata.uid);
+                steps.push(Step::Update(*kind, Box::new(desired)));
+            }
+            Some(_) => {}
+        }
+    }
+    if input.config.is_some() {
+        delete_obsolete(observed, validated, &desired, spared_pods, steps);
+    }
+}
+
+/// Returns whether an autoscaled gateway Deployment has zero replicas. The HPA treats zero as a
+/// manual override and would never scale it up again.
+fn is_stuck_at_zero(desired: &DynamicObject, existing: &DynamicObject) -> bool {
+    let component = desired.labels().get(labels::COMPONENT);
+    component.is_some_and(|c| c == GATEWAY)
+        && desired.data["spec"]["template"].is_object()
+        && desired.data["spec"]["replicas"].is_null()
+        && existing.data["spec"]["replicas"] == 0
+}
+
+fn create_step(replicas: i32, kind: ChildKind, desired: &DynamicObject) -> Step {
+    let mut value = manifests::with_type_meta(&kind.resource(), desired);
+    if kind == ChildKind::Deployment {
+        value = deployments::with_default_replicas(value, replicas);
+    }
+    Step::Create(kind, Box::new(value))
+}
+
+/// Deletes objects that are no longer desired: a region's worker pool, the HPA, the desk, and
+/// certificates for stores that are no longer targets.
+fn delete_obsolete(
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
+    desired: &[(ChildKind, DynamicObject)],
+    spared_pods: &BTreeSet<String>,
+    steps: &mut Vec<Step>,
+) {
+    let desired: BTreeSet<(ChildKind, String)> = desired
+        .iter()
+        .map(|(kind, object)| (*kind, object.name_any()))
+        .collect();
+    let spared_deployments = owning_deployments(observed, spared_pods);
+    let is_tolerated = |name: &String| !validated.problems.is_empty() && spared_deployments.contains(name);
+    for ((kind, name), existing) in &observed.children {
+        let removable = matches!(
+            kind,
+            ChildKind::Deployment
+                | ChildKind::PodDisruptionBudget
+                | ChildKind::HorizontalPodAutoscaler
+                // These become obsolete when the desk is removed.
+                | ChildKind::Service
+                | ChildKind::NetworkPolicy
+        );
+        let is_managed = existing
+            .labels()
+            .get(labels::MANAGED_BY)
+            .is_some_and(|v| v == labels::MANAGED_BY_VALUE);
+        if removable
+            && is_managed
+            && existing.metadata.deletion_timestamp.is_none()
+            && !desired.contains(&(*kind, name.clone()))
+            && !is_tolerated(name)
+        {
+            steps.push(Step::Delete {
+                object: ObjectKind::Child(*kind),
+                name: name.clone(),
+                uid: existing.metadata.uid.clone().unwrap_or_default(),
+            });
+        }
+    }
+    if !validated.problems.is_empty() {
+        return;
+    }
+    let needed: BTreeSet<String> = desired_certificates(observed)
+        .into_iter()
+        .map(|c| c.secret)
+        .collect();
+    let workflow = &observed.workflow;
+    let cookie_keys = names::desk_cookie_keys(&workflow.name_any());
+    let unneeded: BTreeMap<&String, &String> = observed
+        .secrets
+        .iter()
+        .filter(|(name, _)| {
+            let certificate = observed.certificates.contains_key(*name);
+            (certificate && !needed.contains(*name))
+                || (**name == cookie_keys && workflow.spec.desk.is_none())
+        })
+        .collect();
+    for (name, uid) in unneeded {
+        steps.push(Step::Delete {
+            object: ObjectKind::Secret,
+            name: name.clone(),
+            uid: uid.clone(),
+        });
+    }
+}
+
+/// Returns the Deployments that own `spared_pods` and are still in the workflow's spec. They keep
+/// running while a deleted Region or a changed policy leaves them no permitted location.
+fn owning_deployments(observed: &ObservedState, spared_pods: &BTreeSet<String>) -> BTreeSet<String> {
+    let workflow = observed.workflow.name_any();
+    let pools = &observed.workflow.spec.workers.pools;
+    let pods = observed
+        .pods
+        .iter()
+        .filter(|p| spared_pods.contains(&p.name_any()));
+    let owner = |pod: &Pod| {
+        let label = |key: &str| pod.labels().get(key).map(String::as_str);
+        let region = label(labels::REGION);
+        match label(labels::COMPONENT)? {
+            GATEWAY => Some(names::gateway(&workflow)),
+            DESK => observed
+                .workflow
+                .spec
+                .desk
+                .as_ref()
+                .map(|_| names::desk(&workflow)),
+            WORKER => pools
+                .iter()
+                .find(|p| Some(p.region.as_str()) == region)
+                .map(|p| names::worker(&workflow, &p.region)),
+            _ => None,
+        }
+    };
+    pods.filter_map(owner).collect()
+}

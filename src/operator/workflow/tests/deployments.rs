@@ -1,0 +1,86 @@
+//! Tests of the pod settings of gateways and workers, and of how pod creation failures are
+//! reported.
+
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+use super::super::child_kinds::ChildKind;
+use super::fake_cluster::FakeCluster;
+use super::{sample_cluster, settled_cluster};
+use domicile_api::conditions::{self, reasons};
+use domicile_api::names::rights as names;
+
+#[test]
+fn pull_secrets_default_to_those_of_ledger_store() {
+    let mut cluster = sample_cluster();
+    let pull_secrets = |cluster: &mut FakeCluster| {
+        cluster.settle();
+        let deployments = cluster.observed.children.iter();
+        let secrets: Vec<Value> = deployments
+            .filter(|((kind, _), _)| *kind == ChildKind::Deployment)
+            .map(|(_, d)| d.data["spec"]["template"]["spec"]["imagePullSecrets"].clone())
+            .collect();
+        assert_eq!(secrets.len(), 3);
+        assert!(secrets.iter().all(|s| *s == secrets[0]), "{secrets:?}");
+        secrets[0].clone()
+    };
+    let refs = |name: &str| serde_json::from_value(json!([{ "name": name }])).unwrap();
+    assert_eq!(pull_secrets(&mut cluster), Value::Null);
+    let main = Arc::make_mut(cluster.observed.stores.get_mut("main").unwrap());
+    main.spec.postgres.image_pull_secrets = refs("registry.example.com");
+    assert_eq!(
+        pull_secrets(&mut cluster),
+        json!([{ "name": "registry.example.com" }])
+    );
+    Arc::make_mut(&mut cluster.observed.workflow)
+        .spec
+        .image_pull_secrets = refs("own");
+    assert_eq!(pull_secrets(&mut cluster), json!([{ "name": "own" }]));
+}
+
+#[test]
+fn applies_tolerations_and_priority_class() {
+    let mut cluster = sample_cluster();
+    let spec = &mut Arc::make_mut(&mut cluster.observed.workflow).spec;
+    let tolerations = |key: &str| json!([{ "key": key, "operator": "Exists" }]);
+    spec.gateway.tolerations = serde_json::from_value(tolerations("front")).unwrap();
+    spec.workers.tolerations = serde_json::from_value(tolerations("batch")).unwrap();
+    spec.workers.priority_class_name = Some("low".into());
+    cluster.settle();
+    for ((kind, name), object) in &cluster.observed.children {
+        if *kind == ChildKind::Deployment {
+            let gateway = *name == names::gateway("consumers");
+            let pod = &object.data["spec"]["template"]["spec"];
+            let (key, class) = if gateway {
+                ("front", Value::Null)
+            } else {
+                ("batch", json!("low"))
+            };
+            assert_eq!(pod["tolerations"], tolerations(key), "{name}");
+            assert_eq!(pod["priorityClassName"], class, "{name}");
+        }
+    }
+}
+
+#[test]
+fn reports_replica_failure_message_when_pods_are_missing() {
+    let mut cluster = settled_cluster();
+    let deployment = (ChildKind::Deployment, names::worker("consumers", "us-east"));
+    let message = "pods \"x\" is forbidden: exceeded quota: all";
+    let object = cluster.observed.children.get_mut(&deployment).unwrap();
+    object.data["status"]["conditions"] =
+        json!([{ "type": "ReplicaFailure", "status": "True", "message": message }]);
+    let draft = cluster.plan().draft;
+    assert_eq!(
+        draft.conditions[0].reason,
+        reasons::AS_SPECIFIED,
+        "no pod is missing"
+    );
+    cluster.observed.pods.clear();
+    let ready = &cluster.plan().draft.conditions[0];
+    assert_eq!(
+        (ready.kind, ready.reason),
+        (conditions::READY, reasons::REFUSED)
+    );
+    assert!(ready.message.ends_with(message), "{}", ready.message);
+}

@@ -1,0 +1,280 @@
+//! Proxies PgBouncer's server connections to the current primary.
+//!
+//! A new connection is held until a primary accepts its login. Connections to a former primary are
+//! closed as soon as another instance serves, even if the former primary is frozen. After the
+//! login, the proxy inspects only message boundaries, errors and PgBouncer's reset query.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
+use tokio::net::{TcpStream, UnixListener, UnixStream};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, warn};
+
+use crate::configuration::RESET_MARKER;
+use crate::termination_filter::TerminationFilter;
+use crate::login::{Authenticator, LoginError, StartupRequest, ServerSession, read_startup_request};
+use crate::routing::Route;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that PgBouncer needs to forward a response to its client.
+const FORWARD_GRACE_PERIOD: Duration = Duration::from_millis(1);
+const BUFFER_BYTES: usize = 16 << 10;
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Retry delay after a rejected password, or when the primary has no free connection slots.
+const SLOW_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The time within which a new password reaches both the primary and this pod.
+const PASSWORD_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(120);
+/// A login that keeps failing for this long may need an administrator, so it is logged as a warning
+/// at this interval.
+const WARN_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Flags for requests that PgBouncer has sent since the last response.
+#[derive(Debug, Default)]
+struct PendingRequests {
+    any: AtomicBool,
+    reset: AtomicBool,
+}
+
+/// Accepts and proxies connections from PgBouncer. Never returns.
+pub async fn serve(listener: UnixListener, authenticator: Authenticator, route: watch::Receiver<Route>) {
+    loop {
+        match listener.accept().await {
+            Ok((client, _)) => {
+                tokio::spawn(proxy_connection(client, authenticator.clone(), route.clone()));
+            }
+            Err(e) => {
+                // Usually caused by running out of file descriptors, so an immediate retry would
+                // fail too.
+                warn!(error = %e, "the pooler's local proxy to the primary failed to accept a connection from PgBouncer");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+async fn proxy_connection(mut client: UnixStream, authenticator: Authenticator, mut route: watch::Receiver<Route>) {
+    let (packet, role) = match read_startup_request(&mut client).await {
+        Ok(StartupRequest::Session { packet, role }) => (packet, role),
+        Ok(StartupRequest::Cancel(packet)) => {
+            // Sent even while logins are held: the statement runs on the current primary, not on the next one.
+            let primary = route.borrow().primary;
+            if let Some(primary) = primary
+                && let Some(server) = connect(primary).await
+                && let Err(e) = authenticator.forward_cancel(server, &packet).await
+            {
+                debug!(
+                    error = format!("{e:#}"),
+                    "failed to forward a cancel request to the primary"
+                );
+            }
+            return;
+        }
+        Err(_) => return,
+    };
+    let login = tokio::select! {
+        login = log_in_with_retries(&authenticator, &mut route, &packet, &role) => login,
+        // PgBouncer sends nothing before its login completes, so a finished read means that it gave
+        // up.
+        _ = client.read_u8() => return,
+    };
+    let (mut session, primary_addr) = match login {
+        Ok(Some(login)) => login,
+        Ok(None) => return,
+        Err(error_response) => {
+            let _ = client.write_all(&error_response).await;
+            return;
+        }
+    };
+    let ServerSession { stream, startup_response } = &mut session;
+    if client.write_all(startup_response).await.is_err() {
+        return;
+    }
+    let (mut client_reader, mut client_writer) = client.split();
+    let (mut server_reader, mut server_writer) = split(stream);
+    let pending = PendingRequests::default();
+    tokio::select! {
+        _ = forward_requests(&mut client_reader, &mut server_writer, &pending) => {}
+        () = forward_responses(&mut server_reader, &mut client_writer, &pending) => {}
+        _ = route.wait_for(|route| route.primary != Some(primary_addr)) => {}
+    }
+}
+
+/// Logs in to the primary, retrying transient failures, and returns the session and the primary's
+/// address. Returns `None` if the pooler is shutting down. An error is an encoded `ErrorResponse`
+/// to forward to PgBouncer.
+async fn log_in_with_retries(
+    authenticator: &Authenticator,
+    route: &mut watch::Receiver<Route>,
+    packet: &[u8],
+    role: &str,
+) -> Result<Option<(ServerSession, SocketAddr)>, Vec<u8>> {
+    let start = Instant::now();
+    let mut last_warning = start;
+    loop {
+        let Some((server, address)) = connect_to_primary(route).await else {
+            return Ok(None);
+        };
+        let (error, delay) = match authenticator.log_in(server, packet, role).await {
+            // The pools may already have been reported as drained.
+            Ok(_) if route.borrow().switchover_pending => (anyhow!("a switchover began during the login"), RETRY_DELAY),
+            Ok(session) => return Ok(Some((session, address))),
+            Err(LoginError::InvalidPassword(error_response)) if start.elapsed() >= PASSWORD_PROPAGATION_TIMEOUT => return Err(error_response),
+            Err(LoginError::InvalidPassword(_)) => (
+                anyhow!(
+                    "the primary rejected the password, possibly because a password change is still \
+                 propagating"
+                ),
+                SLOW_RETRY_DELAY,
+            ),
+            Err(LoginError::Rejected(error_response)) => return Err(error_response),
+            Err(LoginError::TooManyConnections) => (
+                anyhow!("the primary has no free connection slots"),
+                SLOW_RETRY_DELAY,
+            ),
+            Err(LoginError::Transient(e)) => (e, RETRY_DELAY),
+        };
+        if last_warning.elapsed() >= WARN_INTERVAL {
+            last_warning = Instant::now();
+            warn!(
+                error = format!("{error:#}"),
+                "failed to log in to the primary, clients are waiting"
+            );
+        } else {
+            debug!(
+                error = format!("{error:#}"),
+                "failed to log in to the primary, will retry"
+            );
+        }
+        sleep(delay).await;
+    }
+}
+
+/// Forwards PgBouncer's requests to PostgreSQL, and flags them in `pending`.
+async fn forward_requests(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    pending: &PendingRequests,
+) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 {
+            return Ok(());
+        }
+        let request = buffer.get(..length).unwrap_or_default();
+        pending.any.store(true, Ordering::Relaxed);
+        // PgBouncer writes the reset query in one piece, and sends nothing more until it has the response.
+        let query = request.strip_suffix(b"\0").unwrap_or_default();
+        if query.ends_with(RESET_MARKER.as_bytes()) {
+            pending.reset.store(true, Ordering::Relaxed);
+        }
+        to.write_all(request).await?;
+        to.flush().await?;
+    }
+}
+
+/// Forwards PostgreSQL's responses until the connection ends.
+///
+/// If it ends right after a response, the return is delayed briefly. Otherwise PgBouncer would
+/// treat the client that got the response as still waiting, and disconnect it.
+async fn forward_responses(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+    pending: &PendingRequests,
+) {
+    let (mut buffer, mut filter) = (vec![0; BUFFER_BYTES], TerminationFilter::default());
+    let mut last_forwarded = Instant::now();
+    while let Ok(length @ 1..) = from.read(&mut buffer).await {
+        if pending.any.swap(false, Ordering::Relaxed) {
+            filter.record_statement();
+        }
+        if pending.reset.swap(false, Ordering::Relaxed) {
+            filter.record_reset();
+        }
+        let forward_len = filter.forwardable_len(buffer.get(..length).unwrap_or_default());
+        let response = buffer.get(..forward_len).unwrap_or_default();
+        if !response.is_empty() {
+            if to.write_all(response).await.is_err() {
+                return;
+            }
+            last_forwarded = Instant::now();
+        }
+        if forward_len < length {
+            break;
+        }
+    }
+    // Even a zero-length sleep takes a millisecond or two, in which PgBouncer could assign the dead
+    // session to a client.
+    if let Some(remaining) = FORWARD_GRACE_PERIOD.checked_sub(last_forwarded.elapsed()) {
+        sleep(remaining).await;
+    }
+}
+
+/// Waits for a primary and connects to it. Returns `None` if the pooler is shutting down.
+async fn connect_to_primary(route: &mut watch::Receiver<Route>) -> Option<(TcpStream, SocketAddr)> {
+    loop {
+        let address = route.wait_for(|route| route.accepting).await.ok()?.primary?;
+        if let Some(stream) = connect(address).await {
+            return Some((stream, address));
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn connect(address: SocketAddr) -> Option<TcpStream> {
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+    // The protocol consists of small messages that each wait for a response.
+    let _ = stream.set_nodelay(true);
+    Some(stream)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::net::TcpListener;
+
+    /// After a failed login, PgBouncer would reject the next client.
+    #[tokio::test]
+    async fn retries_dropped_login_while_pgbouncer_waits() {
+        let primary = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (_route_tx, route) = watch::channel(Route {
+            primary: Some(primary.local_addr().unwrap()),
+            accepting: true,
+            switchover_pending: false,
+        });
+        let missing_path = || "/nonexistent".into();
+        let authenticator = Authenticator {
+            server_name: "s-rw".to_owned(),
+            tls_dir: missing_path(),
+            app_secret_dir: missing_path(),
+            roles_dir: missing_path(),
+        };
+        let (mut pgbouncer, client) = UnixStream::pair().unwrap();
+        tokio::spawn(proxy_connection(client, authenticator, route));
+        let packet = b"\0\0\0\x12\0\x03\0\0user\0app\0\0";
+        pgbouncer.write_all(packet).await.unwrap();
+        for _ in 0..3 {
+            drop(primary.accept().await.unwrap());
+        }
+        let response = timeout(RETRY_DELAY, pgbouncer.read_u8()).await;
+        assert!(response.is_err(), "{response:?}");
+    }
+
+    /// Until PgBouncer sees the close, it assigns the session to clients, which then get an error.
+    #[tokio::test]
+    async fn closes_idle_session_without_delay() {
+        let (postgres, mut server_reader) = tokio::io::duplex(64);
+        let (mut client_writer, pending) = (tokio::io::sink(), PendingRequests::default());
+        let mut forwarding = std::pin::pin!(forward_responses(&mut server_reader, &mut client_writer, &pending));
+        assert!(timeout(FORWARD_GRACE_PERIOD * 2, &mut forwarding).await.is_err());
+        drop(postgres);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(forwarding.poll(&mut context).is_ready());
+    }
+}

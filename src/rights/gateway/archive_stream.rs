@@ -1,0 +1,162 @@
+//! Streams an export archive to the client, building it from the encrypted chunks in the ledger.
+//!
+//! The archive is never held in memory whole. If building fails, the body ends with an error, so a
+//! truncated archive cannot be mistaken for a complete one.
+
+use std::collections::VecDeque;
+use std::io::{self, Write};
+
+use axum::body::{Body, Bytes};
+use axum::http::header;
+use axum::response::{IntoResponse as _, Response};
+use futures::future::BoxFuture;
+use futures::stream;
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tracing::Span;
+use zeroize::Zeroizing;
+
+use super::archive::{ChunkSource, ArchiveContents, write_archive};
+use super::delivery::DeliveryTracker;
+use domicile_ledger::encryption::ChunkKey;
+
+/// Output is buffered until it reaches this size.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+
+/// Fetches a page of encrypted chunks and their numbers, given a queue and the number of the first
+/// chunk.
+pub type FetchChunks =
+    Box<dyn Fn(i32, i32) -> BoxFuture<'static, Result<Vec<(i32, Vec<u8>)>, String>> + Send>;
+
+/// Returns a response that streams the archive, and a receiver that completes successfully once
+/// delivery is confirmed. `permit` is held until the archive has been written.
+#[must_use]
+pub fn stream_archive(
+    contents: ArchiveContents,
+    key: ChunkKey,
+    fetch: FetchChunks,
+    permit: OwnedSemaphorePermit,
+) -> (Response, oneshot::Receiver<()>) {
+    let disposition = format!("attachment; filename=\"{}.zip\"", contents.request);
+    let mut chunks = LedgerChunkSource {
+        fetch,
+        runtime: Handle::current(),
+        key,
+        prefetched: VecDeque::new(),
+    };
+    let (out, body_rx) = mpsc::channel(2);
+    // Use a blocking thread, because the writer compresses data and blocks on a slow client.
+    let span = Span::current();
+    tokio::task::spawn_blocking(move || {
+        let (_permit, _span) = (permit, span.entered());
+        let result = write_archive(BodyWriter::new(out), &contents, &mut chunks);
+        match result.and_then(BodyWriter::finish) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                tracing::info!("export archive download was interrupted; the client can retry it");
+            }
+            Err(error) => tracing::warn!(%error, "failed to send the export archive"),
+        }
+    });
+    let (delivery, delivered) = DeliveryTracker::new();
+    let headers = [
+        (header::CONTENT_TYPE, "application/zip".to_owned()),
+        (header::CONTENT_DISPOSITION, disposition),
+        // Delivery is confirmed by the way in which the client closes the connection.
+        (header::CONNECTION, "close".to_owned()),
+    ];
+    let mut response = (headers, body_from_channel(body_rx, delivery.clone())).into_response();
+    response.extensions_mut().insert(delivery);
+    (response, delivered)
+}
+
+/// A message from the archive writer to the response body.
+enum BodyMessage {
+    Bytes(Bytes),
+    /// The archive is complete.
+    End,
+}
+
+/// Builds a body that fails if the channel closes before `End`, so that the client detects the
+/// truncation.
+fn body_from_channel(messages: mpsc::Receiver<BodyMessage>, delivery: DeliveryTracker) -> Body {
+    let next = async |(mut messages, delivery): (mpsc::Receiver<BodyMessage>, DeliveryTracker)| {
+        delivery.record_progress();
+        match messages.recv().await {
+            Some(BodyMessage::Bytes(bytes)) => Ok(Some((bytes, (messages, delivery)))),
+            Some(BodyMessage::End) => {
+                delivery.mark_written();
+                Ok(None)
+            }
+            None => Err(io::Error::other("the export archive download was aborted")),
+        }
+    };
+    Body::from_stream(stream::try_unfold((messages, delivery), next))
+}
+
+/// A blocking writer that sends its output to the response body.
+struct BodyWriter {
+    out: mpsc::Sender<BodyMessage>,
+    buffer: Vec<u8>,
+}
+
+impl BodyWriter {
+    fn new(out: mpsc::Sender<BodyMessage>) -> Self {
+        let buffer = Vec::with_capacity(SEND_BUFFER_BYTES);
+        Self { out, buffer }
+    }
+
+    fn send(&mut self, message: BodyMessage) -> io::Result<()> {
+        let result = self.out.blocking_send(message);
+        result.map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+
+    fn finish(mut self) -> io::Result<()> {
+        self.flush()?;
+        self.send(BodyMessage::End)
+    }
+}
+
+impl Write for BodyWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= SEND_BUFFER_BYTES {
+            self.flush()?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let chunk = std::mem::replace(&mut self.buffer, Vec::with_capacity(SEND_BUFFER_BYTES));
+        self.send(BodyMessage::Bytes(chunk.into()))
+    }
+}
+
+/// Reads chunks from the ledger a page at a time, and decrypts them.
+struct LedgerChunkSource {
+    fetch: FetchChunks,
+    runtime: Handle,
+    key: ChunkKey,
+    /// Chunks that have been fetched but not yet read.
+    prefetched: VecDeque<(i32, Vec<u8>)>,
+}
+
+impl ChunkSource for LedgerChunkSource {
+    fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
+        // Every part numbers its chunks from 0, so a prefetched chunk with that number may belong
+        // to another part.
+        if number == 0 || self.prefetched.front().is_none_or(|(next, _)| *next != number) {
+            let fetched = self.runtime.block_on((self.fetch)(queue, number));
+            self.prefetched = fetched.map_err(io::Error::other)?.into();
+        }
+        let next = self.prefetched.pop_front();
+        let (_, ciphertext) = next
+            .filter(|(next, _)| *next == number)
+            .ok_or_else(|| io::Error::other("the export was deleted during the download"))?;
+        let plaintext = self.key.decrypt(queue, number, &ciphertext);
+        plaintext.map_err(|error| io::Error::other(error.to_string()))
+    }
+}

@@ -1,0 +1,85 @@
+//! The export format of the audit log, in JSON Lines: a header, one line per entry, and a trailer.
+//!
+//! The format can be streamed, so neither the writer nor the reader holds the whole log in memory.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::residency::attestation::signing::{Envelope, NamedKey};
+
+/// The format identifier in the header.
+pub const FORMAT: &str = "domicile.dev/record.v1";
+
+/// The first line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportHeader {
+    /// Always [`FORMAT`].
+    pub format: String,
+    pub namespace: String,
+    pub workflow: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportEntry {
+    /// The sequence number, starting at 1.
+    pub number: u64,
+    /// The timestamp, exactly as it was hashed.
+    pub at: String,
+    /// The [digest](super::text_digest) of the text.
+    pub digest: String,
+    /// The [chain hash](super::entry_hash).
+    pub hash: String,
+    /// The original text. `None` if it was purged after the retention period.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// The [`CheckpointSignature`] made when this was the newest entry. Untyped, so that a corrupt
+    /// signature does not prevent the export.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<Value>,
+}
+
+/// A signed checkpoint and the public key that verifies it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CheckpointSignature {
+    pub key: NamedKey,
+    /// A signed [`Checkpoint`](super::Checkpoint).
+    pub envelope: Envelope,
+}
+
+/// The last line.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExportTrailer {
+    pub entries: u64,
+    /// The number of the last signed entry, or 0 if no entry is signed.
+    pub signed: u64,
+}
+
+impl ExportHeader {
+    #[must_use]
+    pub fn new(namespace: &str, workflow: &str) -> Self {
+        Self {
+            format: FORMAT.to_owned(),
+            namespace: namespace.to_owned(),
+            workflow: workflow.to_owned(),
+        }
+    }
+}
+
+impl ExportTrailer {
+    /// Updates the trailer for one more exported entry.
+    pub fn add_entry(&mut self, entry: &ExportEntry) {
+        self.entries = entry.number;
+        if entry.signature.is_some() {
+            self.signed = entry.number;
+        }
+    }
+}
+
+/// Serializes `value` as one line of JSON, including the newline.
+pub fn to_json_line(value: &impl Serialize) -> serde_json::Result<String> {
+    Ok(serde_json::to_string(value)? + "\n")
+}

@@ -1,0 +1,258 @@
+//! Verifies an exported audit log offline: every text, hash link, sequence number and signature.
+//!
+//! The file is processed line by line, and an error names the first entry that fails. The file's
+//! claims about itself are checked, never trusted.
+
+use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::export::{ExportHeader, ExportTrailer, ExportEntry, FORMAT, CheckpointSignature};
+use super::{GENESIS_HASH, Checkpoint, LostCheckpoint, PAYLOAD_TYPE, text_digest, entry_hash, months_before};
+use crate::drill::reports::check_signing_key;
+use crate::residency::attestation::chain::{ChainError, TrustAnchors};
+
+/// Allows for clock and calendar differences between the ledger, which purges texts, and the
+/// verifier.
+const RETENTION_TOLERANCE: SignedDuration = SignedDuration::from_hours(48);
+
+/// A checkpoint and the ID of the key that signed it.
+type SignedCheckpoint = (Checkpoint, String);
+
+/// Verifies an exported audit log incrementally.
+pub struct AuditLogVerifier<'a> {
+    anchors: &'a TrustAnchors,
+    header: ExportHeader,
+    /// The number of lines read after the header.
+    lines_read: usize,
+    last_hash: String,
+    entries: u64,
+    /// The timestamps of the first and the latest entry.
+    time_range: Option<(Timestamp, Timestamp)>,
+    /// The number and timestamp of each entry whose text was purged.
+    purged: Vec<(u64, Timestamp)>,
+    last_signed: Option<SignedCheckpoint>,
+    /// The number of the entry with the hash `anchors.since`, which was the newest at an earlier
+    /// verification.
+    since_entry: Option<u64>,
+    /// Whether the entry with the hash `anchors.head` has been seen.
+    has_head: bool,
+    trailer: Option<ExportTrailer>,
+}
+
+/// The summary of an audit log that passed verification.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VerifiedAuditLog {
+    pub entries: u64,
+    /// The timestamps of the first and the last entry.
+    pub time_range: (Timestamp, Timestamp),
+    /// The number of entries whose text was purged.
+    pub purged: usize,
+    /// The latest checkpoint.
+    pub checkpoint: Checkpoint,
+    pub key_id: String,
+}
+
+impl<'a> AuditLogVerifier<'a> {
+    /// Starts verification with the file's first line. Fails if that line is not a supported audit
+    /// log header.
+    pub fn from_header(line: &str, anchors: &'a TrustAnchors) -> Result<Self, ChainError> {
+        let header: ExportHeader = serde_json::from_str(line)
+            .map_err(|e| ChainError::File(format!("failed to parse the header line of the audit log, which may have been modified: {e}")))?;
+        if header.format != FORMAT {
+            return Err(ChainError::File(format!(
+                "unsupported file format: expected {FORMAT}"
+            )));
+        }
+        Ok(Self {
+            anchors,
+            header,
+            lines_read: 0,
+            last_hash: GENESIS_HASH.to_owned(),
+            entries: 0,
+            time_range: None,
+            purged: Vec::new(),
+            last_signed: None,
+            since_entry: None,
+            has_head: false,
+            trailer: None,
+        })
+    }
+
+    /// Verifies the next line, which is either an entry or the trailer.
+    pub fn push_line(&mut self, line: &str) -> Result<(), ChainError> {
+        self.lines_read += 1;
+        if self.trailer.is_some() {
+            return Err(ChainError::File(
+                "the file contains data after the end marker of the audit log".to_owned(),
+            ));
+        }
+        if let Ok(trailer) = serde_json::from_str(line) {
+            self.trailer = Some(trailer);
+            return Ok(());
+        }
+        let entry_error = |declared_number: String, reason: String| ChainError::Entry {
+            index: self.lines_read,
+            declared_number,
+            reason,
+        };
+        let entry: ExportEntry = serde_json::from_str(line).map_err(|e| {
+            entry_error(
+                "unknown".to_owned(),
+                format!("failed to parse the entry, which may have been modified: {e}"),
+            )
+        })?;
+        let (at, signed) = self
+            .verify_entry(&entry)
+            .map_err(|reason| entry_error(entry.number.to_string(), reason))?;
+        self.time_range = Some((self.time_range.map_or(at, |(first, _)| first), at));
+        if entry.text.is_none() {
+            self.purged.push((entry.number, at));
+        }
+        if signed.is_some() {
+            self.last_signed = signed;
+        }
+        if self.anchors.since.as_ref() == Some(&entry.hash) {
+            self.since_entry = Some(entry.number);
+        }
+        self.has_head |= self.anchors.head.as_ref() == Some(&entry.hash);
+        (self.entries, self.last_hash) = (entry.number, entry.hash);
+        Ok(())
+    }
+
+    /// Verifies an entry against the previous one. Returns its timestamp and, if it is signed, its
+    /// checkpoint.
+    fn verify_entry(&self, entry: &ExportEntry) -> Result<(Timestamp, Option<SignedCheckpoint>), String> {
+        let expected = self.entries.saturating_add(1);
+        if entry.number != expected {
+            return Err(format!(
+                "expected entry {expected}: entries are missing, duplicated or out of order"
+            ));
+        }
+        let text = entry.text.as_ref();
+        if text.is_some_and(|text| text_digest(text) != entry.digest) {
+            return Err(
+                "the entry's text does not match its digest, so one of them was modified"
+                    .to_owned(),
+            );
+        }
+        if entry_hash(&self.last_hash, &entry.at, &entry.digest) != entry.hash {
+            let reason = "the hash chain is broken: the previous entry, or the time, digest or hash of this entry, was modified";
+            return Err(reason.to_owned());
+        }
+        let signature = entry.signature.as_ref();
+        let signed = signature.map(|signature| self.verify_signature(entry, signature));
+        let signed = signed
+            .transpose()
+            .map_err(|reason| format!("failed to verify the signature: {reason}"))?;
+        let at = entry.at.parse();
+        Ok((
+            at.map_err(|_| "the entry's time is not a valid timestamp".to_owned())?,
+            signed,
+        ))
+    }
+
+    /// Verifies an entry's signature, and returns the checkpoint and the key ID.
+    fn verify_signature(&self, entry: &ExportEntry, signature: &Value) -> Result<SignedCheckpoint, String> {
+        let signature = CheckpointSignature::deserialize(signature).map_err(|e| e.to_string())?;
+        let key = signature.key.decode().map_err(|e| e.to_string())?;
+        let checkpoint: Checkpoint = signature
+            .envelope
+            .verify_as(PAYLOAD_TYPE, &key)
+            .map_err(|e| e.to_string())?;
+        let last = self.last_signed.as_ref();
+        let keyid = &signature.key.keyid;
+        check_signing_key(keyid, last.map(|(_, key)| key.as_str()), self.anchors)?;
+        if (&checkpoint.namespace, &checkpoint.workflow) != (&self.header.namespace, &self.header.workflow) {
+            return Err(format!(
+                "the signature belongs to the audit log of workflow {}/{}",
+                checkpoint.namespace, checkpoint.workflow
+            ));
+        }
+        let previous_signed = last.map_or(0, |(last, _)| last.number);
+        if (checkpoint.number, &checkpoint.hash) != (entry.number, &entry.hash) {
+            return Err(format!(
+                "the signature does not match this entry. One of entries {} to {} was modified, and the hashes after it were recomputed",
+                previous_signed.saturating_add(1),
+                entry.number
+            ));
+        }
+        let missing = checkpoint
+            .previous_signed
+            .filter(|expected| *expected != previous_signed && !self.is_purged(*expected));
+        match missing {
+            Some(missing) => Err(format!(
+                "the previous signature, on entry {missing}, is missing"
+            )),
+            None => Ok((checkpoint, keyid.clone())),
+        }
+    }
+
+    /// Returns whether an entry's text was purged, which also removes its signature.
+    fn is_purged(&self, number: u64) -> bool {
+        let found = self.purged.binary_search_by_key(&number, |(purged, _)| *purged);
+        found.is_ok()
+    }
+
+    /// Runs the checks that need the whole file. `now` is used to check the retention period.
+    pub fn finish(self, now: Timestamp) -> Result<VerifiedAuditLog, ChainError> {
+        let file_error = |reason: String| Err(ChainError::File(reason));
+        let Some(trailer) = self.trailer else {
+            return file_error(format!(
+                "the file is truncated after entry {}: download the audit log again",
+                self.entries
+            ));
+        };
+        let Some(time_range) = self.time_range else {
+            return file_error("the audit log contains no entries".to_owned());
+        };
+        if trailer.entries != self.entries {
+            return file_error(format!(
+                "the file ends with entry {}, but its end marker declares {} entries: entries are missing at the end",
+                self.entries, trailer.entries
+            ));
+        }
+        let Some((checkpoint, key_id)) = self.last_signed else {
+            return file_error("the audit log has no signed entry. The operator normally signs new entries within two minutes: download the \
+                 audit log again, and check the operator's logs if it is still unsigned".to_owned());
+        };
+        if trailer.signed != checkpoint.number {
+            return file_error(format!("the signature of entry {} is missing", trailer.signed));
+        }
+        let since = self.since_entry;
+        let unacknowledged = |loss: &&LostCheckpoint| since.is_none_or(|since| since < loss.resumed_at);
+        if let Some(loss) = checkpoint.losses.iter().find(unacknowledged) {
+            return file_error(format!(
+                "entry {} with hash {}, signed at {}, is no longer in the audit log: entries were modified or removed, or the ledger was \
+                 restored without its latest entries. The audit log resumed from entry {}. After you have established the cause, \
+                 acknowledge the gap with --since {}",
+                loss.number, loss.hash, loss.signed_at, loss.resumed_at, checkpoint.hash
+            ));
+        }
+        for (anchor, found) in [
+            (&self.anchors.since, since.is_some()),
+            (&self.anchors.head, self.has_head),
+        ] {
+            if let Some(hash) = anchor.as_ref().filter(|_| !found) {
+                return file_error(format!(
+                    "the file has no entry with hash {hash}: entries are missing at the end, or the file is a different audit log"
+                ));
+            }
+        }
+        let cutoff = checkpoint.retention_cutoff.max(months_before(now, checkpoint.retention_months));
+        let purged_early = |at: Timestamp| at.duration_since(cutoff) > RETENTION_TOLERANCE;
+        if let Some((number, at)) = self.purged.iter().find(|(_, at)| purged_early(*at)) {
+            return file_error(format!(
+                "the text of entry {number}, written at {at}, was removed before the end of the retention period of {} months",
+                checkpoint.retention_months
+            ));
+        }
+        Ok(VerifiedAuditLog {
+            entries: self.entries,
+            time_range,
+            purged: self.purged.len(),
+            checkpoint,
+            key_id,
+        })
+    }
+}

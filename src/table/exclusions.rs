@@ -1,0 +1,413 @@
+//! Finds rows that may not be meant for submission because of a status, strikethrough or a heading
+//! above them.
+//!
+//! A deletion cannot be undone, so such rows are never submitted or skipped without the user's
+//! decision. They form groups, and the `rows` setting decides each group by its key: `D:Rejected`,
+//! `struck` or `below:4`. The keys `D:*` and `below:*` cover the remaining groups.
+
+use std::collections::{BTreeMap, HashMap};
+
+use crate::columns::{Column, ColumnRole};
+use crate::dates::{self, ParsedDate};
+use crate::grid::{Cell, CellKind, Grid, Row, column_letters};
+use crate::request_types::parse_request_types;
+use crate::results::RESULT_COLUMNS;
+use crate::settings::{Ambiguity, RowAction, ImportSettings};
+use crate::column_names::{IdentifierFormat, is_email_identifier, normalize};
+
+/// The number of groups that are listed at once. A further question covers the rest.
+const MAX_QUESTIONS: usize = 12;
+/// A row with more filled cells is an incomplete request, unless it has a stop phrase.
+const MAX_HEADING_CELLS: usize = 3;
+const STRUCK_KEY: &str = "struck";
+const BELOW_SCOPE: &str = "below";
+const EMPTY_LABEL: &str = "(empty)";
+/// The label of the status `*`, whose key would otherwise be the wildcard.
+const ASTERISK_LABEL: &str = "(asterisk)";
+/// The reason for a row that is either a heading or an incomplete request. It is reported as an error, so that no request is overlooked.
+pub(crate) const POSSIBLE_HEADING_REASON: &str =
+    "this row looks like a heading: if it is a request, fill in the missing cells";
+const STRUCK_REASON: &str = "struck through";
+pub(crate) const HIDDEN_REASON: &str = "hidden";
+const HIDDEN_AND_STRUCK_REASON: &str = "hidden and struck through";
+
+/// Phrases that mark a row as not to be submitted, in any column except the data subject's message.
+/// The last three are the reasons in a results file, which has lost the formatting of the original.
+const STOP_PHRASES: [&str; 28] = [
+    "do not delete",
+    "don't delete",
+    "do not erase",
+    "do not process",
+    "legal hold",
+    "on hold",
+    "rejected",
+    "denied",
+    "refused",
+    "declined",
+    "withdrawn",
+    "withdrew",
+    "cancelled",
+    "canceled",
+    "unverified",
+    "not verified",
+    "nicht löschen",
+    "abgelehnt",
+    "zurückgezogen",
+    "storniert",
+    "rejetée",
+    "refusée",
+    "annulée",
+    "rechazada",
+    "retirada",
+    HIDDEN_AND_STRUCK_REASON,
+    STRUCK_REASON,
+    HIDDEN_REASON,
+];
+/// Statuses that need no confirmation if every row has the same one.
+const OPEN_STATUSES: [&str; 8] = [
+    "open", "new", "received", "approved", "verified", "todo", "offen", "neu",
+];
+
+/// How certain it is that a row is a heading.
+#[derive(Clone, Copy)]
+enum HeadingConfidence {
+    Certain,
+    /// The row may be an incomplete request instead.
+    Possible,
+}
+
+impl HeadingConfidence {
+    /// Returns the reason that the results file gives for the row.
+    fn reason(self) -> &'static str {
+        match self {
+            Self::Certain => "section heading",
+            Self::Possible => POSSIBLE_HEADING_REASON,
+        }
+    }
+}
+
+/// Rows that are submitted or skipped together.
+struct RowGroup {
+    key: String,
+    rows: Vec<u32>,
+    /// The reason that the results file gives if the rows are skipped.
+    reason: &'static str,
+    needs_decision: bool,
+}
+
+/// Returns the numbers of the rows to skip, each with its reason, and adds an ambiguity for each
+/// undecided group.
+///
+/// `rows` are the rows below the header. `width` excludes the columns that a results file adds.
+pub(crate) fn exclude_rows(
+    grid: &Grid,
+    rows: &[&Row],
+    width: usize,
+    columns: &[Column],
+    settings: &ImportSettings,
+    ambiguities: &mut Vec<Ambiguity>,
+) -> HashMap<u32, &'static str> {
+    let mut excluded = HashMap::new();
+    let headings = find_headings(rows, width, columns);
+    excluded.extend(headings.iter().map(|(row, kind)| (*row, kind.reason())));
+    let data_rows = rows
+        .iter()
+        .filter(|row| !excluded.contains_key(&row.number));
+    let data_rows: Vec<&Row> = data_rows.copied().collect();
+
+    let mut groups = section_groups(&data_rows, &headings);
+    groups.extend(struck_group(grid, &data_rows));
+    groups.extend(
+        columns
+            .iter()
+            .flat_map(|column| status_groups(&data_rows, column)),
+    );
+
+    let mut undecided = Vec::new();
+    for group in &groups {
+        match configured_action(settings, &group.key) {
+            Some(RowAction::Skip) => {
+                excluded.extend(group.rows.iter().map(|row| (*row, group.reason)));
+            }
+            None if group.needs_decision => undecided.push(group),
+            Some(RowAction::Submit) | None => {}
+        }
+    }
+    // A group needs no decision if all of its rows are already skipped.
+    undecided.retain(|group| group.rows.iter().any(|row| !excluded.contains_key(row)));
+    ambiguities.extend(
+        undecided
+            .iter()
+            .take(MAX_QUESTIONS)
+            .map(|group| group.to_ambiguity()),
+    );
+    if let Some(key) = undecided.get(MAX_QUESTIONS).and_then(|g| wildcard_key(&g.key)) {
+        let text = format!("{}: submit them, or leave them out?", describe_row_group(&key));
+        ambiguities.push(group_ambiguity(text, &key));
+    }
+    if grid.conditional_strikethrough && configured_action(settings, STRUCK_KEY) != Some(RowAction::Submit) {
+        let text = "this sheet uses conditional formatting to strike rows through, and Domicile cannot tell which rows are affected. \
+            Delete those rows and the formatting rule, or confirm that struck-through rows are submitted too";
+        ambiguities.push(Ambiguity::new(text, "rows", [format!("{STRUCK_KEY}=file")]));
+    }
+    ambiguities.extend(check_unmatched_keys(settings, &groups));
+    excluded
+}
+
+/// Returns the skip reason that records a row's formatting, including formatting that an earlier
+/// results file recorded.
+///
+/// This reason takes precedence over others, because a results file preserves statuses and headings
+/// but not formatting.
+pub(crate) fn formatting_reason(
+    grid: &Grid,
+    row: &Row,
+    width: usize,
+    settings: &ImportSettings,
+) -> Option<&'static str> {
+    let previous_reason = row.cell(width + RESULT_COLUMNS.len() - 1);
+    let had_reason = |reason: &str| {
+        previous_reason.is_some_and(|cell| cell.text == reason || cell.text == HIDDEN_AND_STRUCK_REASON)
+    };
+    let is_hidden = row.hidden && settings.hidden_rows != Some(RowAction::Submit);
+    let is_struck = grid.struck_rows.contains(&row.number)
+        && configured_action(settings, STRUCK_KEY) != Some(RowAction::Submit);
+    match (
+        is_hidden || had_reason(HIDDEN_REASON),
+        is_struck || had_reason(STRUCK_REASON),
+    ) {
+        (true, true) => Some(HIDDEN_AND_STRUCK_REASON),
+        (true, false) => Some(HIDDEN_REASON),
+        (false, true) => Some(STRUCK_REASON),
+        (false, false) => None,
+    }
+}
+
+/// Describes the rows that a key of the `rows` setting selects.
+#[must_use]
+pub fn describe_row_group(key: &str) -> String {
+    match key.split_once(':') {
+        None => "rows with struck-through text".to_owned(),
+        Some((BELOW_SCOPE, "*")) => "rows below any other heading".to_owned(),
+        Some((BELOW_SCOPE, row)) => format!("rows below the heading in row {row}"),
+        Some((column, "*")) => format!("rows with any other status in column {column}"),
+        Some((column, EMPTY_LABEL)) => format!("rows with no status in column {column}"),
+        Some((column, status)) => format!("rows marked \"{status}\" in column {column}"),
+    }
+}
+
+impl RowGroup {
+    fn to_ambiguity(&self) -> Ambiguity {
+        let text = format!(
+            "{} ({}, from row {}): submit them, or leave them out?",
+            describe_row_group(&self.key),
+            self.rows.len(),
+            self.rows.first().copied().unwrap_or_default()
+        );
+        group_ambiguity(text, &self.key)
+    }
+}
+
+fn group_ambiguity(text: String, key: &str) -> Ambiguity {
+    Ambiguity::new(
+        text,
+        "rows",
+        ["leave-out", "file"].map(|action| format!("{key}={action}")),
+    )
+}
+
+fn wildcard_key(key: &str) -> Option<String> {
+    key.split_once(':').map(|(scope, _)| format!("{scope}:*"))
+}
+
+fn is_same_key(left: &str, right: &str) -> bool {
+    left.to_lowercase() == right.to_lowercase()
+}
+
+fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> {
+    let find = |key: &str| settings.row_groups.iter().rfind(|(k, _)| is_same_key(k, key));
+    let (_, action) = find(key).or_else(|| find(&wildcard_key(key)?))?;
+    Some(*action)
+}
+
+/// Reports a skip key that matches no rows while its wildcard submits rows. A typo in the key would
+/// submit the rows that it was meant to skip.
+fn check_unmatched_keys(settings: &ImportSettings, groups: &[RowGroup]) -> Option<Ambiguity> {
+    let (key, _) = settings.row_groups.iter().find(|(key, action)| {
+        *action == RowAction::Skip
+            && wildcard_key(key).and_then(|key| configured_action(settings, &key)) == Some(RowAction::Submit)
+            && !groups.iter().any(|group| is_same_key(&group.key, key))
+    })?;
+    let text = format!(
+        "you chose to leave out {}, but there are no such rows: correct or remove that choice",
+        describe_row_group(key)
+    );
+    Some(Ambiguity::new(text, "rows", Vec::<String>::new()))
+}
+
+fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
+    let numbers = rows.iter().map(|row| row.number);
+    let rows: Vec<u32> = numbers
+        .filter(|row| grid.struck_rows.contains(row))
+        .collect();
+    (!rows.is_empty()).then(|| RowGroup {
+        key: STRUCK_KEY.to_owned(),
+        rows,
+        reason: STRUCK_REASON,
+        needs_decision: true,
+    })
+}
+
+/// Groups rows by their value in a status column, or by the stop phrase in another column.
+fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
+    let label = |row: &Row| match (&column.role, row.cell(column.index)) {
+        (ColumnRole::Status, None) => Some(EMPTY_LABEL.to_owned()),
+        (ColumnRole::Status, Some(cell)) if cell.text.trim() == "*" => Some(ASTERISK_LABEL.to_owned()),
+        (ColumnRole::Status, Some(cell)) => {
+            Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
+        }
+        (ColumnRole::Message, _) | (_, None) => None,
+        (_, Some(cell)) => cell_stop_phrase(cell).map(str::to_owned),
+    };
+    let mut groups = BTreeMap::<String, RowGroup>::new();
+    for row in rows {
+        let Some(label) = label(row) else {
+            continue;
+        };
+        let group = groups
+            .entry(label.to_lowercase())
+            .or_insert_with(|| RowGroup {
+                key: format!("{}:{label}", column_letters(column.index)),
+                rows: Vec::new(),
+                reason: "left out by status",
+                needs_decision: true,
+            });
+        group.rows.push(row.number);
+    }
+    let is_uniform = groups.len() == 1;
+    for (label, group) in &mut groups {
+        let is_open = label == EMPTY_LABEL || OPEN_STATUSES.contains(&label.replace(' ', "").as_str());
+        group.needs_decision = !(is_uniform && is_open);
+    }
+    let mut groups: Vec<RowGroup> = groups.into_values().collect();
+    groups.sort_by_key(|group| group.rows.first().copied());
+    groups
+}
+
+fn cell_stop_phrase(cell: &Cell) -> Option<&'static str> {
+    if cell.kind == CellKind::Number || cell.kind == CellKind::DateTime {
+        return None;
+    }
+    find_stop_phrase(&cell.text)
+}
+
+/// Returns the first of [`STOP_PHRASES`] that `text` contains. Email addresses such as
+/// `hidden@example.com` are not searched.
+pub(crate) fn find_stop_phrase(text: &str) -> Option<&'static str> {
+    let words: Vec<&str> = text
+        .split_whitespace()
+        .filter(|word| !word.contains('@'))
+        .collect();
+    let text = words.join(" ").to_lowercase().replace('\u{2019}', "'");
+    STOP_PHRASES.into_iter().find(|phrase| {
+        text.split_once(phrase).is_some_and(|(before, after)| {
+            !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
+        })
+    })
+}
+
+/// Groups rows by the nearest heading above them. A possible heading starts a group, but does not end that of a certain one.
+fn section_groups(rows: &[&Row], headings: &[(u32, HeadingConfidence)]) -> Vec<RowGroup> {
+    let mut sections = BTreeMap::<u32, Vec<u32>>::new();
+    let mut headings = headings.iter().peekable();
+    let (mut certain, mut possible) = (None, None);
+    for row in rows {
+        while let Some(&(number, kind)) = headings.next_if(|heading| heading.0 < row.number) {
+            match kind {
+                HeadingConfidence::Certain => (certain, possible) = (Some(number), None),
+                HeadingConfidence::Possible => possible = Some(number),
+            }
+        }
+        for heading in [certain, possible].into_iter().flatten() {
+            sections.entry(heading).or_default().push(row.number);
+        }
+    }
+    let groups = sections.into_iter().map(|(heading, rows)| RowGroup {
+        key: format!("{BELOW_SCOPE}:{heading}"),
+        rows,
+        reason: "left out by section",
+        needs_decision: true,
+    });
+    groups.collect()
+}
+
+/// Finds the rows that hold a caption instead of a request and have rows below them.
+fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, HeadingConfidence)> {
+    if !columns
+        .iter()
+        .any(|c| matches!(c.role, ColumnRole::Identifier(_)))
+    {
+        return Vec::new();
+    }
+    // Any text is a valid customer number. It is a caption only in a column whose other values look different.
+    let is_code = |text: &str| text.contains(|c: char| c.is_ascii_digit()) && !has_words(text);
+    let holds_codes = |column: &Column| {
+        let cells = rows.iter().take(200).filter_map(|row| row.cell(column.index));
+        let (codes, others): (Vec<_>, Vec<_>) = cells.partition(|cell| is_code(&cell.text));
+        codes.len() > others.len()
+    };
+    let code_columns: Vec<bool> = columns.iter().map(holds_codes).collect();
+    let classify = |row: &Row, after_gap: bool| {
+        let filled = || {
+            columns
+                .iter()
+                .take(width)
+                .filter_map(|c| Some((c, row.cell(c.index)?)))
+        };
+        // A valid date or request type is request data, so this only matters for rows that cannot be submitted.
+        let fills_date_or_kind =
+            filled().any(|(column, _)| matches!(column.role, ColumnRole::Received | ColumnRole::RequestType));
+        let is_request_data = |(column, cell): (&Column, &Cell)| match &column.role {
+            ColumnRole::Identifier(name) if is_email_identifier(name) => cell.text.contains('@'),
+            ColumnRole::Identifier(name) => {
+                let is_set_apart = has_words(&cell.text)
+                    || (after_gap || fills_date_or_kind) && !is_code(&cell.text);
+                let expects_code = IdentifierFormat::from_name(name) == IdentifierFormat::Phone
+                    || code_columns.get(column.index) == Some(&true);
+                !(is_set_apart && expects_code || cell_stop_phrase(cell).is_some())
+            }
+            ColumnRole::Received => dates::parse_date(&cell.text) != ParsedDate::Invalid,
+            ColumnRole::RequestType => filled().count() > 1 && !parse_request_types(&cell.text, &[]).is_empty(),
+            _ => false,
+        };
+        if filled().any(is_request_data) {
+            return None;
+        }
+        if filled().any(|(_, cell)| cell_stop_phrase(cell).is_some()) {
+            return Some(HeadingConfidence::Certain);
+        }
+        let (_, caption) =
+            filled().find(|(_, cell)| normalize(&cell.text).contains(char::is_alphabetic))?;
+        match filled().count() {
+            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(HeadingConfidence::Certain),
+            count => (count <= MAX_HEADING_CELLS).then_some(HeadingConfidence::Possible),
+        }
+    };
+    let mut headings = Vec::new();
+    let mut previous = None;
+    for row in rows.iter().take(rows.len().saturating_sub(1)) {
+        let after_gap = previous.is_some_and(|previous: u32| row.number > previous + 1);
+        previous = Some(row.number);
+        if let Some(kind) = classify(row, after_gap) {
+            headings.push((row.number, kind));
+        }
+    }
+    headings
+}
+
+/// Returns whether `text` has several words, at least one of which is too long to be part of a code
+/// such as `DE 123 456`.
+fn has_words(text: &str) -> bool {
+    let is_word = |word: &str| word.chars().filter(|c| c.is_alphabetic()).count() > 3;
+    text.trim().contains(char::is_whitespace) && text.split_whitespace().any(is_word)
+}

@@ -1,0 +1,162 @@
+//! Matches the names of laws and jurisdictions in a cell against the workflow's regimes.
+
+use domicile_api::rights_workflow::Regime;
+use domicile_rules::deadlines::{RegimeRules, rules};
+
+use crate::column_names::normalize;
+
+/// Common abbreviations, and the IDs of the regimes that each may refer to.
+const ABBREVIATIONS: [(&str, &[&str]); 25] = [
+    ("gdpr", &["eu-gdpr", "uk-gdpr"]),
+    ("dsgvo", &["eu-gdpr"]),
+    ("rgpd", &["eu-gdpr"]),
+    ("rodo", &["eu-gdpr"]),
+    ("avg", &["eu-gdpr"]),
+    ("eu", &["eu-gdpr"]),
+    ("ccpa", &["us-ca-ccpa"]),
+    ("cpra", &["us-ca-ccpa"]),
+    ("deleteact", &["us-ca-delete-act"]),
+    ("drop", &["us-ca-delete-act"]),
+    ("lgpd", &["br-lgpd"]),
+    ("pipeda", &["ca-pipeda"]),
+    ("loi25", &["ca-qc"]),
+    ("law25", &["ca-qc"]),
+    ("pipa", &["kr-pipa"]),
+    ("vcdpa", &["us-va"]),
+    ("ctdpa", &["us-ct"]),
+    ("cpa", &["us-co"]),
+    ("ucpa", &["us-ut"]),
+    ("tdpsa", &["us-tx"]),
+    ("ocpa", &["us-or"]),
+    ("fadp", &["ch-fadp"]),
+    ("kvkk", &["tr-kvkk"]),
+    ("gb", &["uk-gdpr"]),
+    ("eea", &["eu-gdpr"]),
+];
+
+/// Codes with two meanings. The workflow's regimes cannot disambiguate them, because a spreadsheet
+/// may name other jurisdictions. `VA` is deliberately omitted: it is read as Virginia, not as
+/// Vatican City.
+const AMBIGUOUS_CODES: [(&str, &str); 14] = [
+    ("ar", "Arkansas or Argentina"),
+    ("ca", "California or Canada"),
+    ("co", "Colorado or Colombia"),
+    ("de", "Delaware or Germany"),
+    ("in", "Indiana or India"),
+    ("ky", "Kentucky or the Cayman Islands"),
+    ("md", "Maryland or Moldova"),
+    ("mn", "Minnesota or Mongolia"),
+    ("mt", "Montana or Malta"),
+    ("ne", "Nebraska or Niger"),
+    ("nl", "the Netherlands or Newfoundland and Labrador"),
+    ("no", "Norway or the word \"no\""),
+    ("sk", "Slovakia or Saskatchewan"),
+    ("tn", "Tennessee or Tunisia"),
+];
+
+/// Names and ISO 3166 codes of the countries in the European Economic Area.
+const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus cy czechia czechrepublic cz denmark dk estonia ee \
+     finland fi france fr germany deutschland de greece gr hungary hu iceland is ireland ie italy it latvia lv liechtenstein li \
+     lithuania lt luxembourg lu malta mt netherlands thenetherlands nl norway no poland pl portugal pt romania ro slovakia sk \
+     slovenia si spain es sweden se";
+
+/// Parses a list of laws or jurisdictions into sorted, distinct regimes.
+///
+/// Fails if an entry matches none or several of the `configured` regimes, or is an ambiguous code.
+pub fn parse_regimes(text: &str, configured: &[Regime]) -> Result<Vec<Regime>, String> {
+    let parts = text.split([',', ';', '+', '&', '/', '\n']);
+    let parts = parts.filter(|part| !normalize(part).is_empty());
+    let mut regimes = parts
+        .map(|part| parse_regime(part, configured))
+        .collect::<Result<Vec<_>, _>>()?;
+    regimes.sort_unstable();
+    regimes.dedup();
+    Ok(regimes)
+}
+
+fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
+    let name = normalize(text);
+    let configured: Vec<&RegimeRules> = configured.iter().map(|regime| rules(*regime)).collect();
+    let ids = |candidates: &[&RegimeRules]| candidates.iter().map(|r| r.id).collect::<Vec<_>>().join(", ");
+    if let Some(exact_match) = configured.iter().find(|r| normalize(r.id) == name) {
+        return Ok(exact_match.regime);
+    }
+    if let Some((_, meanings)) = AMBIGUOUS_CODES.iter().find(|(code, _)| *code == name) {
+        return Err(format!(
+            "this code is ambiguous and could mean {meanings}: enter the full name of the jurisdiction, or one of {}",
+            ids(&configured)
+        ));
+    }
+    let abbreviation = ABBREVIATIONS.iter().find(|(abbreviation, _)| *abbreviation == name);
+    let is_match = |r: &&&RegimeRules| {
+        // Match ID prefixes, such as `us-ca` for `us-ca-ccpa`.
+        let id_prefix = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
+        r.id.starts_with(&id_prefix)
+            || abbreviation.is_some_and(|(_, ids)| ids.contains(&r.id))
+            // The code of a US state, such as TX.
+            || r.id.strip_prefix("us-").and_then(|id| id.split('-').next()) == Some(name.as_str())
+            || r.id == "eu-gdpr" && EEA_COUNTRIES.split_ascii_whitespace().any(|country| country == name)
+            || normalize(r.title) == name
+            || normalize(r.jurisdiction) == name
+    };
+    let matching: Vec<&RegimeRules> = configured.iter().filter(is_match).copied().collect();
+    match matching.as_slice() {
+        [only_match] => Ok(only_match.regime),
+        [] => Err(format!(
+            "this law is not configured for the workflow: enter one of {}",
+            ids(&configured)
+        )),
+        several => Err(format!(
+            "this value matches more than one law: enter one of {}",
+            ids(several)
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_regime_by_id_prefix_or_abbreviation() {
+        let configured = [Regime::UsCaCcpa, Regime::UsVa, Regime::EuGdpr];
+        for (text, expected) in [
+            ("us-ca-ccpa", vec![Regime::UsCaCcpa]),
+            ("us-ca", vec![Regime::UsCaCcpa]),
+            ("CCPA", vec![Regime::UsCaCcpa]),
+            ("GDPR", vec![Regime::EuGdpr]),
+            ("DS-GVO; Virginia", vec![Regime::EuGdpr, Regime::UsVa]),
+            ("VCDPA", vec![Regime::UsVa]),
+            ("VA", vec![Regime::UsVa]),
+            ("Germany", vec![Regime::EuGdpr]),
+            ("California", vec![Regime::UsCaCcpa]),
+            ("FR; Norway", vec![Regime::EuGdpr]),
+            ("", vec![]),
+        ] {
+            assert_eq!(parse_regimes(text, &configured), Ok(expected), "{text}");
+        }
+        assert!(parse_regimes("LGPD", &configured).unwrap_err().contains("us-va"));
+        let both = [Regime::EuGdpr, Regime::UkGdpr];
+        assert!(
+            parse_regimes("GDPR", &both)
+                .unwrap_err()
+                .contains("eu-gdpr, uk-gdpr")
+        );
+        assert!(parse_regimes("us", &configured).is_err());
+    }
+
+    #[test]
+    fn rejects_ambiguous_code_regardless_of_configured_regimes() {
+        for (code, regime, meanings) in [
+            ("DE", Regime::UsDe, "Delaware or Germany"),
+            ("DE", Regime::EuGdpr, "Delaware or Germany"),
+            ("CA", Regime::UsCaCcpa, "California or Canada"),
+            ("ca", Regime::CaPipeda, "California or Canada"),
+            ("No", Regime::EuGdpr, "Norway or the word"),
+        ] {
+            let error = parse_regimes(code, &[regime]).unwrap_err();
+            assert!(error.contains(meanings), "{error}");
+        }
+        assert_eq!(parse_regimes("US-DE", &[Regime::UsDe]), Ok(vec![Regime::UsDe]));
+    }
+}

@@ -1,0 +1,727 @@
+//! Tests the operator's backup controllers against a real object store and an in-memory API server:
+//! bucket checks, backup status, key escrow and cleanup.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use axum::body::to_bytes;
+use axum::http::{Request, Response, StatusCode};
+use domicile::api::{BackupLocation, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow};
+use domicile::backup::base_backup::BaseBackup;
+use domicile::backup::layout::{
+    BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, WalObject, base_backup_dir, base_backup_chunk_path, key_suffix, segment_name,
+};
+use domicile::buckets::S3Request;
+use domicile::operator::backup::location::{self, LocationController};
+use domicile::operator::backup::store::{self, BackupController};
+use domicile::operator::common::context::{Context, Metrics};
+use domicile::operator::common::settings::Settings;
+use domicile::operator::topology::ReferenceCaches;
+use domicile::operator::workflow::backlog::BacklogCache;
+use domicile::operator::workflow::controller_state::WorkflowControllerState;
+use domicile::shared::encryption::{KeyPair, Keyring};
+use jiff::Timestamp;
+use kube::Client;
+use kube::client::Body;
+use kube::runtime::events::{Recorder, Reporter};
+use kube::runtime::reflector;
+use kube::runtime::watcher::Event;
+use serde_json::{Value, json};
+
+use crate::minio::{BUCKET, ACCESS_KEY_ID, Minio, SECRET_ACCESS_KEY};
+use crate::subnet::Subnet;
+
+pub const STORE_PATH: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/privacydatastores/s";
+const LOCATION_PATH: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/backuplocations/west";
+pub const SECRETS_PATH: &str = "/api/v1/namespaces/n/secrets";
+const WAL_SEGMENT_BYTES: u64 = 4 << 20;
+
+/// An in-memory API server that stores objects by URL path.
+#[derive(Clone, Default)]
+pub struct FakeApiServer(Arc<Mutex<BTreeMap<String, Value>>>);
+
+impl FakeApiServer {
+    fn client(&self) -> Client {
+        let server = self.clone();
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let server = server.clone();
+            async move {
+                let (parts, body) = request.into_parts();
+                let body = to_bytes(axum::body::Body::new(body), 4 << 20).await;
+                let body = serde_json::from_slice(&body.unwrap()).unwrap_or_default();
+                let (code, value) = server.serve(parts.method.as_str(), parts.uri.path(), body);
+                let response = Response::builder().status(StatusCode::from_u16(code).unwrap());
+                let body = Body::from(value.to_string().into_bytes());
+                Ok::<_, std::convert::Infallible>(response.body(body).unwrap())
+            }
+        });
+        Client::new(service, "n")
+    }
+
+    fn serve(&self, method: &str, path: &str, mut body: Value) -> (u16, Value) {
+        let mut objects = self.0.lock().unwrap();
+        let not_found = json!({ "kind": "Status", "status": "Failure", "reason": "NotFound", "message": "none", "code": 404 });
+        if path.ends_with("/events") {
+            return (201, body);
+        }
+        match method {
+            "POST" => {
+                let path = format!("{path}/{}", body["metadata"]["name"].as_str().unwrap());
+                body["metadata"]["uid"] = json!(path);
+                body["metadata"]["resourceVersion"] = json!("1");
+                body["metadata"]["creationTimestamp"] =
+                    json!(Timestamp::now().strftime("%FT%TZ").to_string());
+                objects.insert(path, body.clone());
+                (201, body)
+            }
+            "PUT" => {
+                body["metadata"]["uid"] = json!(path);
+                objects.insert(path.to_owned(), body.clone());
+                (200, body)
+            }
+            "DELETE" => {
+                objects.remove(path);
+                (200, json!({ "kind": "Status", "status": "Success" }))
+            }
+            "PATCH" => {
+                let Some(object) = objects.get_mut(path.trim_end_matches("/status")) else {
+                    return (404, not_found);
+                };
+                // Mimic server-side apply: each status field has one writer, which replaces it
+                // entirely.
+                for (key, value) in body["status"].as_object().into_iter().flatten() {
+                    object["status"][key] = value.clone();
+                }
+                if !path.ends_with("/status") {
+                    json_patch::merge(object, &body);
+                }
+                (200, object.clone())
+            }
+            _ => objects.get(path).map_or((404, not_found), |o| (200, o.clone())),
+        }
+    }
+
+    pub fn get(&self, path: &str) -> Value {
+        self.0
+            .lock()
+            .unwrap()
+            .get(path)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    pub fn update(&self, path: &str, update: impl FnOnce(&mut Value)) {
+        update(self.0.lock().unwrap().entry(path.to_owned()).or_default());
+    }
+
+    fn location_condition(&self, kind: &str) -> (String, String) {
+        let conditions = self.get(LOCATION_PATH)["status"]["conditions"].clone();
+        let conditions = conditions.as_array().cloned().unwrap_or_default();
+        let found = conditions.iter().find(|c| c["type"] == kind).unwrap();
+        let text = |key: &str| found[key].as_str().unwrap().to_owned();
+        (text("status"), text("reason"))
+    }
+}
+
+fn reflector_store<K>(objects: Vec<K>) -> reflector::Store<K>
+where
+    K: kube::Resource<DynamicType = ()> + Clone + 'static,
+{
+    let (reader, mut writer) = reflector::store();
+    writer.apply_watcher_event(&Event::Init);
+    for object in objects {
+        writer.apply_watcher_event(&Event::InitApply(object));
+    }
+    writer.apply_watcher_event(&Event::InitDone);
+    reader
+}
+
+pub struct OperatorFixture {
+    pub server: FakeApiServer,
+    minio: Minio,
+    ctx: Arc<Context>,
+    recovery_key: KeyPair,
+}
+
+impl OperatorFixture {
+    pub async fn new() -> Self {
+        let minio = Minio::start(&Subnet::new(), 1).await;
+        let (server, recovery_key) = (FakeApiServer::default(), KeyPair::new());
+        let key = |key: &str| json!({ "secretKeyRef": { "name": "s3", "key": key } });
+        let encode = |encode: &str| {
+            use base64::Engine as _;
+            json!(base64::engine::general_purpose::STANDARD.encode(encode))
+        };
+        for (path, object) in [
+            (
+                "/api/v1/namespaces/n".to_owned(),
+                json!({ "metadata": { "name": "n" } }),
+            ),
+            (
+                format!("{SECRETS_PATH}/s3"),
+                json!({ "metadata": { "name": "s3", "resourceVersion": "1" }, "data": { "id": encode(ACCESS_KEY_ID), "secret": encode(SECRET_ACCESS_KEY), "wrong": encode("x") } }),
+            ),
+            (
+                LOCATION_PATH.to_owned(),
+                json!({
+                    "apiVersion": "domicile.dev/v1alpha1", "kind": "BackupLocation",
+                    "metadata": { "name": "west", "namespace": "n", "uid": "l", "generation": 1 },
+                    "spec": { "region": "west", "type": "S3", "s3": { "bucket": BUCKET, "prefix": "p", "endpoint": minio.endpoint,
+                              "signingRegion": "us-west-2", "accessKeyIdFrom": key("id"), "secretAccessKeyFrom": key("secret") } },
+                }),
+            ),
+            (
+                STORE_PATH.to_owned(),
+                json!({
+                    "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
+                    "metadata": { "name": "s", "namespace": "n", "uid": "u-1", "annotations": {} },
+                    "spec": { "residencyPolicyRef": { "name": "p" }, "placement": [], "storage": { "size": "1Gi" },
+                              "backup": { "locationRef": { "name": "west" }, "recoveryRecipient": recovery_key.public } },
+                    "status": { "systemIdentifier": "7", "instances": [{ "name": "s-1", "role": "Primary", "ready": true, "region": "west" }] },
+                }),
+            ),
+        ] {
+            server.update(&path, |stored| *stored = object);
+        }
+        let region = json!({ "nodes": { "labels": { "a": "b" } }, "buckets": { "endpoints": [minio.endpoint] } });
+        let region_without_buckets = json!({ "nodes": { "labels": { "a": "c" } } });
+        let policy =
+            json!({ "basis": "Policy", "permits": [{ "data": "Backup", "regions": ["west"] }] });
+        let client = server.client();
+        let ctx = Context {
+            recorder: Recorder::new(
+                client.clone(),
+                Reporter {
+                    controller: "t".into(),
+                    instance: None,
+                },
+            ),
+            client,
+            regions: reflector_store(vec![
+                Region::new("west", serde_json::from_value(region).unwrap()),
+                Region::new("east", serde_json::from_value(region_without_buckets).unwrap()),
+            ]),
+            policies: reflector_store(vec![ResidencyPolicy::new(
+                "p",
+                serde_json::from_value(policy).unwrap(),
+            )]),
+            nodes: reflector_store(Vec::new()),
+            settings: Settings::default(),
+            metrics: Metrics::default(),
+            reconcile_permits: tokio::sync::Semaphore::new(1),
+            identity: "t".into(),
+            namespace: "system".into(),
+        };
+        Self {
+            server,
+            minio,
+            ctx: Arc::new(ctx),
+            recovery_key,
+        }
+    }
+
+    async fn reconcile_location(&self, locations: &LocationController) {
+        let location: BackupLocation = serde_json::from_value(self.server.get(LOCATION_PATH)).unwrap();
+        location::reconcile_location(locations, &location).await.unwrap();
+    }
+
+    /// Reconciles the store's backups once and returns `status.backup`.
+    pub async fn reconcile_store(&self, controller: &BackupController) -> Value {
+        let object: PrivacyDataStore = serde_json::from_value(self.server.get(STORE_PATH)).unwrap();
+        store::reconcile_backups(controller, &object).await.unwrap();
+        self.server.get(STORE_PATH)["status"]["backup"].clone()
+    }
+
+    pub fn backup_controller(&self) -> BackupController {
+        let workflow = json!({
+            "apiVersion": "domicile.dev/v1alpha1", "kind": "RightsWorkflow", "metadata": { "name": "readers", "namespace": "n" },
+            "spec": { "ledgerRef": { "name": "s" }, "residencyPolicyRef": { "name": "p" }, "regimes": ["eu-gdpr"],
+                      "identifiers": ["id"], "targets": [], "workers": { "pools": [] } },
+        });
+        let workflow: RightsWorkflow = serde_json::from_value(workflow).unwrap();
+        let references = ReferenceCaches {
+            stores: reflector_store(Vec::new()),
+            workflows: reflector_store(vec![workflow]),
+            namespaces: reflector_store(Vec::new()),
+            admission_policies: reflector_store(Vec::new()),
+            bindings: reflector_store(Vec::new()),
+        };
+        let workflows = WorkflowControllerState {
+            ctx: self.ctx.clone(),
+            backlogs: BacklogCache::default(),
+            scaling: Arc::default(),
+        };
+        BackupController::new(Arc::new(references), Arc::new(workflows))
+    }
+
+    /// Returns the decoded data of a Secret.
+    pub fn secret(&self, name: &str) -> BTreeMap<String, Vec<u8>> {
+        use base64::Engine as _;
+        let data = self.server.get(&format!("{SECRETS_PATH}/{name}"))["data"].clone();
+        let data = data.as_object().cloned().unwrap_or_default().into_iter();
+        data.map(|(key, value)| {
+            let value = value.as_str().unwrap();
+            let value = base64::engine::general_purpose::STANDARD.decode(value);
+            (key, value.unwrap())
+        })
+        .collect()
+    }
+
+    /// Returns the suffix of today's public key, which the instances are configured to encrypt to.
+    fn current_key_suffix(&self) -> String {
+        let recipients = self.secret("s-backup");
+        let recipients = String::from_utf8(recipients["recipients"].clone()).unwrap();
+        let today = Timestamp::now().strftime("%F").to_string();
+        let today = recipients.lines().find(|line| line.starts_with(&today)).unwrap();
+        key_suffix(today).to_owned()
+    }
+
+    /// Decrypts the escrowed keys under `prefix` with the recovery key, and returns them by name.
+    async fn read_escrow(&self, prefix: &str) -> BTreeMap<String, Vec<u8>> {
+        use std::io::Read as _;
+        let (bucket, recovery_keys) = (
+            self.minio.bucket("p/n/s/"),
+            Keyring::new([self.recovery_key.private()]).unwrap(),
+        );
+        let mut keys = BTreeMap::new();
+        for object in bucket.list(prefix, "").await.unwrap() {
+            let ciphertext = bucket.get(&object.name, 1 << 20).await.unwrap().unwrap();
+            let mut plaintext = Vec::new();
+            recovery_keys.decrypt(&ciphertext[..])
+                .unwrap()
+                .read_to_end(&mut plaintext)
+                .unwrap();
+            let name = object.name.rsplit('/').next().unwrap();
+            keys.insert(name.trim_end_matches(".age").to_owned(), plaintext);
+        }
+        keys
+    }
+
+    /// Uploads what the instances would: the lineage metadata, WAL, and the base backup `id`.
+    async fn upload_backup(&self, id: &str) {
+        let lineage = self.minio.bucket("p/n/s/u-1_00000001/");
+        let content = LineageMetadata {
+            system_identifier: "7".into(),
+            segment_bytes: WAL_SEGMENT_BYTES,
+            postgres: 17,
+            database: "app".into(),
+            ..LineageMetadata::default()
+        };
+        lineage.put(LINEAGE_FILE, serde_json::to_vec(&content).unwrap())
+            .await
+            .unwrap();
+        let file = segment_name(1, 1, WAL_SEGMENT_BYTES);
+        for upto in [Some(100), None] {
+            let name = WalObject {
+                term: 1,
+                file: file.clone(),
+                partial_len: upto,
+            }
+            .name();
+            lineage.put(&name, "log").await.unwrap();
+        }
+        lineage.put(&base_backup_chunk_path(id, 0), "piece").await.unwrap();
+        let now = Timestamp::now();
+        let base_backup = BaseBackup {
+            id: id.to_owned(),
+            begun_at: now,
+            finished_at: now,
+            start: WAL_SEGMENT_BYTES + 10,
+            end: WAL_SEGMENT_BYTES + 20,
+            pieces: 1,
+            bytes: 5,
+            unpacked_bytes: 5,
+            behind_seconds: Some(4),
+            key: Some(self.current_key_suffix()),
+        };
+        let name = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
+        lineage.put(&name, serde_json::to_vec(&base_backup).unwrap())
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn checks_bucket_only_if_its_region_is_verified() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let locations = LocationController::new(fixture.ctx.clone());
+        fixture.reconcile_location(&locations).await;
+        let ready = || fixture.server.location_condition("Ready");
+        let condition = |status: &str, reason: &str| (status.to_owned(), reason.to_owned());
+        assert_eq!(ready(), condition("True", "AsSpecified"));
+        assert_eq!(
+            fixture.server.location_condition("Resident"),
+            condition("True", "AsSpecified")
+        );
+        assert!(
+            fixture
+                .minio
+                .bucket("")
+                .list("", "")
+                .await
+                .unwrap()
+                .is_empty()
+        );
+        // The access key stops working, although the Secret's resourceVersion is unchanged.
+        let original = fixture.server.get(&format!("{SECRETS_PATH}/s3"));
+        let set_secret_key = |value: &Value| {
+            let path = format!("{SECRETS_PATH}/s3");
+            fixture
+                .server
+                .update(&path, |s| s["data"]["secret"] = value.clone());
+        };
+        set_secret_key(&original["data"]["wrong"]);
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("False", "BucketFails"));
+        set_secret_key(&original["data"]["secret"]);
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("True", "AsSpecified"));
+        // A reference to another Secret key takes effect at once. Rejected credentials do not
+        // affect residency.
+        fixture.server.update(LOCATION_PATH, |location| {
+            let secret = &mut location["spec"]["s3"]["secretAccessKeyFrom"];
+            secret["secretKeyRef"]["key"] = json!("wrong");
+        });
+        fixture.server.update(&format!("{SECRETS_PATH}/s3"), |s| {
+            s["metadata"]["resourceVersion"] = json!("2");
+        });
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("False", "BucketFails"));
+        assert_eq!(
+            fixture.server.location_condition("Resident"),
+            condition("True", "AsSpecified")
+        );
+        // The same server would accept the credentials, but the Region `east` does not list its
+        // endpoint.
+        fixture.server.update(LOCATION_PATH, |location| {
+            location["metadata"]["generation"] = json!(2);
+            location["spec"]["region"] = json!("east");
+            let secret = &mut location["spec"]["s3"]["secretAccessKeyFrom"];
+            secret["secretKeyRef"]["key"] = json!("secret");
+        });
+        fixture.reconcile_location(&locations).await;
+        assert_eq!(ready(), condition("False", "WhereaboutsUnknown"));
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn requests_reports_and_prunes_backups() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        let controller = fixture.backup_controller();
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(
+            (&status["reason"], &status["wanted"]["instance"]),
+            (&json!("FirstBackup"), &json!("s-1"))
+        );
+        let files = fixture.server.get(&format!("{SECRETS_PATH}/s-backup"))["data"].clone();
+        for file in [
+            "place.json",
+            "access-key-id",
+            "secret-access-key",
+            "recipients",
+        ] {
+            assert!(files[file].is_string(), "{file}");
+        }
+        let keys = fixture.server.get(&format!("{SECRETS_PATH}/s-backup-keys"));
+        assert_eq!(keys["data"].as_object().unwrap().len(), 2);
+        assert!(
+            keys["metadata"]["ownerReferences"].is_null(),
+            "the keys must outlive the store"
+        );
+
+        let id = status["wanted"]["id"].as_str().unwrap();
+        assert_eq!(fixture.reconcile_store(&controller).await["wanted"]["id"], id, "the backup is requested only once");
+        fixture.upload_backup(id).await;
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(
+            (&status["reason"], &status["wanted"]),
+            (&Value::Null, &Value::Null),
+            "{status}"
+        );
+        assert!(status["earliest"].is_string() && status["backups"][0]["id"] == id);
+        // The partial WAL segment is deleted, because the complete segment has replaced it.
+        let wal_objects = fixture
+            .minio
+            .bucket("p/n/s/u-1_00000001/")
+            .list("wal/", "")
+            .await;
+        assert_eq!(wal_objects.unwrap().len(), 1);
+        fixture.server.update(STORE_PATH, |s| {
+            s["metadata"]["annotations"] = json!({ "domicile.dev/backup": "now" });
+        });
+        let status = fixture.reconcile_store(&controller).await;
+        assert!(status["wanted"]["id"].is_string());
+        assert_eq!(
+            fixture.server.get(STORE_PATH)["metadata"]["annotations"],
+            json!({})
+        );
+
+        // After a residency violation, the instances lose access to the bucket, but existing
+        // backups can still be decrypted.
+        fixture.server.update(LOCATION_PATH, |location| {
+            for condition in location["status"]["conditions"].as_array_mut().unwrap() {
+                condition["status"] = json!("False");
+            }
+        });
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(
+            (&status["reason"], &status["wanted"]),
+            (&json!("Outside"), &Value::Null)
+        );
+        let remaining = fixture.server.get(&format!("{SECRETS_PATH}/s-backup"))["data"].clone();
+        let remaining: Vec<&String> = remaining.as_object().unwrap().keys().collect();
+        assert_eq!(remaining, ["resting.json"], "the bucket and its credentials are removed");
+        assert!(
+            !fixture
+                .server
+                .get(&format!("{SECRETS_PATH}/s-backup-keys"))
+                .is_null()
+        );
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn reports_lost_backup_keys_until_secret_is_restored() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        let controller = fixture.backup_controller();
+        let initial_status = fixture.reconcile_store(&controller).await;
+        fixture.upload_backup(initial_status["wanted"]["id"].as_str().unwrap()).await;
+        assert_eq!(fixture.reconcile_store(&controller).await["reason"], Value::Null);
+        let (path, before) = (
+            format!("{SECRETS_PATH}/s-backup-keys"),
+            fixture.secret("s-backup-keys"),
+        );
+        let old = fixture.server.get(&path);
+
+        // An administrator deletes Secrets that no pod mounts.
+        fixture.server.0.lock().unwrap().remove(&path);
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], "KeysLost", "{status}");
+        assert_eq!(
+            (&status["earliest"], &status["backups"]),
+            (&Value::Null, &Value::Null)
+        );
+        let message = status["message"].as_str().unwrap();
+        for part in [
+            "cannot decrypt the base backup from",
+            "Secret s-backup-keys",
+            "apply",
+        ] {
+            assert!(message.contains(part), "{part}: {message}");
+        }
+        // The old keys are still in escrow in the bucket, encrypted with the recovery key.
+        let escrow = fixture.read_escrow("keys/").await;
+        assert!(before.iter().all(|(name, key)| escrow.get(name) == Some(key)));
+        assert_eq!(escrow.len(), 4);
+        // Once the instances have had time to receive the new keys, the operator requests another
+        // base backup.
+        fixture.server.update(&path, |secret| {
+            let earlier = Timestamp::now() - jiff::SignedDuration::from_mins(1);
+            let earlier = earlier.strftime("%FT%TZ").to_string();
+            secret["metadata"]["creationTimestamp"] = json!(earlier);
+        });
+        let status = fixture.reconcile_store(&controller).await;
+        let id = status["wanted"]["id"].as_str().unwrap().to_owned();
+        fixture.upload_backup(&id).await;
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], "KeysLost", "the first one is still missing");
+        assert_eq!(status["backups"][0]["id"], json!(id));
+
+        // Applying the old Secret over the new one keeps both sets of keys, so newer backups stay
+        // readable too.
+        let new = fixture.secret("s-backup-keys");
+        fixture
+            .server
+            .update(&path, |secret| secret["data"] = old["data"].clone());
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], Value::Null, "{status}");
+        assert_eq!(status["backups"].as_array().unwrap().len(), 2);
+        let merged = fixture.secret("s-backup-keys");
+        assert!(
+            before
+                .iter()
+                .chain(&new)
+                .all(|(name, key)| merged.get(name) == Some(key))
+        );
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn escrows_backup_and_workflow_keys_before_first_backup() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        let keys = json!({ "hash": "aGFzaA==", "epoch-2026-11-22": "ZXBvY2g=" });
+        let path = format!("{SECRETS_PATH}/readers-rights-keys");
+        fixture.server.update(&path, |secret| {
+            *secret = json!({ "metadata": { "name": "readers-rights-keys" }, "data": keys });
+        });
+        let controller = fixture.backup_controller();
+        // The keys are escrowed before the first backup exists.
+        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "FirstBackup");
+        assert_eq!(
+            fixture.read_escrow("keys/").await,
+            fixture.secret("s-backup-keys")
+        );
+        let workflow_keys = fixture.read_escrow("workflow-keys/readers/").await;
+        assert_eq!(workflow_keys, fixture.secret("readers-rights-keys"));
+        // A new day begins, and the workflow destroys the key of an earlier day that it no longer
+        // needs.
+        fixture.server.update(&path, |secret| {
+            secret["data"] = json!({ "hash": "aGFzaA==", "epoch-2026-11-23": "bmV4dA==" });
+        });
+        let status = fixture.reconcile_store(&controller).await;
+        assert!(
+            fixture
+                .read_escrow("workflow-keys/")
+                .await
+                .contains_key("epoch-2026-11-23")
+        );
+        fixture.upload_backup(status["wanted"]["id"].as_str().unwrap()).await;
+        fixture.reconcile_store(&controller).await;
+        let workflow_keys = fixture.read_escrow("workflow-keys/readers/").await;
+        assert_eq!(workflow_keys, fixture.secret("readers-rights-keys"));
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn reports_lifecycle_rule_that_expires_backups_early() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let rules = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>\
+                     <Expiration><Days>7</Days></Expiration></Rule></LifecycleConfiguration>";
+        let bucket = fixture.minio.bucket("");
+        let query = [("lifecycle", "")];
+        let request = S3Request {
+            method: rusty_s3::Method::Put,
+            body: Some(rules),
+            ..S3Request::get(&query, "set rules")
+        };
+        // Ignore the result: the response body is empty, which the client does not expect.
+        drop(bucket.client().send(request).await);
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        assert_eq!(fixture.server.get(LOCATION_PATH)["status"]["seen"]["expiresAfterDays"], 7);
+        let status = fixture.reconcile_store(&fixture.backup_controller()).await;
+        assert_eq!(status["reason"], "ObjectsExpire", "{status}");
+        assert!(status["wanted"]["id"].is_string(), "a backup is still requested");
+    }))
+    .await;
+}
+
+const RESTORE_TEST_POD_PATH: &str = "/api/v1/namespaces/n/pods/s-drill";
+const RESTORE_TEST_PV_PATH: &str = "/api/v1/persistentvolumes/v";
+
+/// Creates the pod, PVC and PV of a restore test. The PV has the reclaim policy `Retain`.
+fn create_restore_test(fixture: &OperatorFixture, status: &Value) {
+    for (path, object) in [
+        (
+            RESTORE_TEST_POD_PATH,
+            json!({ "metadata": { "name": "s-drill", "uid": "p", "labels": { "domicile.dev/drill-of": "s" } }, "status": status }),
+        ),
+        (
+            "/api/v1/namespaces/n/persistentvolumeclaims/s-drill-data",
+            json!({
+                "metadata": { "uid": "c", "ownerReferences": [{ "apiVersion": "v1", "kind": "Pod", "name": "s-drill", "uid": "p" }] },
+                "spec": { "volumeName": "v" },
+            }),
+        ),
+        (
+            RESTORE_TEST_PV_PATH,
+            json!({ "metadata": { "name": "v" }, "spec": { "claimRef": { "uid": "c" }, "persistentVolumeReclaimPolicy": "Retain" } }),
+        ),
+    ] {
+        fixture.server.update(path, |stored| *stored = object);
+    }
+}
+
+fn pv_will_be_deleted(fixture: &OperatorFixture) -> bool {
+    fixture.server.get(RESTORE_TEST_PV_PATH)["spec"]["persistentVolumeReclaimPolicy"] == "Delete"
+}
+
+#[tokio::test]
+async fn restore_test_pv_is_deleted_despite_retain_policy() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        create_restore_test(&fixture, &json!({ "phase": "Running" }));
+        fixture.reconcile_store(&fixture.backup_controller()).await;
+        assert!(pv_will_be_deleted(&fixture));
+        assert!(!fixture.server.get(RESTORE_TEST_POD_PATH).is_null(), "the restore test keeps running");
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn cleans_up_restore_test_without_bucket_or_backup_spec() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let controller = fixture.backup_controller();
+        // The BackupLocation has not been reconciled, so the bucket's region is unknown.
+        let evicted = json!({ "phase": "Failed", "reason": "Evicted" });
+        create_restore_test(&fixture, &evicted);
+        let status = fixture.reconcile_store(&controller).await;
+        assert_eq!(status["reason"], "WhereaboutsUnknown", "{status}");
+        assert_eq!(status["lastDrill"]["passed"], false, "{status}");
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
+
+        create_restore_test(&fixture, &json!({ "phase": "Running" }));
+        fixture.server.update(STORE_PATH, |store| {
+            store["spec"].as_object_mut().unwrap().remove("backup");
+        });
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn keeps_unarchived_erasures_when_restore_spec_changes() {
+    Box::pin(crate::with_timeout(async {
+        let fixture = OperatorFixture::new().await;
+        let controller = fixture.backup_controller();
+        let empty_list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": [] });
+        for (path, object) in [
+            ("/api/v1/namespaces/n/pods".to_owned(), empty_list),
+            (
+                format!("{SECRETS_PATH}/old-backup-keys"),
+                json!({ "metadata": { "name": "old-backup-keys" } }),
+            ),
+        ] {
+            fixture.server.update(&path, |stored| *stored = object);
+        }
+        fixture.server.update(STORE_PATH, |store| {
+            store["status"] = json!({});
+            store["spec"]["restore"] = json!({ "locationRef": { "name": "west" }, "store": "old" });
+        });
+        fixture.reconcile_store(&controller).await;
+        assert!(fixture.secret("s-restore").contains_key("restore.json"));
+        // These unarchived journal rows were read from the source store while it still existed.
+        let rows = r#"{"rows":[{"id":"01938e5a-0000-7000-8000-000000000001","sealed":"AAEC"}]}"#;
+        fixture
+            .server
+            .update(&format!("{SECRETS_PATH}/s-restore"), |secret| {
+                use base64::Engine as _;
+                let rows = base64::engine::general_purpose::STANDARD.encode(rows);
+                secret["data"]["unwritten.json"] = json!(rows);
+            });
+        fixture.server.update(STORE_PATH, |store| {
+            store["spec"]["restore"]["absentTables"] = json!(["visit"]);
+        });
+        fixture.reconcile_store(&controller).await;
+        let restore_secret = fixture.secret("s-restore");
+        let request = String::from_utf8(restore_secret["restore.json"].clone()).unwrap();
+        assert!(request.contains("visit"), "{request}");
+        assert_eq!(restore_secret["unwritten.json"], rows.as_bytes());
+    }))
+    .await;
+}

@@ -1,0 +1,173 @@
+//! Benchmarks errors and latency of clients behind a pooler during switchovers and failovers
+//! (`make bench-clients`), described in docs/dev/benchmark-methods.md.
+
+use std::time::{Duration, Instant};
+
+use domicile::api::privacy_data_store::InstanceRole;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::process::Command;
+
+use super::figures::{Figure, table};
+use super::write_results;
+use crate::fixture::pooler::{PLAIN_PGBOUNCER_HOST, PoolerClients, FailedStatement, POOLER_HOST, Pooler, start_plain_pgbouncer};
+use crate::fixture::writer::connect;
+use crate::fixture::{Fixture, Node, PASSWORD, PORT, postgres_bin_dir, wait_until, pids_with_children};
+use crate::failover;
+use crate::pooler_failover::switch_over;
+
+/// With this interval, eight clients run about 200 statements per second.
+const STATEMENT_INTERVAL: Duration = Duration::from_millis(40);
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "make bench-clients"]
+async fn clients() {
+    let runs = std::env::var("RUNS").map_or(200, |n| n.parse().expect("a number"));
+    let (fixture, mut nodes) = failover::start_instances(Fixture::new(3, "Required")).await;
+    let mut primary = failover::wait_for_primary(&nodes, 2).await;
+    let pooler = Pooler::start(&fixture, 3, 20);
+    let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
+    wait_until("the pooler accepts clients", async || {
+        connect("s-pooler", fixture.address(POOLER_HOST), &ca).await.is_some()
+    })
+    .await;
+    let mut results = measure_throughput(&fixture, nodes[primary].as_ref().unwrap())
+        .await
+        .to_vec();
+
+    let (mut errors, mut waits) = (Vec::new(), Vec::new());
+    for run in 0..runs {
+        failover::reset_table(&nodes, primary).await;
+        let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
+        clients.wait_for_statements(50).await;
+        let mut primary_lost_at = Instant::now();
+        let next = if run % 2 == 0 {
+            switch_over(&fixture, &nodes, primary).await
+        } else {
+            nodes[primary].take().unwrap().kill().await;
+            primary_lost_at = Instant::now();
+            let next = failover::wait_for_primary(&nodes, 1).await;
+            nodes[primary] = Some(fixture.start(u32::try_from(primary).unwrap() + 1));
+            failover::wait_for_rejoin(&fixture, &nodes, primary).await;
+            next
+        };
+        clients.wait_for_statements(50).await;
+        let (failed, max_latency) = clients.finish(nodes[next].as_ref().unwrap()).await;
+        let avoidable: Vec<_> = failed
+            .iter()
+            .filter(|f| run % 2 == 0 || f.started_at > primary_lost_at)
+            .collect();
+        for FailedStatement {
+            started_at,
+            failed_at,
+            message,
+        } in &failed
+        {
+            let [started_at, failed_at] =
+                [started_at, failed_at].map(|at| at.saturating_duration_since(primary_lost_at).as_millis());
+            println!("{run}: from {started_at} to {failed_at} ms: {message}");
+        }
+        println!(
+            "{run}: {} failed, {} of them avoidably; the longest wait was {max_latency:?}",
+            failed.len(),
+            avoidable.len()
+        );
+        errors.push(avoidable.len() as f64);
+        waits.push(max_latency.as_secs_f64());
+        primary = next;
+    }
+    results.push(Figure::new("errors", "statements", &errors).unwrap());
+    results.push(Figure::new("wait", "s", &waits).unwrap());
+    results.push(measure_frozen_primary(&fixture, &nodes, primary).await);
+    pooler.shut_down().await;
+    failover::stop_all(nodes).await;
+    print!("\n{}", table(&results));
+    write_results(&results);
+}
+
+/// Measures how long a session waits for an error when its primary is frozen.
+async fn measure_frozen_primary(fixture: &Fixture, nodes: &[Option<Node>], mut primary: usize) -> Figure {
+    let mut samples = Vec::new();
+    for _ in 0..5 {
+        failover::reset_table(nodes, primary).await;
+        let clients = PoolerClients::start(fixture, STATEMENT_INTERVAL);
+        clients.wait_for_statements(50).await;
+        let frozen_at = Instant::now();
+        let postmaster = nodes[primary].as_ref().unwrap().postmaster_pid().unwrap();
+        for process in pids_with_children(postmaster) {
+            let _ = kill(Pid::from_raw(process), Signal::SIGSTOP);
+        }
+        wait_until("another instance is primary", async || {
+            let others = nodes.iter().enumerate().filter(|(n, _)| *n != primary);
+            for (_, node) in others {
+                let status = node.as_ref().unwrap().status().await;
+                if status.is_some_and(|s| s.ready && s.role == InstanceRole::Primary) {
+                    return true;
+                }
+            }
+            false
+        })
+        .await;
+        let next = failover::wait_for_rejoin(fixture, nodes, primary).await;
+        clients.wait_for_statements(50).await;
+        let (failed, _) = clients.finish(nodes[next].as_ref().unwrap()).await;
+        let last = failed.iter().map(|f| f.failed_at).max();
+        samples.push(last.map_or(0.0, |last| last.duration_since(frozen_at).as_secs_f64()));
+        primary = next;
+    }
+    Figure::new("frozen", "s", &samples).unwrap()
+}
+
+/// Measures throughput through the pooler and through plain PgBouncer, relative to direct
+/// connections. The three alternate.
+async fn measure_throughput(fixture: &Fixture, node: &Node) -> [Figure; 2] {
+    let direct = node.config.address.to_string();
+    pgbench(&direct, &["--initialize", "--quiet"]).await;
+    let _pgbouncer = start_plain_pgbouncer(fixture, node);
+    let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
+    wait_until("PgBouncer accepts clients", async || {
+        connect("s-pooler", fixture.address(PLAIN_PGBOUNCER_HOST), &ca).await.is_some()
+    })
+    .await;
+    let load = [
+        "--no-vacuum",
+        "--skip-some-updates",
+        "--client=8",
+        "--time=10",
+    ];
+    let (mut pooler_ratios, mut pgbouncer_ratios) = (Vec::new(), Vec::new());
+    for _ in 0..3 {
+        let direct_tps = pgbench(&direct, &load).await;
+        let pooler_tps = pgbench(&fixture.address(POOLER_HOST).to_string(), &load).await;
+        let pgbouncer_tps = pgbench(&fixture.address(PLAIN_PGBOUNCER_HOST).to_string(), &load).await;
+        println!(
+            "transactions per second: {pooler_tps:.0} through the pooler, {pgbouncer_tps:.0} through plain PgBouncer, {direct_tps:.0} direct"
+        );
+        pooler_ratios.push(pooler_tps / direct_tps);
+        pgbouncer_ratios.push(pgbouncer_tps / direct_tps);
+    }
+    [("pooler/ratio", pooler_ratios), ("pgbouncer/ratio", pgbouncer_ratios)]
+        .map(|(name, ratios)| Figure::new(name, "times", &ratios).unwrap())
+}
+
+/// Runs pgbench as the application over TLS and returns the transactions per second.
+async fn pgbench(host: &str, arguments: &[&str]) -> f64 {
+    let mut command = Command::new(postgres_bin_dir().join("pgbench"));
+    let (port, uri) = (PORT, "dbname=app user=app sslmode=require");
+    command
+        .args(arguments)
+        .arg(format!("{uri} host={host} port={port}"))
+        .env("PGPASSWORD", PASSWORD)
+        // Root's home directory is not readable after dropping privileges.
+        .env("HOME", "/");
+    let output = command.output().await.unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    let rate = stdout.lines().find_map(|line| line.strip_prefix("tps = "));
+    rate.and_then(|rest| rest.split(' ').next()?.parse().ok())
+        .unwrap_or(0.0)
+}

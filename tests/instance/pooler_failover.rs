@@ -1,0 +1,87 @@
+//! Tests clients behind a pooler, with a real PgBouncer, during switchovers and a failover.
+
+use std::time::Duration;
+
+use domicile::api::labels::PROMOTE;
+
+use crate::fixture::pooler::{PoolerClients, POOLER_HOST, Pooler};
+use crate::fixture::writer::connect;
+use crate::fixture::*;
+use crate::with_timeout;
+use crate::failover::{wait_for_rejoin, start_instances, wait_for_primary, stop_all, reset_table};
+
+const STATEMENT_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Switches over to the next instance and waits until the old primary follows it. Returns the new
+/// primary's index.
+pub async fn switch_over(fixture: &Fixture, nodes: &[Option<Node>], primary: usize) -> usize {
+    let next = (primary + 1) % nodes.len();
+    let name = format!("s-{}", next + 1);
+    fixture.update_store(|o| {
+        let annotations = o.metadata.annotations.get_or_insert_default();
+        annotations.insert(PROMOTE.to_owned(), name.clone());
+    });
+    wait_until("the switchover is complete", async || {
+        let status = nodes[next].as_ref().unwrap().status().await;
+        status.is_some_and(|s| s.ready && s.primary.as_ref() == Some(&name))
+    })
+    .await;
+    assert_eq!(wait_for_rejoin(fixture, nodes, primary).await, next);
+    fixture.update_store(|o| o.metadata.annotations = None);
+    next
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pooler_hides_switchovers_and_recovers_from_failover() {
+    with_timeout(async {
+        let (fixture, mut nodes) = start_instances(Fixture::new(3, "Required")).await;
+        let mut primary = wait_for_primary(&nodes, 2).await;
+        reset_table(&nodes, primary).await;
+        let pooler = Pooler::start(&fixture, 3, 4);
+        let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
+        wait_until("the pooler accepts clients", async || {
+            connect("s-pooler", fixture.address(POOLER_HOST), &ca).await.is_some()
+        })
+        .await;
+
+        let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
+        clients.wait_for_statements(100).await;
+        for _ in 0..3 {
+            primary = switch_over(&fixture, &nodes, primary).await;
+            clients.wait_for_statements(100).await;
+        }
+        let (failed, max_latency) = clients.finish(nodes[primary].as_ref().unwrap()).await;
+        println!("three switchovers: the longest statement took {max_latency:?}");
+        assert!(failed.is_empty(), "a switchover must not fail any statement: {failed:?}");
+
+        reset_table(&nodes, primary).await;
+        let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
+        clients.wait_for_statements(100).await;
+        nodes[primary].take().unwrap().kill().await;
+        let next = wait_for_primary(&nodes, 1).await;
+        clients.wait_for_statements(100).await;
+        let (failed, max_latency) = clients.finish(nodes[next].as_ref().unwrap()).await;
+        println!(
+            "failover: {} statements were in flight, the longest wait was {max_latency:?}",
+            failed.len()
+        );
+        // Each of the four server connections had at most one statement in flight. Later statements
+        // waited.
+        let messages: Vec<&str> = failed.iter().map(|f| f.message.as_str()).collect();
+        assert!(failed.len() <= 4, "{messages:?}");
+
+        // An open transaction survives the pooler's shutdown, even if it lasts longer than the
+        // delay in which the pooler still accepts new clients.
+        let client = connect("s-pooler", fixture.address(POOLER_HOST), &ca).await.unwrap();
+        let (begin_result, mut rows) = (client.simple_query("BEGIN").await, Vec::new());
+        begin_result.unwrap();
+        let transaction = async {
+            rows = client.simple_query("SELECT pg_sleep(4)").await.unwrap();
+            client.simple_query("COMMIT").await.unwrap();
+        };
+        tokio::join!(transaction, pooler.shut_down());
+        assert!(!rows.is_empty());
+        stop_all(nodes).await;
+    })
+    .await;
+}

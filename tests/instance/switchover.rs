@@ -1,0 +1,70 @@
+//! Tests a requested switchover to a standby that is slower than the old primary.
+
+use domicile::api::labels::PROMOTE;
+use domicile::api::privacy_data_store::InstanceRole;
+use domicile::instance::postgres::procfs::ProcessId;
+use nix::sys::signal::Signal;
+
+use crate::fixture::writer::Writer;
+use crate::fixture::*;
+use crate::with_timeout;
+use crate::failover::{wait_for_rejoin, verify_writes, start_instances, wait_for_primary, stop_all, reset_table, wait_for_rows};
+
+/// Returns the standby's startup process, which replays WAL.
+async fn startup_process(standby: &Node) -> ProcessId {
+    let pid = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'";
+    ProcessId::from_pid(standby.sql(pid).await.unwrap().parse().unwrap()).unwrap()
+}
+
+/// Returns the primary's timeline, which increases with every promotion.
+async fn current_timeline(primary: &Node) -> u32 {
+    let sql = "SELECT pg_walfile_name(pg_current_wal_lsn())";
+    u32::from_str_radix(&primary.sql(sql).await.unwrap()[..8], 16).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_switchover_target_is_promoted_on_first_attempt() {
+    with_timeout(async {
+        let fixture = Fixture::new(3, "Required");
+        fixture.update_store(|o| {
+            let entries = &mut o.status.as_mut().unwrap().instances;
+            entries[2].may_be_primary = Some(false);
+        });
+        let (fixture, nodes) = start_instances(fixture).await;
+        let node = |index: usize| nodes[index].as_ref().unwrap();
+        let old = wait_for_primary(&nodes, 2).await;
+        let target = 1 - old;
+        reset_table(&nodes, old).await;
+        let old_timeline = current_timeline(node(old)).await;
+        let term = node(old).status().await.unwrap().term;
+        let writer = Writer::start(&fixture, 3);
+        wait_for_rows(&nodes, old, 50).await;
+
+        // The target receives all WAL, but cannot vote as a data-bearing voter until it has
+        // replayed it.
+        let replay = startup_process(node(target)).await;
+        replay.signal(Signal::SIGSTOP).unwrap();
+        fixture.update_store(|o| {
+            let annotations = o.metadata.annotations.get_or_insert_default();
+            annotations.insert(PROMOTE.to_owned(), node(target).config.instance.clone());
+        });
+        wait_until("the old primary waits for the target to be elected", async || {
+            let Some(status) = node(old).status().await else {
+                return false;
+            };
+            let reelected = status.role == InstanceRole::Primary && status.term != term;
+            assert!(!reelected, "the old primary was elected again");
+            let expected = "the switchover target has not been elected yet";
+            status.message.is_some_and(|m| m.contains(expected))
+        })
+        .await;
+        replay.signal(Signal::SIGCONT).unwrap();
+
+        assert_eq!(wait_for_rejoin(&fixture, &nodes, old).await, target);
+        assert_eq!(current_timeline(node(target)).await, old_timeline + 1, "there was exactly one promotion");
+        let gap = verify_writes("slow switchover target", &nodes, target, writer).await;
+        println!("nothing was acknowledged for {gap:?}");
+        stop_all(nodes).await;
+    })
+    .await;
+}

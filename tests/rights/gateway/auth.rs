@@ -1,0 +1,174 @@
+//! Tests the gateway's authentication and authorization, by bearer token and by client certificate.
+
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::http::Request;
+use serde_json::Value;
+
+use super::fixture::GatewayFixture;
+use super::client::{GatewayClient, post_request};
+use super::fake_api_server::ApiServerMode;
+use super::{assert_no_leak, count_open_requests, deletion_request};
+use crate::with_timeout;
+use crate::servers::TestCa;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejects_unauthenticated_and_unauthorized_callers() {
+    with_timeout(async {
+        let fixture = GatewayFixture::new().await;
+        let client_ca = TestCa::new();
+        let ca = fixture.dir.path().join("clients.crt");
+        std::fs::write(&ca, &client_ca.pem).unwrap();
+        let ca = format!("--client-ca={}", ca.display());
+        let gateway = fixture.start_gateway(&[&ca, "--allow-cn=mailroom"]).await;
+        let https = gateway.addresses.https;
+        let submission = deletion_request("1");
+
+        // No token, a token without permission, an invalid token, and a token for another audience.
+        let mut anonymous = GatewayClient::new(https, &gateway.ca_pem, None, None);
+        let response = anonymous.submit(None, &submission).await;
+        assert_eq!((response.status, response.problem_type()), (401, "unauthenticated"));
+        assert!(
+            response.headers["www-authenticate"]
+                .to_str()
+                .unwrap()
+                .starts_with("Bearer")
+        );
+        for (method, path) in [
+            ("GET", "/v1/requests"),
+            ("GET", "/v1/counts"),
+            ("GET", "/v1/record"),
+            ("POST", "/v1/requests/bulk"),
+            ("GET", "/v1/requests/0197f1d2-0000-7000-8000-000000000000"),
+            (
+                "GET",
+                "/v1/requests/0197f1d2-0000-7000-8000-000000000000/archive",
+            ),
+            (
+                "POST",
+                "/v1/requests/0197f1d2-0000-7000-8000-000000000000/withdraw",
+            ),
+            (
+                "POST",
+                "/v1/requests/0197f1d2-0000-7000-8000-000000000000/approve",
+            ),
+            (
+                "POST",
+                "/v1/requests/0197f1d2-0000-7000-8000-000000000000/extend",
+            ),
+            (
+                "POST",
+                "/v1/requests/0197f1d2-0000-7000-8000-000000000000/retry",
+            ),
+            (
+                "POST",
+                "/v1/requests/0197f1d2-0000-7000-8000-000000000000/close",
+            ),
+            ("POST", "/v1/targets/accounts/retire"),
+        ] {
+            let new_request = || {
+                Request::builder()
+                    .method(method)
+                    .uri(path)
+                    .body(Body::empty())
+                    .unwrap()
+            };
+            assert_eq!(anonymous.send(new_request()).await.status, 401, "{method} {path}");
+            let response = gateway.client("stranger-token").send(new_request()).await;
+            assert_eq!(
+                (response.status, response.problem_type()),
+                (403, "forbidden"),
+                "{method} {path}"
+            );
+        }
+        for token in ["wrong", "api-server-token"] {
+            assert_eq!(
+                gateway.client(token).submit(None, &submission).await.status,
+                401,
+                "{token}"
+            );
+        }
+        let response = gateway.client("stranger-token").submit(None, &submission).await;
+        assert!(
+            response
+                .text
+                .contains("verb create on rightsworkflows/requests"),
+            "{response:?}"
+        );
+        let mut reader = gateway.client("reader-token");
+        assert_eq!(reader.submit(None, &submission).await.status, 403);
+        assert_eq!(reader.get("/v1/counts").await.status, 403);
+        assert_eq!(count_open_requests(&fixture).await, 0);
+        let accepted = gateway.client("forms-token").submit(None, &submission).await;
+        assert_eq!(accepted.status, 201);
+        assert_eq!(
+            reader
+                .get(&format!("/v1/requests/{}", accepted.id()))
+                .await
+                .status,
+            200
+        );
+        // The OpenAPI document holds no personal data and needs no authentication.
+        let document = anonymous.get("/openapi.json").await;
+        assert_eq!(document.status, 200);
+        assert!(document.body["paths"]["/v1/requests"]["post"].is_object());
+
+        // Client certificates: the trusted CA with an allowed name, the trusted CA with another
+        // name, and an untrusted CA.
+        let client_with_certificate = |pair| GatewayClient::new(https, &gateway.ca_pem, None, Some(pair));
+        assert_eq!(
+            client_with_certificate(client_ca.issue_pem(&["mailroom"]))
+                .submit(None, &submission)
+                .await
+                .status,
+            201
+        );
+        let response = client_with_certificate(client_ca.issue_pem(&["cellar"])).submit(None, &submission).await;
+        assert_eq!((response.status, response.problem_type()), (403, "forbidden"));
+        let forged = TestCa::new().issue_pem(&["mailroom"]);
+        let refused = client_with_certificate(forged)
+            .try_send(post_request("/v1/requests", None, &submission))
+            .await;
+        assert!(refused.is_err(), "{refused:?}");
+        // A gateway without `--client-ca` ignores client certificates.
+        let gateway_without_ca = fixture.start_gateway(&[]).await;
+        let pair = client_ca.issue_pem(&["mailroom"]);
+        let mut client = GatewayClient::new(gateway_without_ca.addresses.https, &gateway_without_ca.ca_pem, None, Some(pair));
+        assert_eq!(client.submit(None, &submission).await.status, 401);
+
+        // Reviews are cached per token and verb, and cached callers are still served while the API
+        // server is unavailable.
+        let before = fixture.kube.request_count();
+        let mut client = gateway.client("portal-token");
+        for _ in 0..20 {
+            assert_eq!(client.submit(None, &submission).await.status, 201);
+        }
+        let reviews = fixture.kube.request_count() - before;
+        assert!(reviews <= 6, "{reviews} reviews for 20 requests");
+        fixture.kube.set_mode(ApiServerMode::Failing);
+        let path = format!("/v1/requests/{}/withdraw", accepted.id());
+        let response = gateway
+            .client("reader-token")
+            .post(&path, &Value::Null)
+            .await;
+        assert_eq!(
+            (response.status, response.problem_type()),
+            (503, "authentication-unavailable")
+        );
+        assert!(response.headers.contains_key("retry-after"));
+        // Run for longer than a review is cached. Even if the API server hangs, a cached caller
+        // must not wait for it.
+        fixture.kube.set_mode(ApiServerMode::Unresponsive);
+        let deadline = Instant::now() + Duration::from_secs(16);
+        while Instant::now() < deadline {
+            let started_at = Instant::now();
+            assert_eq!(client.submit(None, &submission).await.status, 201);
+            let elapsed = started_at.elapsed();
+            assert!(elapsed < Duration::from_secs(2), "{elapsed:?} for a cached caller");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        assert_no_leak(&fixture);
+    })
+    .await;
+}

@@ -1,0 +1,316 @@
+//! Tests the desk's task and request lists, and reads from a standby with their staleness.
+
+use std::time::Duration;
+
+use domicile::ledger::desk::{RequestRow, OpenFilter, TaskKind};
+use domicile::ledger::model::{Submission, Finding, PrivacyRequestKind, RequestState, Severity};
+use domicile::ledger::{RequestAction, AttemptResult};
+use nix::sys::signal::Signal;
+use uuid::Uuid;
+
+use super::fixture::*;
+use super::ledger_fixture::*;
+use super::{REGION, claim_steps, step_result};
+use crate::with_timeout;
+use crate::servers::wait_until;
+
+fn request_of_kind(kind: PrivacyRequestKind) -> Submission {
+    Submission {
+        kind,
+        ..unique_deletion(true)
+    }
+}
+
+fn ids(entries: &[RequestRow]) -> Vec<Uuid> {
+    entries.iter().map(|entry| entry.id).collect()
+}
+
+fn retry_result(reason: &'static str) -> AttemptResult {
+    AttemptResult::Retry {
+        after: Duration::ZERO,
+        reason,
+        detail: format!("it says {reason}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lists_manual_tasks_by_legal_deadline() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let submit = async |submission: &Submission, days| -> Uuid {
+            let encrypted = encrypt_submission(&fixture.keyring, submission, days);
+            fixture.gateway.submit(&[encrypted], &targets).await.unwrap();
+            submission.id
+        };
+        // A request without a match and an export that is ready. Both are done in both targets.
+        let unmatched = submit(&unique_deletion(true), 50).await;
+        for target in ["a", "b"] {
+            assert_eq!(fixture.finish_steps(target, Some(false)).await, 1);
+        }
+        let access = submit(&request_of_kind(PrivacyRequestKind::Access), 20).await;
+        for target in &targets {
+            fixture.export(target, &[b"data"], true).await;
+        }
+        let correction = submit(&request_of_kind(PrivacyRequestKind::Correction), 10).await;
+        let unverified = Submission {
+            needs_approval: true,
+            ..unique_deletion(true)
+        };
+        let unverified = submit(&unverified, 30).await;
+        // A request that lacks the identifier that both targets need, and an ordinary deletion.
+        let missing_identifier = submit(&unique_deletion(true), 5).await;
+        for target in ["a", "b"] {
+            fixture.finish_next_step(target, retry_result("identifier")).await;
+        }
+        submit(&unique_deletion(true), 40).await;
+
+        let reader = fixture.postgres.reader("w", &[&fixture.postgres.address]);
+        let tasks = reader.list_tasks(&TaskKind::ALL, None, 10).await.unwrap();
+        assert!(tasks.is_fresh());
+        let listed: Vec<_> = tasks
+            .value
+            .entries
+            .iter()
+            .map(|e| (e.id, e.task.unwrap()))
+            .collect();
+        let expected = [
+            (missing_identifier, TaskKind::Resubmit),
+            (correction, TaskKind::ExecuteManually),
+            (access, TaskKind::DeliverExport),
+            (unverified, TaskKind::Approve),
+            (unmatched, TaskKind::ReviewNoMatch),
+        ];
+        assert_eq!(listed, expected);
+        for (_, kind) in expected {
+            assert_eq!(tasks.value.counts[&kind], 1, "{kind:?}");
+        }
+        assert_eq!(tasks.value.counts.len(), TaskKind::ALL.len());
+        assert_eq!(tasks.value.entries[0].targets, ["a", "b"]);
+        assert!(tasks.value.entries[2].fetch_by.is_some());
+        assert_eq!(tasks.value.blockers, []);
+
+        // Paginate, then filter by task kind.
+        let mut after = None;
+        let mut paged = Vec::new();
+        while let [.., last] = &reader
+            .list_tasks(&TaskKind::ALL, after, 2)
+            .await
+            .unwrap()
+            .value
+            .entries[..]
+        {
+            after = Some(last.cursor());
+            paged.push(last.id);
+        }
+        assert_eq!(paged, [correction, unverified, unmatched]);
+        let approvals = reader.list_tasks(&[TaskKind::Approve], None, 10).await.unwrap();
+        assert_eq!(ids(&approvals.value.entries), [unverified]);
+        assert_eq!(approvals.value.counts, tasks.value.counts, "the counts ignore the filter");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocker_is_listed_once_for_all_affected_requests() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        for _ in 0..3 {
+            fixture.submit(&unique_deletion(true), &targets).await;
+        }
+        let reader = fixture.postgres.reader("w", &[&fixture.postgres.address]);
+        let blockers = async || {
+            let list = reader.list_tasks(&TaskKind::ALL, None, 10).await.unwrap();
+            assert_eq!(list.value.entries, []);
+            list.value.blockers
+        };
+        // The first failures are retried for several minutes without being listed.
+        for tries in 1..=5 {
+            assert_eq!(blockers().await, [], "after {} tries", tries - 1);
+            for step in claim_steps(&fixture.worker, "a", 10).await {
+                fixture.report_result(step_result(&step, retry_result("refused"))).await;
+            }
+        }
+        let refused = blockers().await;
+        assert_eq!(refused.len(), 1, "{refused:?}");
+        assert_eq!(refused[0].target.as_deref(), Some("a"));
+        assert_eq!((&*refused[0].reason, refused[0].waiting), ("refused", 3));
+        assert_eq!(refused[0].detail.as_deref(), Some("it says refused"));
+        assert!(refused[0].nearest_deadline.is_some());
+
+        // A target-wide failure replaces the target's other blockers.
+        let down = Some(("unreachable", "start it"));
+        fixture.worker
+            .report_target_health("a", REGION, down, Duration::from_secs(60))
+            .await
+            .unwrap();
+        let down = blockers().await;
+        assert_eq!(down.len(), 1, "{down:?}");
+        assert_eq!((&*down[0].reason, down[0].waiting), ("unreachable", 3));
+
+        // Target `a` is removed from the workflow, and the rules of target `b` have an omission.
+        fixture.worker.publish_targets(2, &targets[1..]).await.unwrap();
+        let history = Finding::new(Severity::Omission, "list it").with_object("audit.history");
+        let rules = targets[1].rules_digest();
+        let accepted = fixture
+            .worker
+            .report_findings("b", REGION, Some(&rules), &[history])
+            .await;
+        assert_eq!(accepted, Ok(true));
+        let only_b = fixture.submit(&unique_deletion(true), &targets[1..]).await;
+        assert_eq!(fixture.finish_steps("b", Some(true)).await, 4);
+        assert!(fixture.get_request(only_b).await.held);
+        let reasons: Vec<_> = blockers()
+            .await
+            .into_iter()
+            .map(|t| (t.reason, t.waiting))
+            .collect();
+        let expected = [("retired", 3), ("rules-leave-out", 1)];
+        assert_eq!(reasons, expected.map(|(reason, n)| (reason.to_owned(), n)));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filters_and_paginates_request_lists() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let mut submitted = Vec::new();
+        for kind in [
+            PrivacyRequestKind::Deletion,
+            PrivacyRequestKind::Correction,
+            PrivacyRequestKind::Deletion,
+            PrivacyRequestKind::Access,
+            PrivacyRequestKind::Correction,
+        ] {
+            submitted.push(fixture.submit(&request_of_kind(kind), &targets).await);
+        }
+        let reader = fixture.postgres.reader("w", &[&fixture.postgres.address]);
+        let list_open = async |states: &[RequestState], kind, after, limit| {
+            let filter = OpenFilter {
+                states: states.to_vec(),
+                kind,
+                due_before: None,
+            };
+            reader.list_open(&filter, after, limit).await.unwrap().value
+        };
+        let open_states = [
+            RequestState::AwaitingApproval,
+            RequestState::Open,
+            RequestState::InReview,
+            RequestState::Ready,
+        ];
+        let full_list = list_open(&open_states, None, None, 10).await;
+        assert_eq!(ids(&full_list), submitted);
+        assert_eq!((full_list[0].steps, full_list[0].steps_done), (2, 0));
+        let rest = list_open(&open_states, None, Some(full_list[1].cursor()), 2).await;
+        assert_eq!(ids(&rest), submitted[2..4]);
+        let deletions = list_open(&open_states, Some(PrivacyRequestKind::Deletion), None, 10).await;
+        assert_eq!(ids(&deletions), [submitted[0], submitted[2]]);
+        let corrections = list_open(&open_states, Some(PrivacyRequestKind::Correction), None, 10).await;
+        assert_eq!(ids(&corrections), [submitted[1], submitted[4]]);
+        let rest = list_open(
+            &open_states,
+            Some(PrivacyRequestKind::Correction),
+            Some(corrections[0].cursor()),
+            10,
+        )
+        .await;
+        assert_eq!(ids(&rest), [submitted[4]]);
+        assert_eq!(list_open(&[RequestState::Ready], None, None, 10).await, []);
+
+        // Closed requests are listed newest first.
+        for target in ["a", "b"] {
+            assert_eq!(fixture.finish_steps(target, Some(true)).await, 2);
+        }
+        fixture.gateway
+            .apply_action(
+                submitted[1],
+                "ben",
+                &RequestAction::Close {
+                    outcome: Some("refused".to_owned()),
+                },
+            )
+            .await
+            .unwrap();
+        fixture.gateway
+            .apply_action(submitted[3], "ben", &RequestAction::Withdraw)
+            .await
+            .unwrap();
+        let final_states = [RequestState::Closed, RequestState::Withdrawn];
+        let closed = reader.list_closed(&final_states, None, None, 10).await.unwrap().value;
+        assert_eq!(ids(&closed)[..2], [submitted[3], submitted[1]]);
+        assert_eq!(closed.len(), 4);
+        assert_eq!(closed[1].outcome.as_deref(), Some("refused"));
+        let before = Some(closed[0].cursor());
+        let rest = reader.list_closed(&final_states, None, before, 10).await.unwrap().value;
+        assert_eq!(rest, closed[1..]);
+        let refused = reader
+            .list_closed(&final_states, Some(PrivacyRequestKind::Correction), None, 10)
+            .await;
+        assert_eq!(ids(&refused.unwrap().value), [submitted[1]]);
+        let details = reader.get_request(submitted[1]).await.unwrap().value.unwrap();
+        assert_eq!(details.view.state, RequestState::Closed);
+        assert_eq!(reader.get_request(Uuid::nil()).await.unwrap().value, None);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reads_from_standby_and_reports_staleness_when_primary_hangs() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let standby = fixture.postgres.start_standby().await;
+        let reader = fixture
+            .postgres
+            .reader("w", &[&fixture.postgres.address, &standby.address]);
+        let lsn_tracker = reader.clone();
+        let tracker_task = tokio::spawn(async move { lsn_tracker.track_primary_lsn().await });
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
+        wait_until("the standby has replayed the request", async || {
+            let standby_only = fixture.postgres.reader("w", &[&standby.address]);
+            let result = standby_only.get_request(id).await.unwrap();
+            assert_eq!(
+                result.age(),
+                None,
+                "the age is unknown without contact to the primary"
+            );
+            result.value.is_some()
+        })
+        .await;
+
+        // While the primary is frozen, the standby serves the read without a long delay.
+        assert!(reader.get_request(id).await.unwrap().is_fresh());
+        fixture.postgres.signal(Signal::SIGSTOP);
+        let started_at = std::time::Instant::now();
+        let result = reader.get_request(id).await.unwrap();
+        assert!(result.value.is_some() && result.is_fresh(), "{:?}", result.age());
+        assert!(
+            started_at.elapsed() < Duration::from_secs(1),
+            "{:?}",
+            started_at.elapsed()
+        );
+        // The result ages from the last contact with the primary.
+        wait_until("the result is stale", async || {
+            let result = reader.get_request(id).await.unwrap();
+            assert!(result.value.is_some());
+            !result.is_fresh()
+        })
+        .await;
+
+        // Once the primary resumes, it is queried again.
+        fixture.postgres.signal(Signal::SIGCONT);
+        wait_until("the result is fresh", async || {
+            reader.get_request(id).await.unwrap().is_fresh()
+        })
+        .await;
+        standby.kill();
+        fixture.postgres.kill();
+        assert!(reader.get_request(id).await.is_err(), "all instances are down");
+        tracker_task.abort();
+    })
+    .await;
+}

@@ -1,0 +1,330 @@
+//! A PostgreSQL server that hosts ledgers. Clients connect as they do from a pod: over TLS, with
+//! their role's client certificate.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use domicile::api::names::rights::{Role, database, owner, role};
+use domicile::api::rights_targets::TableErasure;
+use domicile::api::rights_workflow::Regime;
+use domicile::ledger::standby_reads::LedgerReader;
+use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind};
+use domicile::ledger::encryption::Keyring;
+use domicile::ledger::workflow_file::{System, Target};
+use domicile::ledger::{Ledger, MigrationOutcome, EncryptedSubmission, migrate, roles};
+use domicile::shared::postgres::StoreDatabase;
+use domicile::shared::postgres::{self, PgConnector};
+use jiff::Timestamp;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_postgres::{Client, NoTls};
+use tokio_postgres_rustls::MakeRustlsConnect;
+use uuid::Uuid;
+
+use crate::clusters;
+use crate::postgres_server::{PORT, PostgresServer};
+use crate::servers::{TestCa, postgres_bin_dir, temp_dir};
+
+/// The released schema versions. Each file holds the changes since the previous one.
+const RELEASED_SCHEMAS: [(usize, &str); 3] = [
+    (5, include_str!("released/5.sql")),
+    (11, include_str!("released/11.sql")),
+    (22, include_str!("released/22.sql")),
+];
+
+/// A PostgreSQL server and CA that belong to one test.
+pub struct PostgresFixture {
+    server: PostgresServer,
+    pub ca: TestCa,
+}
+
+impl std::ops::Deref for PostgresFixture {
+    type Target = PostgresServer;
+    fn deref(&self) -> &PostgresServer {
+        &self.server
+    }
+}
+
+/// A PostgreSQL client whose connection is closed on drop.
+pub struct Session {
+    pub client: Client,
+    driver: tokio::task::JoinHandle<()>,
+}
+
+impl std::ops::Deref for Session {
+    type Target = Client;
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.driver.abort();
+    }
+}
+
+impl PostgresFixture {
+    /// Starts a new server. `settings` are appended to the fixture's default configuration.
+    pub async fn start(settings: &[(&str, &str)]) -> Self {
+        let ca = TestCa::new();
+        let mut conf =
+            "shared_buffers = '64MB'\nmax_wal_size = '1GB'\nlog_min_messages = warning\n"
+                .to_owned();
+        for (name, value) in settings {
+            conf.push_str(&format!("{name} = '{value}'\n"));
+        }
+        let hba = "local all,replication postgres trust\nhostnossl all all all reject\n\
+                   hostssl all +domicile_rights all cert\nhostssl all all all scram-sha-256\n";
+        let server = PostgresServer::start(&ca, &conf, hba).await;
+        Self { server, ca }
+    }
+
+    /// Connects as the superuser, with the instance manager's session settings.
+    pub async fn superuser(&self, database: &str) -> Session {
+        let mut config = self.superuser_config(database);
+        config.options("-c search_path=pg_catalog -c synchronous_commit=local -c lock_timeout=10s");
+        let (client, connection) = config.connect(NoTls).await.unwrap();
+        let driver = tokio::spawn(async move {
+            let _ = connection.await;
+        });
+        Session { client, driver }
+    }
+
+    /// Creates a workflow's roles, database and schema as the instance manager does. Returns a
+    /// superuser session in that database.
+    pub async fn create_ledger(&self, workflow: &str) -> Session {
+        let mut session = self.create_roles(workflow).await;
+        migrate(&mut session.client, workflow).await.unwrap();
+        session
+    }
+
+    /// Like [`Self::create_ledger`], but with the schema version of an earlier release: 5, 11 or
+    /// 22.
+    pub async fn create_ledger_at_version(&self, workflow: &str, version: usize) -> Session {
+        assert!(RELEASED_SCHEMAS.iter().any(|(released, _)| *released == version));
+        let session = self.create_roles(workflow).await;
+        let mut sql = format!(
+            "BEGIN; SET LOCAL ROLE \"{}\"; SET LOCAL search_path = pg_catalog; SET LOCAL check_function_bodies = off; \
+             CREATE SCHEMA ledger; CREATE TABLE ledger.schema_version (version integer PRIMARY KEY, name text NOT NULL, \
+                 compatible_since integer NOT NULL, applied_at timestamptz NOT NULL DEFAULT now(), \
+                 CHECK (compatible_since <= version)); \
+             INSERT INTO ledger.schema_version SELECT n, 'x', least(n, 4) FROM generate_series(1, {version}) n;",
+            owner(workflow)
+        );
+        for (_, part) in RELEASED_SCHEMAS.iter().filter(|(part, _)| *part <= version) {
+            sql.push_str(part);
+        }
+        let desk_grants = [("desk", Role::Desk), ("shared", Role::Desk)];
+        let desk_grants = desk_grants.into_iter().filter(|_| version >= 22);
+        // In the order of `migrate::grants_sql`, because pg_dump lists privileges in the order in which they were granted.
+        let grants = [
+            ("gateway", Role::Gateway),
+            ("observer", Role::Gateway),
+            ("shared", Role::Gateway),
+            ("worker", Role::Worker),
+            ("shared", Role::Worker),
+            ("observer", Role::Observer),
+            ("shared", Role::Observer),
+        ];
+        for (schema, grantee) in grants.into_iter().chain(desk_grants) {
+            let grantee = role(workflow, grantee);
+            sql.push_str(&format!(
+                "GRANT USAGE ON SCHEMA {schema} TO \"{grantee}\"; \
+                 GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} TO \"{grantee}\";"
+            ));
+        }
+        session.batch_execute(&(sql + "COMMIT")).await.unwrap();
+        session
+    }
+
+    /// Migrates a ledger to the current schema, and asserts that it was at version `from`.
+    pub async fn upgrade(&self, session: &mut Session, workflow: &str, from: i32) {
+        let upgraded = migrate(&mut session.client, workflow).await.unwrap();
+        let expected = match from {
+            migrate::SCHEMA_VERSION => MigrationOutcome::UpToDate,
+            _ => MigrationOutcome::UpgradedFrom(from),
+        };
+        assert_eq!(upgraded, expected);
+    }
+
+    async fn create_roles(&self, workflow: &str) -> Session {
+        let postgres = self.superuser("postgres").await;
+        roles::ensure_roles_and_database(&postgres, workflow).await.unwrap();
+        let session = self.superuser(&database(workflow)).await;
+        for ledger_role in Role::ALL {
+            let name = role(workflow, ledger_role);
+            self.ca.write_tls_secret(&self.path(&name), &name);
+        }
+        session
+    }
+
+    /// Returns the connection settings of a workflow's ledger.
+    pub fn database(&self, workflow: &str) -> StoreDatabase {
+        StoreDatabase {
+            hosts: vec![self.address.clone()],
+            port: PORT,
+            name: database(workflow),
+            kept_volumes: Vec::new(),
+        }
+    }
+
+    /// Returns a client for a workflow's ledger that connects as `ledger_role`.
+    pub fn ledger(&self, workflow: &str, ledger_role: Role) -> Ledger {
+        let name = role(workflow, ledger_role);
+        Ledger::new(
+            &self.database(workflow),
+            &name,
+            &self.path(&name),
+            8,
+            "test",
+        )
+        .unwrap()
+    }
+
+    /// Returns the desk's reader for a workflow's ledger on `hosts`.
+    pub fn reader(&self, workflow: &str, hosts: &[&str]) -> LedgerReader {
+        let name = role(workflow, Role::Desk);
+        let database = StoreDatabase {
+            hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
+            ..self.database(workflow)
+        };
+        LedgerReader::new(&database, &name, &self.path(&name), 4, "test").unwrap()
+    }
+
+    /// Starts a streaming standby of this server.
+    pub async fn start_standby(&self) -> PostgresServer {
+        let server = PostgresServer::new(&self.ca);
+        Self::clone_standby(self, &server).await;
+        server
+    }
+
+    /// Clones `primary` into the empty data directory of `standby` and starts the standby.
+    pub async fn clone_standby(primary: &PostgresServer, standby: &PostgresServer) {
+        let mut basebackup = Command::new(postgres_bin_dir().join("pg_basebackup"));
+        basebackup.args(["-R", "-X", "stream", "-c", "fast", "--no-sync"]);
+        basebackup.args(["-U", "postgres", "-p", &PORT.to_string(), "-h"]);
+        clusters::run_checked(basebackup.arg(primary.dir.path()).arg("-D").arg(standby.data_dir()));
+        standby.start_process().await;
+    }
+
+    /// Connects to the primary as `ledger_role` in the way that the operator does, but with shorter
+    /// timeouts.
+    pub async fn connect_primary(
+        &self,
+        workflow: &str,
+        ledger_role: Role,
+    ) -> Result<postgres::Session, &'static str> {
+        let name = role(workflow, ledger_role);
+        let address = PgConnector::for_store(
+            &self.database(workflow),
+            &name,
+            &self.path(&name),
+            "operator",
+        );
+        let address = address.map_err(|_| "no certificate")?;
+        let address = address.with_options("-c search_path=pg_catalog -c statement_timeout=1s");
+        let session = address.connect_primary(Duration::from_secs(3)).await;
+        session.map_err(|_| "no instance answers as the primary")
+    }
+
+    /// Opens a connection as `user`, with the client certificate in `dir` and no session settings.
+    pub async fn connect(
+        &self,
+        database: &str,
+        user: &str,
+        dir: &str,
+    ) -> Result<Session, tokio_postgres::Error> {
+        let read = |name: &str| std::fs::read(self.path(dir).join(name)).unwrap();
+        let mut roots = rustls::RootCertStore::empty();
+        let ca = self.ca.pem.as_bytes();
+        roots
+            .add(CertificateDer::from_pem_slice(ca).unwrap())
+            .unwrap();
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = rustls::ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_client_auth_cert(
+                vec![CertificateDer::from_pem_slice(&read("tls.crt")).unwrap()],
+                PrivateKeyDer::from_pem_slice(&read("tls.key")).unwrap(),
+            )
+            .unwrap();
+        let mut config = tokio_postgres::Config::new();
+        config
+            .host(&self.address)
+            .port(PORT)
+            .user(user)
+            .dbname(database)
+            .ssl_mode(tokio_postgres::config::SslMode::Require);
+        let (client, connection) = config.connect(MakeRustlsConnect::new(tls)).await?;
+        let driver = tokio::spawn(async move {
+            let _ = connection.await;
+        });
+        Ok(Session { client, driver })
+    }
+}
+
+/// Creates a keyring with the hash key and the epoch keys for yesterday, today and tomorrow.
+pub fn test_keyring() -> (tempfile::TempDir, Keyring) {
+    let dir = temp_dir();
+    let today = Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
+    for (i, name) in [
+        "hash".to_owned(),
+        format!("epoch-{}", today.yesterday().unwrap()),
+        format!("epoch-{today}"),
+        format!("epoch-{}", today.tomorrow().unwrap()),
+    ]
+    .iter()
+    .enumerate()
+    {
+        std::fs::write(dir.path().join(name), [u8::try_from(i).unwrap() + 1; 32]).unwrap();
+    }
+    let keyring = Keyring::load(dir.path()).unwrap();
+    (dir, keyring)
+}
+
+/// Returns the current time rounded to milliseconds, so that it survives a round trip through
+/// PostgreSQL.
+pub fn now() -> Timestamp {
+    Timestamp::now().round(jiff::Unit::Millisecond).unwrap()
+}
+
+/// Returns a deletion request for the data subject with this email address.
+pub fn new_deletion(email: &str) -> Submission {
+    Submission {
+        id: Uuid::now_v7(),
+        kind: PrivacyRequestKind::Deletion,
+        regimes: vec![Regime::EuGdpr],
+        identifiers: Identifiers::from_iter([("email", email), ("customerId", "4711")]),
+        channel: Channel::Api,
+        received_at: now(),
+        needs_approval: false,
+        idempotency_key: None,
+        review_if_no_match: true,
+        message: None,
+    }
+}
+
+/// Encrypts `submission` as a gateway does, with a deadline `days` after its receipt.
+pub fn encrypt_submission(keyring: &Keyring, submission: &Submission, days: i64) -> EncryptedSubmission {
+    let due = submission.received_at + Duration::from_secs(86_400 * u64::try_from(days).unwrap());
+    keyring.encrypt_submission(submission, None, due).unwrap()
+}
+
+/// Returns a PostgreSQL target without rules whose workers run in `regions`.
+pub fn target(name: &str, regions: &[&str]) -> Target {
+    Target {
+        name: name.to_owned(),
+        regions: regions.iter().map(|r| (*r).to_owned()).collect(),
+        settle_seconds: 0,
+        residue_days: None,
+        withhold: Vec::new(),
+        system: System::PostgreSql {
+            store: None,
+            erase: Vec::<TableErasure>::new(),
+        },
+    }
+}

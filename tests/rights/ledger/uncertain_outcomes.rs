@@ -1,0 +1,371 @@
+//! Tests that the ledger reports no erasure and no missing match that it cannot be sure of: after a
+//! rule change, after a failover that lost a claim, or when a step cannot run.
+
+use domicile::ledger::model::{Evidence, FinalOutcome, RequestState};
+use domicile::ledger::workflow_file::{System, Target};
+use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, FinishedStep, AttemptResult, StepState};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+use super::fixture::*;
+use super::ledger_fixture::*;
+use super::{REGION, claim_steps, step_result};
+use crate::with_timeout;
+
+fn redis_target(keys: &[&str]) -> Target {
+    let keys = keys.iter().map(|key| (*key).to_owned()).collect();
+    Target {
+        system: System::Redis { keys },
+        ..target("a", &[REGION])
+    }
+}
+
+/// Returns evidence in the format that a worker reports.
+fn erasure_evidence(found: bool) -> Evidence {
+    let evidence = json!({"erased": [{"keys": 1}], "found": found, "probed": {"keys": 0}});
+    Evidence(evidence.as_object().unwrap().clone())
+}
+
+/// Returns a successful result from a worker that uses the rules of `target_config`.
+fn done_result(claimed: &ClaimedStep, target_config: &Target, found: bool) -> FinishedStep {
+    let until = Timestamp::now() + Duration::from_secs(60);
+    let result = AttemptResult::Done(FinalOutcome::Bounded { until }, erasure_evidence(found));
+    FinishedStep {
+        rules_digest: Some(target_config.rules_digest().into()),
+        ..step_result(claimed, result)
+    }
+}
+
+fn retry_result(reason: &'static str, after: Duration) -> AttemptResult {
+    AttemptResult::Retry {
+        after,
+        reason,
+        detail: "why".to_owned(),
+    }
+}
+
+/// Fails the next step of `target` with a backoff of one hour.
+async fn fail_next_step(fixture: &LedgerFixture, target: &str, reason: &'static str) {
+    let result = retry_result(reason, Duration::from_secs(3_600));
+    fixture.finish_next_step(target, result).await;
+}
+
+/// Reports an erasure for the next step of `target` that is to be verified after one minute.
+async fn settle_next_step(fixture: &LedgerFixture, target: &str, erasure: Evidence) {
+    let after = Duration::from_secs(60);
+    let result = AttemptResult::Settle { after, erasure };
+    fixture.finish_next_step(target, result).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeats_finished_step_when_target_rules_change() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let (old, new, b) = (redis_target(&["a"]), redis_target(&["a", "b"]), target("b", &[REGION]));
+        let (before, after) = ([old.clone(), b.clone()], [new.clone(), b]);
+        fixture.worker.publish_targets(1, &before).await.unwrap();
+        let id = fixture.submit(&unique_deletion(false), &before).await;
+        let first = claim_steps(&fixture.worker, "a", 1).await;
+        fixture.report_result(done_result(&first[0], &old, true)).await;
+        // A different settle time is not a rule change.
+        let mut slower = before.clone();
+        slower[0].settle_seconds = 60;
+        fixture.worker.publish_targets(2, &slower).await.unwrap();
+        fixture.worker.publish_targets(3, &after).await.unwrap();
+        assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
+        let view = fixture.get_request(id).await;
+        assert_eq!(
+            (view.state, view.steps[0].state),
+            (RequestState::Open, StepState::Ready)
+        );
+
+        // A worker that still has the old rules finishes the step. The step is requeued with a
+        // delay.
+        let reclaimed = claim_steps(&fixture.worker, "a", 1).await;
+        let prior_evidence = reclaimed[0].prior_evidence.clone().unwrap();
+        assert_eq!(prior_evidence.found(), Some(true), "the match under the old rules is preserved");
+        assert_eq!(prior_evidence.0.get("probed"), None);
+        fixture.report_result(done_result(&reclaimed[0], &old, true)).await;
+        assert_eq!(fixture.state(id).await, RequestState::Open);
+        assert_eq!(claim_steps(&fixture.worker, "a", 1).await, []);
+        assert_eq!(fixture.worker.retry_failed_steps("a").await, Ok(1));
+        let last = claim_steps(&fixture.worker, "a", 1).await;
+        fixture.report_result(done_result(&last[0], &new, true)).await;
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
+
+        // A request that was searched only with outdated rules cannot be closed manually.
+        let id = fixture.submit(&unique_deletion(true), &after).await;
+        let claimed = claim_steps(&fixture.worker, "a", 1).await;
+        fixture.report_result(done_result(&claimed[0], &new, false)).await;
+        fixture.finish_steps("b", Some(false)).await;
+        assert_eq!(fixture.state(id).await, RequestState::InReview);
+        fixture.worker.publish_targets(4, &before).await.unwrap();
+        assert_eq!(
+            fixture.gateway
+                .apply_action(id, "desk", &RequestAction::Close { outcome: None })
+                .await,
+            Ok(ActionOutcome::TooLate)
+        );
+        assert_eq!(fixture.state(id).await, RequestState::Open);
+    })
+    .await;
+}
+
+/// A claim does not wait for the synchronous standbys. The new primary may not know of a claim
+/// under which data was erased.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn possible_erasure_before_failover_is_not_reported_as_no_match() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let targets = [target("a", &[REGION])];
+        let failed = fixture.submit(&unique_deletion(false), &targets).await;
+        fail_next_step(&fixture, "a", "refused").await;
+        let old = fixture.submit(&unique_deletion(false), &targets).await;
+        let untried = fixture.submit(&unique_deletion(false), &targets).await;
+        let mut pending = unique_deletion(false);
+        pending.needs_approval = true;
+        let pending = fixture.submit(&pending, &targets).await;
+        fixture.postgres.kill();
+        std::fs::write(fixture.postgres.path("data").join("standby.signal"), "").unwrap();
+        fixture.postgres.start_process().await;
+        let superuser = fixture.postgres.superuser("postgres").await;
+        superuser.batch_execute("SELECT pg_promote()").await.unwrap();
+
+        // A step that was attempted before may have been claimed again without a trace. A request
+        // that was never attempted can still be withdrawn.
+        assert_eq!(
+            fixture.gateway.apply_action(failed, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::TooLate)
+        );
+        assert_eq!(
+            fixture.gateway.apply_action(untried, "ben", &RequestAction::Withdraw).await,
+            Ok(ActionOutcome::Applied)
+        );
+        let new = fixture.submit(&unique_deletion(false), &targets).await;
+        assert_eq!(
+            fixture.gateway.apply_action(pending, "ben", &RequestAction::Approve).await,
+            Ok(ActionOutcome::Applied)
+        );
+        let claimed = claim_steps(&fixture.worker, "a", 9).await;
+        assert_eq!(claimed.len(), 3);
+        for step in &claimed {
+            let prior_evidence = step.prior_evidence.as_ref().map(|erasure| &erasure.0["erased"][0]);
+            let expected = json!({"unanswered": true});
+            let expected = (step.step.request == old).then_some(&expected);
+            assert_eq!(prior_evidence, expected, "the other steps were not claimable before the failover");
+        }
+        let results: Vec<_> = claimed
+            .iter()
+            .map(|c| {
+                let found = c.prior_evidence.is_none().then_some(false);
+                step_result(c, AttemptResult::Done(FinalOutcome::Absent, found_evidence(found)))
+            })
+            .collect();
+        assert_eq!(fixture.worker.finish_steps(&results).await, Ok(vec![true; 3]));
+        assert_eq!(fixture.state(old).await, RequestState::Closed);
+        for id in [pending, new] {
+            assert_eq!(fixture.state(id).await, RequestState::NobodyFound);
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn supersede_retires_only_steps_that_lack_an_identifier() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let id = fixture.submit(&unique_deletion(false), &targets).await;
+        assert_eq!(
+            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            Ok(ActionOutcome::TooLate)
+        );
+        fail_next_step(&fixture, "a", "refused").await;
+        fail_next_step(&fixture, "b", "identifier").await;
+        assert_eq!(
+            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            Ok(ActionOutcome::Applied)
+        );
+        assert_eq!(
+            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            Ok(ActionOutcome::AlreadyApplied)
+        );
+        let view = fixture.get_request(id).await;
+        assert_eq!(view.steps[0].state, StepState::Waiting, "the step failed for another reason");
+        assert_eq!(view.steps[1].outcome, Some(FinalOutcome::Retired));
+        let evidence = &view.steps[1].evidence.as_ref().unwrap().0;
+        assert_eq!(
+            (&evidence["by"], &evidence["reason"]),
+            (&Value::from("desk"), &Value::from("filed-anew"))
+        );
+        // Target `b` is still in the workflow, but its step is not recreated for this request.
+        assert_eq!(fixture.worker.retry_failed_steps("a").await, Ok(1));
+        assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
+        assert_eq!(
+            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            Ok(ActionOutcome::AlreadyApplied)
+        );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settling_clears_failure_and_moved_target_reports_its_failure() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let before_move = [target("a", &["there"])];
+        let after_move = [target("a", &[REGION])];
+        let id = fixture.submit(&unique_deletion(false), &before_move).await;
+        fixture.worker.publish_targets(1, &after_move).await.unwrap();
+        let failing = async || {
+            let listed = fixture
+                .gateway
+                .list_requests(&Default::default(), None, 9)
+                .await
+                .unwrap();
+            let steps = &fixture.counts().await.steps[0];
+            (
+                listed[0].steps_failing,
+                steps.failing,
+                steps.last_failure.is_some(),
+            )
+        };
+        fixture.finish_next_step("a", retry_result("refused", Duration::ZERO)).await;
+        assert_eq!(failing().await, (1, 1, true));
+        settle_next_step(&fixture, "a", erasure_evidence(true)).await;
+        assert_eq!(failing().await, (0, 0, false));
+
+        let failure = Some(("unreachable", "nobody answers"));
+        let ttl = Duration::from_secs(60);
+        fixture.worker.report_target_health("a", REGION, failure, ttl).await.unwrap();
+        let target_failure = fixture.get_request(id).await.steps[0].target_failure.clone().unwrap();
+        assert_eq!(target_failure.detail, "nobody answers");
+    })
+    .await;
+}
+
+/// Rules can change together with an upgrade, and workers of the previous release do not report
+/// which rules they used.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn older_worker_result_counts_only_after_rules_have_propagated() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let targets = two_targets();
+        let id = fixture.submit(&unique_deletion(false), &targets).await;
+        let finish_as_older_worker = async || {
+            let claimed = claim_steps(&fixture.worker, "a", 1).await;
+            let step = FinishedStep {
+                rules_digest: None,
+                ..step_result(&claimed[0], AttemptResult::Done(FinalOutcome::Absent, found_evidence(None)))
+            };
+            fixture.report_result(step).await;
+        };
+        finish_as_older_worker().await;
+        fixture.worker.publish_targets(1, &targets).await.unwrap();
+        assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
+        assert_eq!(fixture.get_request(id).await.steps[0].state, StepState::Ready);
+
+        // The worker may still have the old rules. The step is delayed, so that the worker does not
+        // claim it in a loop.
+        finish_as_older_worker().await;
+        let step = &fixture.get_request(id).await.steps[0];
+        assert_eq!(step.state, StepState::Waiting);
+        assert!(step.due_at.unwrap() > Timestamp::now() + Duration::from_secs(60));
+        let sql = "UPDATE ledger.target SET ruled_at = ruled_at - interval '2 minutes'; \
+                   UPDATE ledger.step SET due_at = now() WHERE state = 'waiting'";
+        fixture.superuser.batch_execute(sql).await.unwrap();
+        finish_as_older_worker().await;
+        assert_eq!(fixture.state(id).await, RequestState::Closed);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn superseded_request_is_retryable_and_no_match_needs_a_search() {
+    with_timeout(async {
+        let targets = two_targets();
+        let fixture = LedgerFixture::with_targets(&targets).await;
+        let id = fixture.submit(&unique_deletion(true), &targets).await;
+        assert_eq!(fixture.finish_steps("a", Some(false)).await, 1);
+        fail_next_step(&fixture, "b", "identifier").await;
+        assert_eq!(
+            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            Ok(ActionOutcome::Applied)
+        );
+        assert_eq!(fixture.state(id).await, RequestState::InReview);
+        assert_eq!(
+            fixture.gateway.apply_action(id, "ben", &RequestAction::Retry).await,
+            Ok(ActionOutcome::Applied)
+        );
+        for target in ["a", "b"] {
+            assert_eq!(fixture.state(id).await, RequestState::Open);
+            assert_eq!(fixture.finish_steps(target, Some(false)).await, 1);
+        }
+        assert_eq!(fixture.state(id).await, RequestState::InReview);
+
+        let unsearched = fixture.submit(&unique_deletion(true), &targets).await;
+        fail_next_step(&fixture, "a", "identifier").await;
+        fail_next_step(&fixture, "b", "identifier").await;
+        assert_eq!(
+            fixture.gateway.apply_action(unsearched, "desk", &RequestAction::Supersede).await,
+            Ok(ActionOutcome::Applied)
+        );
+        assert_eq!(fixture.state(unsearched).await, RequestState::Closed);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn erasure_in_retired_target_counts_as_match() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let targets = two_targets();
+        let cases = [
+            // The evidence format of the previous release.
+            (json!({"erased": [{"rows": {"a": 1}}]}), RequestState::Closed),
+            (
+                json!({"erased": [{"rows": {"a": 0}}], "found": false}),
+                RequestState::NobodyFound,
+            ),
+            (
+                json!({"erased": [{"unanswered": true}]}),
+                RequestState::NobodyFound,
+            ),
+        ];
+        for (revision, (erased, expected)) in (1..).step_by(2).zip(cases) {
+            fixture.worker.publish_targets(revision, &targets).await.unwrap();
+            let id = fixture.submit(&unique_deletion(false), &targets).await;
+            settle_next_step(&fixture, "a", Evidence(erased.as_object().unwrap().clone())).await;
+            fixture.worker.publish_targets(revision + 1, &targets[1..]).await.unwrap();
+            let retired = fixture.gateway.retire_target("a", "switched-off", "desk").await;
+            assert_eq!(retired, Ok(Some(1)));
+            assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
+            assert_eq!(fixture.state(id).await, expected, "{erased}");
+        }
+    })
+    .await;
+}
+
+/// After the API server is restored from a backup, the workflow's revisions continue from a lower
+/// number.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn accepts_older_revision_once_newer_one_is_no_longer_published() {
+    with_timeout(async {
+        let fixture = LedgerFixture::new().await;
+        let targets = two_targets();
+        fixture.worker.publish_targets(9, &targets).await.unwrap();
+        for (minutes, expected) in [(4, 2), (6, 1)] {
+            let sql = format!(
+                "UPDATE ledger.revision SET said_at = now() - interval '{minutes} minutes'"
+            );
+            fixture.superuser.batch_execute(&sql).await.unwrap();
+            fixture.worker.publish_targets(3, &targets[..1]).await.unwrap();
+            let sql = "SELECT count(*) FROM ledger.target";
+            let count: i64 = fixture.superuser.query_one(sql, &[]).await.unwrap().get(0);
+            assert_eq!(count, expected, "after {minutes} minutes");
+        }
+    })
+    .await;
+}

@@ -1,0 +1,268 @@
+//! Tests changes to a workflow's targets, rules and keys while requests are open.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use domicile::ledger::model::{FinalOutcome, RequestState};
+use domicile::ledger::{RequestAction, ActionOutcome, RequestView, StepState};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::fixture::{WorkerFixture, REGION, cache_target, redis_target, shop_target, workflow_config};
+use crate::subjects::{TestSubject, submit_to_ledger, generate_subjects, seed_data, parse_targets};
+use crate::servers::wait_until;
+use crate::{CPU_LOCK, wait_for_requests_to_end, first_request_id};
+
+impl WorkerFixture {
+    /// Atomically replaces the workflow configuration with the given revision.
+    fn write_revision(&self, revision: i64, targets: &Value, keys_lost_at: Option<Timestamp>) {
+        let mut workflow = workflow_config(self.ledger_relay.port, targets);
+        workflow["revision"] = revision.into();
+        workflow["keysLostAt"] = json!(keys_lost_at);
+        let temp_path = self.config_path.with_extension("new");
+        std::fs::write(&temp_path, workflow.to_string()).unwrap();
+        std::fs::rename(&temp_path, &self.config_path).unwrap();
+    }
+
+    async fn read_request(&self, id: Uuid) -> RequestView {
+        self.ledger_client.get_request(id).await.unwrap().unwrap()
+    }
+
+    /// Waits until the requests have ended and returns the first one.
+    async fn wait_for_end(&self, requests: &BTreeMap<Uuid, TestSubject>) -> RequestView {
+        wait_for_requests_to_end(self, requests).await;
+        self.read_request(first_request_id(requests)).await
+    }
+}
+
+fn step_outcome<'a>(view: &'a RequestView, target: &str) -> &'a Option<FinalOutcome> {
+    let step = view.steps.iter().find(|step| step.target == target);
+    &step.unwrap().outcome
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_requests_follow_workflow_changes_and_report_blockers() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let misconfigured_shop = json!({"name": "shop", "regions": [REGION], "system": {"type": "PostgreSQL", "erase": [
+        {"table": "clients", "where": {"id": "customerId"}}]}});
+    // The connector cannot be initialized, because the key pattern has an unclosed placeholder.
+    let broken_cache = redis_target("old", 0, &["old:{customerId"]);
+    let initial_targets = json!([misconfigured_shop, broken_cache]);
+    let fixture = WorkerFixture::new(1, &initial_targets).await;
+    fixture.write_revision(1, &initial_targets, None);
+    let (subjects, _) = generate_subjects("follow", 1);
+    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&db, &mut redis, &subjects[..1]).await;
+    fixture.start_workers();
+
+    // The step's detail names the missing table.
+    let requests = submit_to_ledger(&fixture, &parse_targets(&initial_targets), &subjects[..1]).await;
+    let id = first_request_id(&requests);
+    wait_until("both steps report why they are blocked", async || {
+        let view = fixture.read_request(id).await;
+        let blocker_detail = |target: &str| {
+            let step = view.steps.iter().find(|step| step.target == target);
+            let step = step.unwrap();
+            let blocker = step.target_failure.as_ref().map(|h| h.detail.clone());
+            blocker.or(step.detail.clone()).unwrap_or_default()
+        };
+        blocker_detail("shop").contains("clients") && blocker_detail("old").contains("failed to initialize the connector")
+    })
+    .await;
+
+    // Correct the table name, remove the old cache and add a new one.
+    let corrected_targets = json!([shop_target(), cache_target(0)]);
+    fixture.write_revision(2, &corrected_targets, None);
+    wait_until(
+        "the corrected target is done and the removed one is marked retired",
+        async || {
+            let view = fixture.read_request(id).await;
+            step_outcome(&view, "shop").is_some() && view.steps.iter().any(|step| step.retired)
+        },
+    )
+    .await;
+    let view = fixture.read_request(id).await;
+    assert_eq!(view.state, RequestState::Open);
+    let retired_steps: Vec<_> = view.steps.iter().filter(|s| s.retired).collect();
+    assert_eq!((retired_steps.len(), retired_steps[0].target.as_str()), (1, "old"));
+    assert_ne!(retired_steps[0].state, StepState::Done);
+    let retired = fixture.ledger_client.retire_target("old", "switched-off", "desk").await;
+    assert_eq!(retired, Ok(Some(1)));
+    let view = fixture.wait_for_end(&requests).await;
+    assert_eq!(view.state, RequestState::Closed);
+    assert_eq!(step_outcome(&view, "old"), &Some(FinalOutcome::Retired));
+    assert!(
+        step_outcome(&view, "cache").is_some(),
+        "the added target must have a step"
+    );
+    let remaining = crate::checker::count_subject_data(&db, &mut redis, &subjects[0]).await;
+    assert_eq!(remaining, (0, 0));
+
+    // After the API server is restored from a backup, the ledger can hold a newer revision than any
+    // worker. That revision must eventually be replaced.
+    let ledger = fixture.ledger_admin().await;
+    let set_stale_revision = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
+    ledger.execute(set_stale_revision, &[]).await.unwrap();
+    wait_until("the worker has recorded its own revision again", async || {
+        let sql = "SELECT revision FROM ledger.revision";
+        ledger.query_one(sql, &[]).await.unwrap().get::<_, i64>(0) == 2
+    })
+    .await;
+}
+
+/// A table that no rule covers references the subject and blocks the erasure. The table is dropped
+/// while the step's next retry is an hour away.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn retries_step_immediately_after_schema_is_fixed() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([shop_target()]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    fixture.write_revision(1, &target_specs, None);
+    let (subjects, _) = generate_subjects("mend", 1);
+    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&db, &mut redis, &subjects[..1]).await;
+    db.batch_execute(
+        "CREATE TABLE loans (customer text REFERENCES customers); INSERT INTO loans SELECT id FROM customers",
+    )
+    .await
+    .unwrap();
+    fixture.start_workers();
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    let id = first_request_id(&requests);
+    wait_until("the step names the blocking table", async || {
+        let view = fixture.read_request(id).await;
+        let detail = view.steps[0].detail.as_deref();
+        detail.is_some_and(|message| message.contains("loans"))
+    })
+    .await;
+    let ledger = fixture.ledger_admin().await;
+    wait_until(
+        "the target's findings also name the table",
+        async || {
+            let sql = "SELECT findings::text FROM ledger.finding WHERE target = 'shop'";
+            let rows = ledger.query(sql, &[]).await.unwrap();
+            rows.iter()
+                .any(|row| row.get::<_, String>(0).contains("loans"))
+        },
+    )
+    .await;
+    wait_until("the retry is postponed, as after many failures", async || {
+        let sql =
+            "UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'";
+        ledger.execute(sql, &[]).await.unwrap() == 1
+    })
+    .await;
+    db.batch_execute("DROP TABLE loans").await.unwrap();
+    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Closed);
+}
+
+/// The Secret with the workflow's keys is lost permanently, and an administrator confirms the loss
+/// in order to continue with new keys.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ends_unreadable_requests_only_after_key_loss_is_confirmed() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let (subjects, _) = generate_subjects("lost", 1);
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    for key in std::fs::read_dir(fixture.dir.path().join("keys")).unwrap() {
+        std::fs::write(key.unwrap().path(), rand::random::<[u8; 32]>()).unwrap();
+    }
+    fixture.start_workers();
+    let id = first_request_id(&requests);
+    wait_until("the step reports unreadable identifiers", async || {
+        let view = fixture.read_request(id).await;
+        let detail = view.steps[0].detail.as_deref();
+        detail.is_some_and(|message| message.contains("failed to read the request's identifiers"))
+    })
+    .await;
+    // The key may still be recovered, so the request cannot be superseded by a new one yet.
+    let superseded = fixture.ledger_client.apply_action(id, "desk", &RequestAction::Supersede).await;
+    assert_eq!(superseded, Ok(ActionOutcome::TooLate));
+    assert_eq!(fixture.read_request(id).await.state, RequestState::Open);
+    let keys_lost_at = Timestamp::now() + Duration::from_secs(1);
+    fixture.write_revision(2, &target_specs, Some(keys_lost_at));
+    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Unreadable);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keeps_only_contact_address_when_workflow_has_desk() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    let mut config = workflow_config(fixture.ledger_relay.port, &target_specs);
+    config["revision"] = 1.into();
+    config["hasDesk"] = true.into();
+    std::fs::write(&fixture.config_path, config.to_string()).unwrap();
+    let (subjects, _) = generate_subjects("contact", 1);
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    fixture.start_workers();
+    let id = fixture.wait_for_end(&requests).await.id;
+    // A restart avoids waiting for the next poll.
+    fixture.workers[0].process.kill();
+    fixture.workers[0].process.start();
+    let ledger = fixture.ledger_admin().await;
+    wait_until("the contact address is re-encrypted", async || {
+        let sql = "SELECT epoch, wrapped_key, sealed FROM ledger.contact";
+        let row = ledger.query_one(sql, &[]).await.unwrap();
+        let stored = fixture.keyring.decrypt_identifiers(id, row.get(0), row.get(1), row.get(2));
+        stored.unwrap().iter().eq([("email", &*subjects[0].email)])
+    })
+    .await;
+    assert!(!fixture.workers[0].logs().contains(&subjects[0].email));
+}
+
+/// The first subject has no data in any target. While the second subject's request is open, a
+/// forgotten table with their data is added to the rules.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
+    let _cpu_lock = CPU_LOCK.read().await;
+    let target_specs = json!([shop_target(), cache_target(0)]);
+    let fixture = WorkerFixture::new(1, &target_specs).await;
+    fixture.write_revision(1, &target_specs, None);
+    let (subjects, _) = generate_subjects("stranger", 2);
+    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    seed_data(&db, &mut redis, &subjects[1..2]).await;
+    fixture.start_workers();
+    let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
+    let view = fixture.wait_for_end(&requests).await;
+    assert_eq!(view.state, RequestState::NobodyFound);
+    for step in &view.steps {
+        assert_eq!(step.evidence.as_ref().unwrap().found(), Some(false));
+    }
+    assert_eq!(fixture.read_request(first_request_id(&requests)).await.decision, None);
+
+    // Add a table to the shop's rules after its step is done, while the cache's settle time keeps
+    // the request open.
+    db.batch_execute(
+        "CREATE TABLE parcel (id text PRIMARY KEY); GRANT SELECT, DELETE ON parcel TO PUBLIC",
+    )
+    .await
+    .unwrap();
+    let subject = &subjects[1];
+    db.execute("INSERT INTO parcel VALUES ($1)", &[&subject.id])
+        .await
+        .unwrap();
+    let settling_targets = json!([shop_target(), cache_target(5)]);
+    fixture.write_revision(2, &settling_targets, None);
+    let ledger = fixture.ledger_admin().await;
+    wait_until("the worker has loaded the settle time", async || {
+        let sql = "SELECT revision FROM ledger.revision";
+        let row = ledger.query_one(sql, &[]).await.unwrap();
+        row.get::<_, i64>(0) == 2
+    })
+    .await;
+    let requests = submit_to_ledger(&fixture, &parse_targets(&settling_targets), &subjects[1..2]).await;
+    wait_until("the shop's step is done", async || {
+        step_outcome(&fixture.read_request(first_request_id(&requests)).await, "shop").is_some()
+    })
+    .await;
+    let mut extended_targets = settling_targets.clone();
+    let rules = extended_targets[0]["system"]["erase"].as_array_mut().unwrap();
+    rules.push(json!({"table": "parcel", "where": {"id": "customerId"}}));
+    fixture.write_revision(3, &extended_targets, None);
+    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Closed);
+    let remaining = db.query("SELECT FROM parcel", &[]).await.unwrap();
+    assert!(remaining.is_empty(), "the request is closed, but a row remains");
+}
