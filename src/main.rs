@@ -374,7 +374,8 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let change = change.as_deref().map(read_manifests).transpose()?;
-            let supports_dry_run = name.is_some() && matches!(resource.as_str(), "policy" | "region");
+            let supports_dry_run =
+                name.is_some() && matches!(resource.as_str(), "policy" | "region");
             if change.is_some() && !supports_dry_run {
                 anyhow::bail!(
                     "--if can be used only with `explain policy NAME` and `explain region NAME`"
@@ -395,7 +396,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
                     "unknown resource type {resource:?}; use `explain STORE`, `explain policy NAME`, `explain region NAME` or `explain \
                      workflow NAME`"
                 ),
-                (_, None) => cli::explain::run(client, &namespace, &resource, output.format).await?,
+                (_, None) => {
+                    cli::explain::run(client, &namespace, &resource, output.format).await?
+                }
             };
             show(&text)
         }
@@ -411,7 +414,10 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             let (client, namespace) = cluster.connect().await?;
             let gateway =
                 GatewaySession::open(&client, &namespace, &workflow, &account, &cluster).await?;
-            show(&cli::requests::show_request(&gateway, request, save.as_deref(), output.format).await?)
+            show(
+                &cli::requests::show_request(&gateway, request, save.as_deref(), output.format)
+                    .await?,
+            )
         }
         Command::Requests {
             workflow: Some(workflow),
@@ -450,7 +456,15 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         } => {
             let (client, namespace) = cluster.connect().await?;
             let stop = shutdown_token()?;
-            let result = cli::bulk_import::run(client, &namespace, &spreadsheet, &args, &cluster, stop, show);
+            let result = cli::bulk_import::run(
+                client,
+                &namespace,
+                &spreadsheet,
+                &args,
+                &cluster,
+                stop,
+                show,
+            );
             return Box::pin(result).await;
         }
         Command::Desk {
@@ -481,7 +495,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         } => {
             let (client, namespace) = cluster.connect().await?;
             let text = match store {
-                Some(store) => cli::backups::describe(client, &namespace, &store, output.format).await?,
+                Some(store) => {
+                    cli::backups::describe(client, &namespace, &store, output.format).await?
+                }
                 None if all_namespaces => cli::backups::list(client, None, output.format).await?,
                 None => cli::backups::list(client, Some(&namespace), output.format).await?,
             };
@@ -503,8 +519,15 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         } => {
             let (client, namespace) = cluster.connect().await?;
             show(
-                &cli::blocked::run(client, &namespace, &store, &instance_args, &cluster, output.format)
-                    .await?,
+                &cli::blocked::run(
+                    client,
+                    &namespace,
+                    &store,
+                    &instance_args,
+                    &cluster,
+                    output.format,
+                )
+                .await?,
             )
         }
         Command::Report {
@@ -523,7 +546,17 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             cluster,
         } => {
             let (client, namespace) = cluster.connect().await?;
-            show(&cli::slow::run(client, &namespace, &store, &instance_args, &cluster, output.format).await?)
+            show(
+                &cli::slow::run(
+                    client,
+                    &namespace,
+                    &store,
+                    &instance_args,
+                    &cluster,
+                    output.format,
+                )
+                .await?,
+            )
         }
         Command::Promote {
             store,
@@ -595,7 +628,9 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
             let text = cli::drill_report::run(client, &namespace, &drill, args).await?;
             show(&text)
         }
-        Command::Verify { args, output } => show(&cli::attest::verify_with_format(&args, output.format)?),
+        Command::Verify { args, output } => {
+            show(&cli::attest::verify_with_format(&args, output.format)?)
+        }
         Command::Crds { dir: Some(dir) } => cli::crds::write_dir(&dir),
         Command::Crds { dir: None } => show(&api::crds::yaml()?),
         Command::Operator(args) => {
@@ -645,7 +680,11 @@ async fn run_fence(
 ) -> anyhow::Result<()> {
     let (client, namespace) = cluster.connect().await?;
     let message = Box::pin(cli::promote_and_fence::fence(
-        client, &namespace, store, instance, should_fence,
+        client,
+        &namespace,
+        store,
+        instance,
+        should_fence,
     ))
     .await?;
     show(&message)

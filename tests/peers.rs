@@ -162,7 +162,10 @@ impl TestPeer {
     fn set_peers(&self, peers: &[(&str, SocketAddr)]) {
         let mut addresses = BTreeMap::<String, BTreeSet<SocketAddr>>::new();
         for (name, address) in peers {
-            addresses.entry((*name).to_owned()).or_default().insert(*address);
+            addresses
+                .entry((*name).to_owned())
+                .or_default()
+                .insert(*address);
         }
         self.peers.set_peers(addresses);
     }
@@ -251,12 +254,18 @@ async fn delivers_messages_under_name_in_sender_certificate() {
     assert!(a.peers.send("s-2", b"one"));
     assert!(a.peers.send("s-2", b""));
     assert!(b.peers.send("s-1", &vec![7; MAX_MESSAGE_BYTES]));
-    assert!(!a.peers.send("s-2", &vec![7; MAX_MESSAGE_BYTES + 1]), "too long");
+    assert!(
+        !a.peers.send("s-2", &vec![7; MAX_MESSAGE_BYTES + 1]),
+        "too long"
+    );
     assert!(!a.peers.send("s-3", b"nobody"));
     assert!(!a.peers.send("s-1", b"itself"));
     assert_eq!(b.next_message().await, ("s-1".into(), b"one".to_vec()));
     assert_eq!(b.next_message().await, ("s-1".into(), Vec::new()));
-    assert_eq!(a.next_message().await, ("s-2".into(), vec![7; MAX_MESSAGE_BYTES]));
+    assert_eq!(
+        a.next_message().await,
+        ("s-2".into(), vec![7; MAX_MESSAGE_BYTES])
+    );
     // A shutdown releases the port immediately.
     a.peers.shutdown().await;
     TcpListener::bind(net.address(1)).await.unwrap();
@@ -296,7 +305,10 @@ async fn accepts_only_instances_of_same_store() {
             "two instance names",
             ca.issue_with_names("s-2", &["s-2", "s-3"], false),
         ),
-        ("CN differs from SAN", ca.issue_with_names("s-3", &["s-2"], false)),
+        (
+            "CN differs from SAN",
+            ca.issue_with_names("s-3", &["s-2"], false),
+        ),
         ("the acceptor's own name", ca.issue("s-1")),
     ];
     let runs = cases.map(async |(case, certificate)| {
@@ -322,14 +334,28 @@ async fn accepts_only_instances_of_same_store() {
             "other instance name" => {
                 // `a` learns of s-3 from the incoming connection and dials it under that name.
                 let up = PeerEvent::Up { name: "s-3".into() };
-                assert!(events_at_a.len() == 2 && events_at_a.contains(&up), "{case}: {events_at_a:?}");
-                assert!(events_at_a.contains(&message_event("s-3", b"forged")), "{case}");
-                assert_eq!(events_at_b, [PeerEvent::Up { name: "s-1".into() }], "{case}");
+                assert!(
+                    events_at_a.len() == 2 && events_at_a.contains(&up),
+                    "{case}: {events_at_a:?}"
+                );
+                assert!(
+                    events_at_a.contains(&message_event("s-3", b"forged")),
+                    "{case}"
+                );
+                assert_eq!(
+                    events_at_b,
+                    [PeerEvent::Up { name: "s-1".into() }],
+                    "{case}"
+                );
             }
             // The certificate is valid for s-2 when `b` is the server, but is rejected as a client
             // certificate.
             "two instance names" | "CN differs from SAN" => {
-                assert_eq!(events_at_a, [PeerEvent::Up { name: "s-2".into() }], "{case}");
+                assert_eq!(
+                    events_at_a,
+                    [PeerEvent::Up { name: "s-2".into() }],
+                    "{case}"
+                );
                 assert_eq!(events_at_b, [message_event("s-1", b"secret")], "{case}");
             }
             _ => {
@@ -352,10 +378,16 @@ async fn reports_shutdown_immediately_and_then_once_per_second() {
     let reason = a.wait_for_down("s-2").await;
     let elapsed = start.elapsed();
     println!("reported down after {elapsed:?}: {reason}");
-    assert!(elapsed < DETECTION_TIMEOUT, "the shutdown must be detected before the timeout");
+    assert!(
+        elapsed < DETECTION_TIMEOUT,
+        "the shutdown must be detected before the timeout"
+    );
     let later_events = a.collect_events(Duration::from_millis(3500)).await;
     println!("{later_events:?}");
-    assert!((1..=3).contains(&count_down_events(&later_events)) && later_events.len() == count_down_events(&later_events));
+    assert!(
+        (1..=3).contains(&count_down_events(&later_events))
+            && later_events.len() == count_down_events(&later_events)
+    );
     // The peer restarts at the same address.
     let mut b = TestPeer::start("s-2", net.address(2), Some(ca.issue("s-2")));
     b.set_peers(&[("s-1", net.address(1))]);
@@ -397,7 +429,10 @@ async fn does_not_report_down_if_redial_succeeds() {
         if events.is_empty() {
             break;
         }
-        assert!(attempts_left > 0, "expected no up or down events: {events:?}");
+        assert!(
+            attempts_left > 0,
+            "expected no up or down events: {events:?}"
+        );
         tokio::time::sleep(DETECTION_TIMEOUT).await;
         drop(a.collect_events(Duration::from_millis(1)).await);
     }
@@ -467,14 +502,22 @@ async fn rotates_certificates_without_losing_messages() {
             );
         }
     }
-    assert_eq!(events.len(), 40, "expected no up or down events: {events:?}");
+    assert_eq!(
+        events.len(),
+        40,
+        "expected no up or down events: {events:?}"
+    );
     // Only the new CA is accepted for new connections, and the old connections have been replaced.
     assert!(
         connect_with_hello(&ca.client_config("s-3"), net.address(1), "s-1")
             .await
             .is_err()
     );
-    assert!(connect_with_hello(&new_ca.client_config("s-3"), net.address(1), "s-1").await.is_ok());
+    assert!(
+        connect_with_hello(&new_ca.client_config("s-3"), net.address(1), "s-1")
+            .await
+            .is_ok()
+    );
     let port = format!("{PORT:04X}");
     let count_sockets = |host: u8| {
         let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
@@ -491,7 +534,12 @@ async fn rotates_certificates_without_losing_messages() {
     // Expect one connection in each direction. Both of its ends are listed in `/proc/net/tcp`.
     let deadline = Instant::now() + WAIT_TIMEOUT;
     while (count_sockets(1), count_sockets(2)) != (2, 2) {
-        assert!(Instant::now() < deadline, "{} and {} established sockets", count_sockets(1), count_sockets(2));
+        assert!(
+            Instant::now() < deadline,
+            "{} and {} established sockets",
+            count_sockets(1),
+            count_sockets(2)
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -592,7 +640,9 @@ async fn oversized_frame_closes_only_its_connection() {
     let (net, ca) = (TestNetwork::new(), TestCa::new());
     let (mut a, b) = start_connected_pair(&net, &ca).await;
     let client = ca.client_config("s-3");
-    let mut stream = connect_with_hello(&client, net.address(1), "s-1").await.unwrap();
+    let mut stream = connect_with_hello(&client, net.address(1), "s-1")
+        .await
+        .unwrap();
     stream
         .write_u32(u32::try_from(MAX_MESSAGE_BYTES + 1).unwrap())
         .await
@@ -657,9 +707,14 @@ async fn stalled_peer_does_not_block_sends_or_exhaust_memory() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let rss_growth = rss_kib().saturating_sub(rss_before);
-    println!("190 MiB sent to the stalled peer: RSS grew by {rss_growth} KiB, ten sends took at most {slowest_burst:?}");
+    println!(
+        "190 MiB sent to the stalled peer: RSS grew by {rss_growth} KiB, ten sends took at most {slowest_burst:?}"
+    );
     assert!(rss_growth < 64 << 10);
-    assert_eq!(count_down_events(&a.collect_events(Duration::from_millis(50)).await), 0);
+    assert_eq!(
+        count_down_events(&a.collect_events(Duration::from_millis(50)).await),
+        0
+    );
     drop(b);
 }
 
@@ -671,7 +726,9 @@ async fn flood_uses_bounded_memory_and_does_not_starve_other_peers() {
     b.set_peers(&[("s-1", net.address(1))]);
     b.wait_for_up("s-1").await;
     let client = ca.client_config("s-3");
-    let mut flood_stream = connect_with_hello(&client, net.address(1), "s-1").await.unwrap();
+    let mut flood_stream = connect_with_hello(&client, net.address(1), "s-1")
+        .await
+        .unwrap();
     let flood_task = tokio::spawn(async move {
         let mut frame = 60_000u32.to_be_bytes().to_vec();
         frame.extend(vec![0; 60_000]);

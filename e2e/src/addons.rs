@@ -180,8 +180,9 @@ fn storage_class(name: &str, expandable: bool) -> Value {
 
 /// Applies the CoreDNS and StorageClass manifests with server-side apply.
 pub async fn apply(layout: &Layout) -> Result<()> {
-    let manifest = json!({"apiVersion": "v1", "kind": "List", "items": manifests(layout.cluster())})
-        .to_string();
+    let manifest =
+        json!({"apiVersion": "v1", "kind": "List", "items": manifests(layout.cluster())})
+            .to_string();
     let kubectl = KUBERNETES.path("kubectl")?.display().to_string();
     let kubeconfig = layout.kubeconfig().display().to_string();
     let command = [
@@ -195,9 +196,12 @@ pub async fn apply(layout: &Layout) -> Result<()> {
         "-f",
         "-",
     ];
-    run_with_input(&[&[kubectl.as_str()][..], &command].concat(), Some(&manifest))
-        .await
-        .context("failed to apply the DNS and StorageClass manifests")?;
+    run_with_input(
+        &[&[kubectl.as_str()][..], &command].concat(),
+        Some(&manifest),
+    )
+    .await
+    .context("failed to apply the DNS and StorageClass manifests")?;
     Ok(())
 }
 

@@ -126,7 +126,10 @@ mod tests {
             (1.0, 10.0, 19.0, 20.0)
         );
         let single = BenchResult::new("x", "s", &[3.0]).unwrap();
-        assert_eq!((single.min, single.p50, single.p95, single.max), (3.0, 3.0, 3.0, 3.0));
+        assert_eq!(
+            (single.min, single.p50, single.p95, single.max),
+            (3.0, 3.0, 3.0, 3.0)
+        );
         assert!(BenchResult::new("x", "s", &[]).is_err());
     }
 }

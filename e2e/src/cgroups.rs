@@ -312,7 +312,10 @@ pub fn frozen_pods() -> Result<BTreeSet<String>> {
         let stopped = match freezer_file(&dir) {
             Some(_) => has_freezer_state(&dir, true),
             None => {
-                let pids: Vec<_> = subtree_dirs(&dir).iter().flat_map(|f| member_pids(f)).collect();
+                let pids: Vec<_> = subtree_dirs(&dir)
+                    .iter()
+                    .flat_map(|f| member_pids(f))
+                    .collect();
                 !pids.is_empty() && pids.iter().all(|p| is_stopped(*p))
             }
         };

@@ -9,7 +9,7 @@ use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::images::Archives;
 use crate::layout::{Layout, cache_dir, write_atomically};
-use crate::node::{wait_for_containerd, containerd_config};
+use crate::node::{containerd_config, wait_for_containerd};
 use crate::run::{run, succeeds, wait_until};
 use crate::tools::{build_lock, hex};
 use anyhow::{Context, Result, ensure};
@@ -41,13 +41,15 @@ pub async fn ensure(layout: &Layout, archives: &Archives) -> Result<PathBuf> {
         fs::remove_dir_all(&work_dir)
             .with_context(|| format!("failed to remove {}", work_dir.display()))?;
     }
-    fs::create_dir_all(&work_dir).with_context(|| format!("failed to create {}", work_dir.display()))?;
+    fs::create_dir_all(&work_dir)
+        .with_context(|| format!("failed to create {}", work_dir.display()))?;
     let result = import_archives(layout, archives, &work_dir).await;
     daemon::stop(layout, DAEMON_NAME, Duration::from_secs(10)).await?;
     result?;
     fs::rename(work_dir.join("containerd"), &seed_dir)
         .with_context(|| format!("failed to move {} into place", seed_dir.display()))?;
-    fs::remove_dir_all(&work_dir).with_context(|| format!("failed to remove {}", work_dir.display()))?;
+    fs::remove_dir_all(&work_dir)
+        .with_context(|| format!("failed to remove {}", work_dir.display()))?;
     Ok(seed_dir)
 }
 

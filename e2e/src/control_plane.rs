@@ -8,7 +8,7 @@ use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::layout::Layout;
 use crate::pki::{FRONT_PROXY, Pki};
-use crate::run::{wait_until, split_args};
+use crate::run::{split_args, wait_until};
 use crate::tools::{ETCD, KUBERNETES};
 use crate::topology::{API_PORT, Cluster, POD_NET, SERVICE_NET};
 use anyhow::{Context, Result};
@@ -98,7 +98,11 @@ impl ControlPlaneConfig {
     }
 }
 
-pub async fn start_etcd_and_api_server(layout: &Layout, pki: &Pki, control_plane: &ControlPlaneConfig) -> Result<()> {
+pub async fn start_etcd_and_api_server(
+    layout: &Layout,
+    pki: &Pki,
+    control_plane: &ControlPlaneConfig,
+) -> Result<()> {
     let [client, peer] = control_plane.etcd_ports;
     let (client_url, peer_url) = (
         format!("http://127.0.0.1:{client}"),
@@ -179,7 +183,11 @@ fn audit_policy_text() -> String {
 }
 
 /// Starts the controller manager and the scheduler.
-pub async fn start_controllers(layout: &Layout, pki: &Pki, control_plane: &ControlPlaneConfig) -> Result<()> {
+pub async fn start_controllers(
+    layout: &Layout,
+    pki: &Pki,
+    control_plane: &ControlPlaneConfig,
+) -> Result<()> {
     let common_args = |name: &str| {
         let kubeconfig = pki.kubeconfig(name).display().to_string();
         format!(
@@ -232,7 +240,11 @@ pub fn proxy_arguments(pki: &Pki, node: &str) -> String {
 }
 
 /// Starts the control plane's kube-proxy.
-pub async fn start_proxy(layout: &Layout, pki: &Pki, control_plane: &ControlPlaneConfig) -> Result<()> {
+pub async fn start_proxy(
+    layout: &Layout,
+    pki: &Pki,
+    control_plane: &ControlPlaneConfig,
+) -> Result<()> {
     // kube-proxy waits 30 seconds for a Node with its host name, and the control plane is not a
     // Node. It therefore uses the first node's name, which matters only for Services with a local
     // traffic policy.
@@ -248,7 +260,8 @@ pub async fn start_proxy(layout: &Layout, pki: &Pki, control_plane: &ControlPlan
 
 /// Creates a client from a kubeconfig file.
 pub async fn client(kubeconfig: &Path) -> Result<Client> {
-    Client::try_from(client_config(kubeconfig).await?).context("failed to create a Kubernetes client")
+    Client::try_from(client_config(kubeconfig).await?)
+        .context("failed to create a Kubernetes client")
 }
 
 /// Loads a client configuration from a kubeconfig file.

@@ -12,7 +12,7 @@ use kube::client::Body;
 use serde_json::{Value, json};
 
 use crate::objects;
-pub use cases::{Impersonation, AdmissionCase, load_admission_cases};
+pub use cases::{AdmissionCase, Impersonation, load_admission_cases};
 
 /// How the API server's response compares with the expectation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,11 @@ pub async fn run(client: &Client, request_case: &AdmissionCase) -> Result<Admiss
 }
 
 /// Sends a request and returns the status code, the message and the warnings.
-pub async fn send(client: &Client, request_case: &AdmissionCase, dry_run: bool) -> Result<(u16, String, String)> {
+pub async fn send(
+    client: &Client,
+    request_case: &AdmissionCase,
+    dry_run: bool,
+) -> Result<(u16, String, String)> {
     let mut query = vec!["fieldManager=corpus"];
     if dry_run {
         query.push("dryRun=All");
@@ -101,7 +105,12 @@ pub async fn send(client: &Client, request_case: &AdmissionCase, dry_run: bool) 
     Ok((code, message, warnings.join("; ")))
 }
 
-fn evaluate(request_case: &AdmissionCase, code: u16, message: &str, warnings: &str) -> AdmissionOutcome {
+fn evaluate(
+    request_case: &AdmissionCase,
+    code: u16,
+    message: &str,
+    warnings: &str,
+) -> AdmissionOutcome {
     let accepted = (200..300).contains(&code);
     match &request_case.expected_rejection {
         Some(_) if accepted => AdmissionOutcome::Missed("accepted".to_owned()),
@@ -109,7 +118,9 @@ fn evaluate(request_case: &AdmissionCase, code: u16, message: &str, warnings: &s
             AdmissionOutcome::Missed(format!("refused for another reason ({code}): {message}"))
         }
         Some(_) => AdmissionOutcome::AsExpected,
-        None if !accepted => AdmissionOutcome::FalsePositive(format!("refused ({code}): {message}")),
+        None if !accepted => {
+            AdmissionOutcome::FalsePositive(format!("refused ({code}): {message}"))
+        }
         None => match &request_case.expected_warning {
             // The Warning header wraps the text in quotes, so match a substring.
             Some(expected) if !warnings.contains(expected.as_str()) => {
@@ -129,14 +140,18 @@ mod tests {
     use super::*;
 
     fn load_corpus() -> Vec<AdmissionCase> {
-        load_admission_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/residency")).unwrap()
+        load_admission_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/residency"))
+            .unwrap()
     }
 
     /// Enforces the project's coverage target, and catches a file that is no longer loaded.
     #[test]
     fn corpus_has_enough_rejected_and_admitted_requests() {
         let requests = load_corpus();
-        let rejected = requests.iter().filter(|t| t.expected_rejection.is_some()).count();
+        let rejected = requests
+            .iter()
+            .filter(|t| t.expected_rejection.is_some())
+            .count();
         let admitted = requests.len() - rejected;
         assert!(
             rejected >= 140 && admitted >= 100,
@@ -160,7 +175,11 @@ mod tests {
     fn expected_rejection_messages_are_specific() {
         for request_case in load_corpus() {
             if let Some(expected) = &request_case.expected_rejection {
-                assert!(expected.split(' ').count() >= 3, "{}: {expected}", request_case.name);
+                assert!(
+                    expected.split(' ').count() >= 3,
+                    "{}: {expected}",
+                    request_case.name
+                );
             }
         }
     }
@@ -199,7 +218,12 @@ cases:
         let request_case = |n: usize| expand_case(&group, &group.cases[n]).unwrap().remove(0);
         let is_missed = |o: AdmissionOutcome| matches!(o, AdmissionOutcome::Missed(_));
         assert!(is_missed(evaluate(&request_case(0), 200, "", "")));
-        assert!(is_missed(evaluate(&request_case(0), 403, "for another reason", "")));
+        assert!(is_missed(evaluate(
+            &request_case(0),
+            403,
+            "for another reason",
+            ""
+        )));
         assert_eq!(
             evaluate(&request_case(0), 403, "x is not here at all", ""),
             AdmissionOutcome::AsExpected

@@ -267,7 +267,10 @@ mod tests {
     #[test]
     fn parses_start_time_despite_parentheses_in_name() {
         let tail = "S 1 1 1 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 8675309 1 2";
-        assert_eq!(parse_start_time(&format!("42 (a ) b) {tail}")), Some(8_675_309));
+        assert_eq!(
+            parse_start_time(&format!("42 (a ) b) {tail}")),
+            Some(8_675_309)
+        );
         assert_eq!(
             parse_start_time(&format!("42 (x) {}", tail.replace('S', "Z"))),
             None

@@ -17,10 +17,10 @@ use kube::api::ListParams;
 use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client, ResourceExt as _};
 
-use crate::load_balancers::ingress_address;
 use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::layout::{Layout, write_atomically};
+use crate::load_balancers::ingress_address;
 use crate::tools::{self, COREDNS};
 use crate::topology::{Cluster, REGIONS, ROUTER_NS};
 
@@ -77,8 +77,14 @@ pub async fn serve(client: Client, layout: &Layout) -> Result<()> {
     let slices: Api<EndpointSlice> = Api::all(client);
     let service_events = watcher(services.clone(), watcher::Config::default());
     let slice_events = watcher(slices.clone(), watcher::Config::default());
-    let service_events = service_events.default_backoff().touched_objects().map_ok(drop);
-    let slice_events = slice_events.default_backoff().touched_objects().map_ok(drop);
+    let service_events = service_events
+        .default_backoff()
+        .touched_objects()
+        .map_ok(drop);
+    let slice_events = slice_events
+        .default_backoff()
+        .touched_objects()
+        .map_ok(drop);
     let mut changes = stream::select(service_events, slice_events).boxed();
     while changes.try_next().await?.is_some() {
         let params = ListParams::default();
@@ -126,12 +132,16 @@ async fn publish(layout: &Layout, records: &Records) -> Result<()> {
     for region in REGIONS {
         let file = self::records_path(&layout.for_cluster(Cluster::for_region(region)));
         let cluster_records = fs::read(file).ok();
-        let cluster_records = cluster_records.and_then(|text| serde_json::from_slice::<Records>(&text).ok());
+        let cluster_records =
+            cluster_records.and_then(|text| serde_json::from_slice::<Records>(&text).ok());
         merged.extend(cluster_records.unwrap_or_default());
     }
     let previous = fs::read_to_string(&zone).unwrap_or_default();
     let serial = previous.split(' ').nth(6).and_then(|s| s.parse().ok());
-    write_atomically(&zone, render_zone(&merged, serial.unwrap_or(0_u32) + 1).as_bytes())
+    write_atomically(
+        &zone,
+        render_zone(&merged, serial.unwrap_or(0_u32) + 1).as_bytes(),
+    )
 }
 
 /// Renders the zone file. All records have a TTL of one second.

@@ -8,7 +8,7 @@ use crate::cgroups;
 use crate::daemon::{self, Daemon};
 use crate::layout::{Layout, write_atomically};
 use crate::net;
-use crate::run::{run_with_input, run_line, succeeds, wait_until};
+use crate::run::{run_line, run_with_input, succeeds, wait_until};
 use crate::topology::{Cluster, Node, ROUTER_NS, Region};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
@@ -98,7 +98,12 @@ impl Faults {
     /// Returns the one-way latency between two regions.
     #[must_use]
     pub fn latency(&self, from: Region, to: Region) -> Duration {
-        Duration::from_millis(self.latencies.get(&latency_key(from, to)).copied().unwrap_or(0))
+        Duration::from_millis(
+            self.latencies
+                .get(&latency_key(from, to))
+                .copied()
+                .unwrap_or(0),
+        )
     }
 
     /// Sets the latency between two different regions. Zero removes it.
@@ -180,9 +185,12 @@ impl Faults {
             start_relay(layout).await?;
         }
         let netns_arg = format!("--net=/run/netns/{ROUTER_NS}");
-        run_with_input(&["nsenter", &netns_arg, "nft", "-f", "-"], Some(&self.rules()))
-            .await
-            .context("failed to apply the nftables rules")?;
+        run_with_input(
+            &["nsenter", &netns_arg, "nft", "-f", "-"],
+            Some(&self.rules()),
+        )
+        .await
+        .context("failed to apply the nftables rules")?;
         if self.latencies.is_empty() {
             let _ = run_line(&format!(
                 "ip -n {ROUTER_NS} rule del fwmark {DELAY_MARK} lookup {DELAY_ROUTE_TABLE}"
@@ -276,10 +284,14 @@ mod tests {
         let networks = "{ 198.18.1.4, 198.19.4.0/24, 198.18.1.5, 198.19.5.0/24, 198.18.0.12, 198.18.130.0/24 }";
         let rules = faults.rules();
         assert!(
-            rules.contains(&format!("ip saddr {networks} ip daddr != {networks} counter drop")),
+            rules.contains(&format!(
+                "ip saddr {networks} ip daddr != {networks} counter drop"
+            )),
             "{rules}"
         );
-        assert!(rules.contains(&format!("ip saddr != {networks} ip daddr {networks} counter drop")));
+        assert!(rules.contains(&format!(
+            "ip saddr != {networks} ip daddr {networks} counter drop"
+        )));
         assert_eq!(rules.matches(" drop ").count(), 2);
     }
 

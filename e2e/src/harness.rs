@@ -304,7 +304,10 @@ impl TestNamespace {
 
     /// Runs a command in a pod and returns its standard output.
     pub async fn exec(&self, pod: &str, command: &[&str]) -> Result<String> {
-        self.harness.testbed.exec(&self.namespace, pod, command).await
+        self.harness
+            .testbed
+            .exec(&self.namespace, pod, command)
+            .await
     }
 
     /// Returns the name of the primary from the store's status.
@@ -343,7 +346,8 @@ impl TestNamespace {
     /// connection URI expects it.
     pub async fn start_client(&self, name: &str, region: &str, store: &str) -> Result<()> {
         let secret = format!("{store}-app");
-        self.start_client_with_secret(name, region, store, &secret).await
+        self.start_client_with_secret(name, region, store, &secret)
+            .await
     }
 
     /// Like [`Self::start_client`], with a different connection Secret of the store.
@@ -414,7 +418,8 @@ impl TestNamespace {
                     .status
                     .iter()
                     .flat_map(|s| s.conditions.iter().flatten());
-                pod.uid() != old_uid && { conditions }.any(|c| c.type_ == "Ready" && c.status == "True")
+                pod.uid() != old_uid && { conditions }
+                    .any(|c| c.type_ == "Ready" && c.status == "True")
             }),
         )
         .await
@@ -494,7 +499,11 @@ async fn wait_for_namespace_deletion(namespaces: Api<Namespace>, name: &str) -> 
 }
 
 /// Watches an object until it satisfies `predicate`. Has no timeout, and retries watch errors.
-pub async fn wait_for<K>(api: Api<K>, name: &str, mut predicate: impl FnMut(&K) -> bool) -> Result<K>
+pub async fn wait_for<K>(
+    api: Api<K>,
+    name: &str,
+    mut predicate: impl FnMut(&K) -> bool,
+) -> Result<K>
 where
     K: kube::Resource + Clone + std::fmt::Debug + serde::de::DeserializeOwned + Send + 'static,
 {
@@ -541,8 +550,9 @@ pub struct Instance {
 /// Returns a store's `status.instances`, sorted by name. Fails if the list is empty or an entry is
 /// incomplete.
 pub fn instances(store: &DynamicObject) -> Result<Vec<Instance>> {
-    let mut entries: Vec<Instance> = serde_json::from_value(store.data["status"]["instances"].clone())
-        .context("the status lists no instances")?;
+    let mut entries: Vec<Instance> =
+        serde_json::from_value(store.data["status"]["instances"].clone())
+            .context("the status lists no instances")?;
     ensure!(!entries.is_empty(), "the status lists no instances");
     entries.sort();
     Ok(entries)

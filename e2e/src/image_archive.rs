@@ -151,7 +151,11 @@ pub fn binary_layer(binary: &Path, path: &str) -> Vec<LayerEntry> {
             .into_iter()
             .map(|p| LayerEntry::Directory(p.display().to_string(), 0o755)),
     );
-    entries.push(LayerEntry::HostFile(path.to_owned(), 0o755, binary.to_owned()));
+    entries.push(LayerEntry::HostFile(
+        path.to_owned(),
+        0o755,
+        binary.to_owned(),
+    ));
     entries
 }
 
@@ -244,8 +248,7 @@ pub fn write(out: &Path, name: &str, layer: &Path, config: &ImageConfig) -> Resu
     }]))?;
 
     if let Some(dir) = out.parent().filter(|f| !f.as_os_str().is_empty()) {
-        fs::create_dir_all(dir)
-            .with_context(|| format!("failed to create {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     }
     let temporary = temporary_path(out);
     write_layer(
@@ -282,8 +285,7 @@ pub fn write_binary_image(
     config: &ImageConfig,
 ) -> Result<ImageSummary> {
     if let Some(dir) = out.parent().filter(|f| !f.as_os_str().is_empty()) {
-        fs::create_dir_all(dir)
-            .with_context(|| format!("failed to create {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     }
     let layer = temporary_path(&out.with_extension("layer"));
     let result = write_layer(&layer, &binary_layer(binary, path))
@@ -313,12 +315,16 @@ pub fn inspect(archive: &Path) -> Result<Option<ImageSummary>> {
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
-        let [manifest] = manifests else { return Ok(None) };
+        let [manifest] = manifests else {
+            return Ok(None);
+        };
         let name = manifest["annotations"]["io.containerd.image.name"].as_str();
-        return Ok(name.zip(manifest["digest"].as_str()).map(|(n, d)| ImageSummary {
-            name: n.into(),
-            digest: d.into(),
-        }));
+        return Ok(name
+            .zip(manifest["digest"].as_str())
+            .map(|(n, d)| ImageSummary {
+                name: n.into(),
+                digest: d.into(),
+            }));
     }
     Ok(None)
 }

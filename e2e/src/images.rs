@@ -2,7 +2,7 @@
 //!
 //! All images are built locally, because the test bed has no container registry.
 
-use crate::image_archive::{self, ImageConfig, LayerEntry, ImageSummary};
+use crate::image_archive::{self, ImageConfig, ImageSummary, LayerEntry};
 use crate::layout::{Layout, cache_dir, temporary_path};
 use crate::run::{last_line, run, run_with_progress, succeeds};
 use crate::tools::{COREDNS, METRICS_SERVER, Tool, build_lock, hex};
@@ -122,7 +122,8 @@ pub async fn ensure_oldest_postgres() -> Result<PathBuf> {
     let packages = "--include=postgresql-15,libnss-wrapper";
     let args = postgres_mmdebstrap_args(packages, "bookworm");
     let archives = build_debian_images(&[("postgres:15", postgres_config(15))], &args).await?;
-    archives.into_iter()
+    archives
+        .into_iter()
         .next()
         .context("the build produced no image")
 }
@@ -131,7 +132,11 @@ pub async fn ensure_oldest_postgres() -> Result<PathBuf> {
 /// cache.
 pub async fn ensure_all() -> Result<Archives> {
     let _lock = build_lock().await?;
-    let mut archives = vec![build_pause().await?, build_busybox().await?, build_tool_image(&COREDNS, DNS)?];
+    let mut archives = vec![
+        build_pause().await?,
+        build_busybox().await?,
+        build_tool_image(&COREDNS, DNS)?,
+    ];
     archives.extend(build_server_images().await?);
     Ok(Archives(archives))
 }
@@ -177,7 +182,10 @@ async fn build_busybox() -> Result<PathBuf> {
             .lines()
             .filter(|a| *a != "busybox")
         {
-            entries.push(LayerEntry::Symlink(format!("bin/{applet}"), "busybox".into()));
+            entries.push(LayerEntry::Symlink(
+                format!("bin/{applet}"),
+                "busybox".into(),
+            ));
         }
         let layer = temporary_path(&out.with_extension("layer"));
         fs::create_dir_all(out.parent().unwrap_or(Path::new("/")))?;
@@ -203,7 +211,13 @@ fn build_tool_image(tool: &Tool, image: &str) -> Result<PathBuf> {
             user: "65532".into(),
             ..ImageConfig::default()
         };
-        image_archive::write_binary_image(&out, image, &tool.path(name)?, &format!("/{name}"), &config)?;
+        image_archive::write_binary_image(
+            &out,
+            image,
+            &tool.path(name)?,
+            &format!("/{name}"),
+            &config,
+        )?;
     }
     Ok(out)
 }
@@ -212,7 +226,11 @@ fn build_tool_image(tool: &Tool, image: &str) -> Result<PathBuf> {
 /// official image. `conda_env` is a conda-forge environment that contains the `opensearch` package.
 pub async fn ensure_opensearch(conda_env: &Path) -> Result<PathBuf> {
     let source_dir = conda_env.join("libexec/opensearch");
-    ensure!(source_dir.exists(), "{} does not exist", source_dir.display());
+    ensure!(
+        source_dir.exists(),
+        "{} does not exist",
+        source_dir.display()
+    );
     let _lock = build_lock().await?;
     let config = ImageConfig {
         env: vec![
@@ -229,9 +247,15 @@ pub async fn ensure_opensearch(conda_env: &Path) -> Result<PathBuf> {
     );
     // The Java package creates links in the man page directory, which the image excludes.
     let man_dir_hook = "--essential-hook=mkdir -p \"$1/usr/share/man/man1\"";
-    let args = ["--include=default-jre-headless", man_dir_hook, &copy_hook, "trixie"];
+    let args = [
+        "--include=default-jre-headless",
+        man_dir_hook,
+        &copy_hook,
+        "trixie",
+    ];
     let archives = build_debian_images(&[(OPENSEARCH, config)], &args).await?;
-    archives.into_iter()
+    archives
+        .into_iter()
         .next()
         .context("the build produced no image")
 }
@@ -259,7 +283,10 @@ fn postgres_mmdebstrap_args<'a>(packages: &'a str, release: &'a str) -> Vec<&'a 
 
 /// Builds one Debian root file system and writes an archive of it for each of `images`, unless all
 /// are cached.
-async fn build_debian_images(images: &[(&str, ImageConfig)], extra_args: &[&str]) -> Result<Vec<PathBuf>> {
+async fn build_debian_images(
+    images: &[(&str, ImageConfig)],
+    extra_args: &[&str],
+) -> Result<Vec<PathBuf>> {
     let args = [MMDEBSTRAP_ARGS, extra_args].concat();
     let text = args.join("\n");
     let archives = images.iter().map(|(name, _)| {

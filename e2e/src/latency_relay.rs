@@ -64,7 +64,10 @@ fn packet_regions(packet: &[u8]) -> Option<(Region, Region)> {
     if packet.first()? >> 4 != 4 {
         return None;
     }
-    Some((Region::from_address(address_at(12)?)?, Region::from_address(address_at(16)?)?))
+    Some((
+        Region::from_address(address_at(12)?)?,
+        Region::from_address(address_at(16)?)?,
+    ))
 }
 
 /// Runs the relay until SIGTERM. Reloads the latencies on SIGHUP.
@@ -162,7 +165,10 @@ mod tests {
             packet_regions(&packet([198, 18, 1, 1], [198, 19, 4, 9])),
             Some((west, east))
         );
-        assert_eq!(packet_regions(&packet([198, 18, 0, 10], [198, 19, 4, 9])), None);
+        assert_eq!(
+            packet_regions(&packet([198, 18, 0, 10], [198, 19, 4, 9])),
+            None
+        );
         assert_eq!(packet_regions(&[0x60; 40]), None);
         assert_eq!(packet_regions(&[0x45; 15]), None);
         assert_eq!(packet_regions(&[]), None);

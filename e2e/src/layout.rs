@@ -171,8 +171,7 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> Result<()> {
     let dir = path
         .parent()
         .with_context(|| format!("{} has no parent directory", path.display()))?;
-    std::fs::create_dir_all(dir)
-        .with_context(|| format!("failed to create {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let temporary = temporary_path(path);
     std::fs::write(&temporary, content)
         .and_then(|()| std::fs::rename(&temporary, path))

@@ -106,20 +106,30 @@ fn stale_sockets() -> Vec<PathBuf> {
         std::os::unix::net::UnixStream::connect(p)
             .is_err_and(|e| e.kind() == std::io::ErrorKind::ConnectionRefused)
     };
-    let sockets = list_dir(SHIM_SOCKETS).into_iter().chain(list_dir(DEVICE_PLUGINS));
+    let sockets = list_dir(SHIM_SOCKETS)
+        .into_iter()
+        .chain(list_dir(DEVICE_PLUGINS));
     sockets.filter(is_stale).collect()
 }
 
 /// Returns the cached CNI results of pods whose network namespaces were in the state directory.
 fn cni_results(layout: &Layout) -> Vec<PathBuf> {
     let root = format!("\"{}/", layout.root().display());
-    let belongs_to_testbed = |p: &PathBuf| fs::read_to_string(p).is_ok_and(|text| text.contains(&root));
-    list_dir(CNI_RESULTS).into_iter().filter(belongs_to_testbed).collect()
+    let belongs_to_testbed =
+        |p: &PathBuf| fs::read_to_string(p).is_ok_and(|text| text.contains(&root));
+    list_dir(CNI_RESULTS)
+        .into_iter()
+        .filter(belongs_to_testbed)
+        .collect()
 }
 
 fn log_links(layout: &Layout) -> Vec<PathBuf> {
-    let belongs_to_testbed = |p: &PathBuf| fs::read_link(p).is_ok_and(|target| target.starts_with(layout.root()));
-    list_dir(CONTAINER_LOGS).into_iter().filter(belongs_to_testbed).collect()
+    let belongs_to_testbed =
+        |p: &PathBuf| fs::read_link(p).is_ok_and(|target| target.starts_with(layout.root()));
+    list_dir(CONTAINER_LOGS)
+        .into_iter()
+        .filter(belongs_to_testbed)
+        .collect()
 }
 
 async fn routes() -> Result<Vec<String>> {

@@ -5,17 +5,17 @@
 
 use crate::addons;
 use crate::cgroups;
+use crate::containerd_seed;
 use crate::control_plane::{self, ControlPlaneConfig};
 use crate::daemon;
+use crate::external_dns;
 use crate::faults::{Faults, RELAY};
 use crate::images;
 use crate::layout::{Layout, cache_dir, temporary_path, write_atomically};
 use crate::leftovers;
-use crate::external_dns;
 use crate::net;
 use crate::node;
 use crate::run::{print_status, step, wait_until};
-use crate::containerd_seed;
 use crate::tools::{self, COREDNS, ETCD, HELM, KUBERNETES};
 use crate::topology::{Node, Shape};
 use anyhow::{Context, Result, bail, ensure};
@@ -123,7 +123,9 @@ async fn install_binary(layout: &Layout) -> Result<()> {
         fs::metadata(&binary).with_context(|| format!("failed to stat {}", binary.display()))?;
     let fingerprint = format!("{} {} {}", meta.ino(), meta.mtime(), meta.len());
     let fingerprint_file = layout.root().join("testbed.stamp");
-    if fs::read_to_string(&fingerprint_file).is_ok_and(|s| s == fingerprint) && layout.testbed_binary().exists() {
+    if fs::read_to_string(&fingerprint_file).is_ok_and(|s| s == fingerprint)
+        && layout.testbed_binary().exists()
+    {
         return Ok(());
     }
     for layout in cluster_layouts(layout) {
@@ -177,8 +179,8 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     let archives = prepare().await?;
 
     let interrupted = layout.root().exists() && !layout.completion_marker().exists();
-    let rebooted =
-        HostSnapshot::load(layout).is_some_and(|b| daemon::boot_id().is_ok_and(|now| now != b.boot));
+    let rebooted = HostSnapshot::load(layout)
+        .is_some_and(|b| daemon::boot_id().is_ok_and(|now| now != b.boot));
     if interrupted || rebooted {
         let origin = if rebooted {
             "from before the last reboot"
@@ -227,7 +229,10 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     step(
         "etcd and API server ready",
         for_each_cluster(&clusters, async |layout: &Layout| {
-            let (pki, config) = (control_plane::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+            let (pki, config) = (
+                control_plane::pki(layout),
+                ControlPlaneConfig::for_cluster(layout.cluster()),
+            );
             control_plane::start_etcd_and_api_server(layout, &pki, &config).await?;
             let client = control_plane::client(&layout.kubeconfig()).await?;
             control_plane::wait_for_api_server(layout, &client).await
@@ -237,7 +242,10 @@ pub async fn up(layout: &Layout, shape: Shape) -> Result<()> {
     step(
         "controller manager, scheduler, six nodes started",
         for_each_cluster(&clusters, async |layout: &Layout| {
-            let (pki, config) = (control_plane::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+            let (pki, config) = (
+                control_plane::pki(layout),
+                ControlPlaneConfig::for_cluster(layout.cluster()),
+            );
             control_plane::start_controllers(layout, &pki, &config).await?;
             stream::iter(layout.cluster().nodes())
                 .map(|n| node::start(layout, &pki, n, &seed))
@@ -316,7 +324,9 @@ pub fn current_shape(layout: &Layout) -> Shape {
 #[must_use]
 pub fn cluster_layouts(layout: &Layout) -> Vec<Layout> {
     let clusters = current_shape(layout).clusters().into_iter();
-    clusters.map(|cluster| layout.for_cluster(cluster)).collect()
+    clusters
+        .map(|cluster| layout.for_cluster(cluster))
+        .collect()
 }
 
 /// Returns the layout of the cluster that contains `node`.
@@ -327,7 +337,10 @@ pub fn layout_for_node(layout: &Layout, node: &Node) -> Result<Layout> {
 }
 
 /// Runs `action` for all clusters concurrently.
-async fn for_each_cluster(clusters: &[Layout], action: impl AsyncFn(&Layout) -> Result<()>) -> Result<()> {
+async fn for_each_cluster(
+    clusters: &[Layout],
+    action: impl AsyncFn(&Layout) -> Result<()>,
+) -> Result<()> {
     let futures = clusters.iter().map(async |layout| {
         let result = action(layout).await;
         result.with_context(|| format!("in the cluster for {}", layout.cluster()))
@@ -370,7 +383,11 @@ async fn wait_for_nodes_and_dns(clusters: &[Layout]) -> Result<()> {
         let client = control_plane::client(&layout.kubeconfig()).await?;
         addons::wait_for_dns(&client, layout.cluster()).await
     };
-    step("cluster DNS ready", for_each_cluster(clusters, dns_is_ready)).await
+    step(
+        "cluster DNS ready",
+        for_each_cluster(clusters, dns_is_ready),
+    )
+    .await
 }
 
 /// Creates symlinks to kubectl and helm in the state directory's `bin`.
@@ -466,7 +483,8 @@ async fn tear_down(layout: &Layout) -> Result<()> {
 #[must_use]
 pub fn is_up(layout: &Layout) -> bool {
     layout.completion_marker().exists()
-        && HostSnapshot::load(layout).is_some_and(|b| daemon::boot_id().is_ok_and(|now| now == b.boot))
+        && HostSnapshot::load(layout)
+            .is_some_and(|b| daemon::boot_id().is_ok_and(|now| now == b.boot))
         && cluster_layouts(layout)
             .iter()
             .any(|layout| daemon::is_running(layout, "kube-apiserver"))

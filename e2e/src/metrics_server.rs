@@ -123,7 +123,9 @@ fn manifest_list() -> String {
 /// Installs the metrics server, building it if necessary, and waits until it reports every node.
 pub async fn install(testbed: &TestBed) -> Result<()> {
     tools::ensure(&[METRICS_SERVER]).await?;
-    testbed.load_image(&images::ensure_metrics_server().await?).await?;
+    testbed
+        .load_image(&images::ensure_metrics_server().await?)
+        .await?;
     testbed.apply(&manifest_list()).await?;
     wait_until(
         "waiting for the metrics server",
@@ -131,7 +133,8 @@ pub async fn install(testbed: &TestBed) -> Result<()> {
         Duration::from_millis(500),
         || async {
             let path = "/apis/metrics.k8s.io/v1beta1/nodes";
-            let response: Value = serde_json::from_str(&testbed.kubectl(&["get", "--raw", path]).await?)?;
+            let response: Value =
+                serde_json::from_str(&testbed.kubectl(&["get", "--raw", path]).await?)?;
             let reported = response["items"].as_array().map_or(0, Vec::len);
             ensure!(
                 reported >= NODES.len(),
@@ -147,13 +150,14 @@ pub async fn install(testbed: &TestBed) -> Result<()> {
 /// Uninstalls the metrics server.
 pub async fn remove(testbed: &TestBed) -> Result<()> {
     // Delete the APIService first. While it exists without a backend, namespace deletion hangs.
-    testbed.kubectl(&[
-        "delete",
-        "--ignore-not-found",
-        "apiservice",
-        "v1beta1.metrics.k8s.io",
-    ])
-    .await?;
+    testbed
+        .kubectl(&[
+            "delete",
+            "--ignore-not-found",
+            "apiservice",
+            "v1beta1.metrics.k8s.io",
+        ])
+        .await?;
     testbed.delete(&manifest_list()).await
 }
 
@@ -165,7 +169,11 @@ mod tests {
     fn api_service_references_service_that_selects_pods() {
         let objects = manifests();
         let by_kind = |kind: &str| objects.iter().find(|m| m["kind"] == kind).unwrap();
-        let (api, service, deployment) = (by_kind("APIService"), by_kind("Service"), by_kind("Deployment"));
+        let (api, service, deployment) = (
+            by_kind("APIService"),
+            by_kind("Service"),
+            by_kind("Deployment"),
+        );
         assert_eq!(api["spec"]["service"]["name"], service["metadata"]["name"]);
         assert_eq!(
             service["spec"]["selector"],

@@ -4,7 +4,7 @@
 //! This module manages namespaces, links, addresses and routes. Injected packet loss and latency
 //! are in `faults`.
 
-use crate::run::{run, run_with_input, run_line, succeeds};
+use crate::run::{run, run_line, run_with_input, succeeds};
 use crate::topology::{
     CONTROL_PLANE, CONTROL_PLANE_NS, GATEWAY, HOST, HOST_LINK, NODES, Node, PREFIX, REGIONS,
     ROUTER, ROUTER_NS, Region, SERVICE_NET, SUPERNET, Shape,
@@ -182,7 +182,8 @@ pub async fn down() -> Result<()> {
 
 fn prefixed_entries(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|e| e.file_name().to_string_lossy().into_owned())
+    entries
+        .map(|e| e.file_name().to_string_lossy().into_owned())
         .filter(|n| n.starts_with(PREFIX))
         .collect()
 }

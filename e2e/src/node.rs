@@ -6,13 +6,13 @@
 //! the administrator.
 
 use crate::cgroups;
+use crate::containerd_seed;
 use crate::control_plane::proxy_arguments;
 use crate::daemon::{self, Daemon};
 use crate::images;
 use crate::layout::{Layout, write_atomically};
 use crate::pki::Pki;
-use crate::run::{succeeds, wait_until, split_args};
-use crate::containerd_seed;
+use crate::run::{split_args, succeeds, wait_until};
 use crate::tools::KUBERNETES;
 use crate::topology::{CGROUP, DNS_SERVICE, Node};
 use anyhow::{Context, Result, ensure};
@@ -163,7 +163,12 @@ pub async fn start(layout: &Layout, pki: &Pki, node: &Node, seed: &Path) -> Resu
         &format!("-c {}", config_path.display()),
     );
     daemon::ensure_running(layout, &containerd_daemon).await?;
-    wait_for_containerd(layout, &containerd_daemon.name, &layout.containerd_socket(node.name)).await?;
+    wait_for_containerd(
+        layout,
+        &containerd_daemon.name,
+        &layout.containerd_socket(node.name),
+    )
+    .await?;
 
     start_kubelet(layout, pki, node).await?;
     let arguments = proxy_arguments(pki, node.name);
@@ -202,7 +207,11 @@ pub async fn start_kubelet(layout: &Layout, pki: &Pki, node: &Node) -> Result<()
 
 /// Waits up to 30 seconds until containerd responds. Fails at once if it has exited. The error
 /// includes the end of its log.
-pub(crate) async fn wait_for_containerd(layout: &Layout, daemon: &str, socket: &Path) -> Result<()> {
+pub(crate) async fn wait_for_containerd(
+    layout: &Layout,
+    daemon: &str,
+    socket: &Path,
+) -> Result<()> {
     let socket = socket.display().to_string();
     let (timeout, interval) = (Duration::from_secs(30), Duration::from_millis(100));
     wait_until(daemon, timeout, interval, || async {

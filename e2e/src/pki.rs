@@ -185,7 +185,10 @@ impl Pki {
     }
 
     fn issue(&self, issuer: &Issuer<'_, KeyPair>, identity: &Identity<'_>) -> Result<()> {
-        let (certificate, key) = (self.certificate(identity.file_stem), self.key(identity.file_stem));
+        let (certificate, key) = (
+            self.certificate(identity.file_stem),
+            self.key(identity.file_stem),
+        );
         let kubeconfig = self.kubeconfig(identity.file_stem);
         if certificate.exists() && key.exists() && kubeconfig.exists() {
             return Ok(());
@@ -209,9 +212,9 @@ impl Pki {
                 .iter()
                 .map(|a| SanType::IpAddress(IpAddr::V4(*a))),
         );
-        let signed = params
-            .signed_by(&pair, issuer)
-            .with_context(|| format!("failed to sign the certificate for {}", identity.file_stem))?;
+        let signed = params.signed_by(&pair, issuer).with_context(|| {
+            format!("failed to sign the certificate for {}", identity.file_stem)
+        })?;
         write_secret(&key, &pair.serialize_pem())?;
         write_atomically(&certificate, signed.pem().as_bytes())?;
 
@@ -272,7 +275,11 @@ mod tests {
     #[test]
     fn ensure_is_idempotent() {
         let dir = tempfile::tempdir().unwrap();
-        let pki = Pki::new(dir.path().to_owned(), "198.18.0.10:6443", Cluster::ALL_REGIONS);
+        let pki = Pki::new(
+            dir.path().to_owned(),
+            "198.18.0.10:6443",
+            Cluster::ALL_REGIONS,
+        );
         pki.ensure().unwrap();
         let read = |p: PathBuf| fs::read_to_string(p).unwrap();
         let before = (

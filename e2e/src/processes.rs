@@ -42,7 +42,8 @@ fn read_process(proc_dir: &Path, ticks_per_second: f64) -> Option<ProcessUsage> 
     }
     let text = |file: &str| std::fs::read_to_string(proc_dir.join(file)).ok();
     let command = text("cmdline")?.split('\0').nth(1)?.to_owned();
-    let (pid, rss_mib, peak_rss_mib, cpu_time) = parse_usage(&text("status")?, &text("stat")?, ticks_per_second)?;
+    let (pid, rss_mib, peak_rss_mib, cpu_time) =
+        parse_usage(&text("status")?, &text("stat")?, ticks_per_second)?;
     Some(ProcessUsage {
         command,
         pid,
@@ -54,7 +55,11 @@ fn read_process(proc_dir: &Path, ticks_per_second: f64) -> Option<ProcessUsage> 
 
 /// Parses `/proc/PID/status` and `/proc/PID/stat` into PID, RSS in MiB, peak RSS in MiB and CPU
 /// time.
-fn parse_usage(status: &str, stat: &str, ticks_per_second: f64) -> Option<(i32, f64, f64, Duration)> {
+fn parse_usage(
+    status: &str,
+    stat: &str,
+    ticks_per_second: f64,
+) -> Option<(i32, f64, f64, Duration)> {
     let mebibytes = |key: &str| {
         let line = status.lines().find_map(|l| l.strip_prefix(key))?;
         let kibibytes: f64 = line.split_whitespace().next()?.parse().ok()?;

@@ -7,10 +7,10 @@
 
 pub mod elastic;
 
-use crate::load_balancers;
 use crate::control_plane;
-use crate::layout::Layout;
 use crate::external_dns;
+use crate::layout::Layout;
+use crate::load_balancers;
 use anyhow::{Context, Result};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
@@ -54,16 +54,14 @@ impl std::error::Error for ReconcileError {}
 /// the syntax, because tests create nodes that are not in the topology.
 fn validate_node_name(name: &str) -> Option<&str> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
-    let is_valid = name.starts_with(|c: char| c != '.' && is_allowed(c)) && name.chars().all(is_allowed);
+    let is_valid =
+        name.starts_with(|c: char| c != '.' && is_allowed(c)) && name.chars().all(is_allowed);
     is_valid.then_some(name)
 }
 
 /// Returns the directory and PersistentVolume to create for a PVC. Returns `None` if the PVC has
 /// another StorageClass, is bound or being deleted, or has no selected node yet.
-fn volume_for(
-    layout: &Layout,
-    pvc: &PersistentVolumeClaim,
-) -> Option<(PathBuf, PersistentVolume)> {
+fn volume_for(layout: &Layout, pvc: &PersistentVolumeClaim) -> Option<(PathBuf, PersistentVolume)> {
     let spec = pvc.spec.as_ref()?;
     let class = spec.storage_class_name.as_deref()?;
     if ![CLASS, elastic::CLASS].contains(&class)
@@ -165,7 +163,10 @@ async fn provision(
     Ok(Action::await_change())
 }
 
-async fn reclaim(volume: Arc<PersistentVolume>, state: Arc<ControllerState>) -> Result<Action, ReconcileError> {
+async fn reclaim(
+    volume: Arc<PersistentVolume>,
+    state: Arc<ControllerState>,
+) -> Result<Action, ReconcileError> {
     let work = async {
         let Some(path) = dir_to_remove(&state.layout, &volume) else {
             return Ok(());
@@ -318,7 +319,11 @@ mod tests {
             .path = "/state/nodes/e1/volumes/pvc-other".into();
         assert_eq!(dir_to_remove(&layout(), &wrong_path), None);
         let mut retained = volume;
-        retained.spec.as_mut().unwrap().persistent_volume_reclaim_policy = Some("Retain".into());
+        retained
+            .spec
+            .as_mut()
+            .unwrap()
+            .persistent_volume_reclaim_policy = Some("Retain".into());
         assert_eq!(dir_to_remove(&layout(), &retained), None);
     }
 }

@@ -59,8 +59,7 @@ pub async fn succeeds<S: AsRef<OsStr>>(argv: &[S]) -> bool {
 /// Joins a command's arguments with spaces, for messages.
 #[must_use]
 pub fn format_command<S: AsRef<OsStr>>(argv: &[S]) -> String {
-    argv
-        .iter()
+    argv.iter()
         .map(|w| w.as_ref().to_string_lossy().into_owned())
         .collect::<Vec<_>>()
         .join(" ")
@@ -161,7 +160,10 @@ where
             Ok(value) => return Ok(value),
             Err(e) if e.is::<PermanentError>() => return Err(e.context(description.to_owned())),
             Err(e) if start.elapsed() >= timeout => {
-                return Err(e.context(format!("{description}: timed out after {} s", timeout.as_secs())));
+                return Err(e.context(format!(
+                    "{description}: timed out after {} s",
+                    timeout.as_secs()
+                )));
             }
             Err(_) => tokio::time::sleep(interval).await,
         }
@@ -209,7 +211,10 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(e.contains("sh -c") && e.contains("oh no"), "{e}");
-        assert_eq!(run_with_input(&["cat"], Some("hello")).await.unwrap(), "hello");
+        assert_eq!(
+            run_with_input(&["cat"], Some("hello")).await.unwrap(),
+            "hello"
+        );
     }
 
     #[tokio::test]

@@ -50,7 +50,8 @@ pub async fn render_table(layout: &Layout) -> Result<String> {
         let reason = match response {
             Ok(Ok((names, cluster_pods))) => {
                 ready.extend(
-                    cluster_id.nodes()
+                    cluster_id
+                        .nodes()
                         .map(|n| (n.name, names.iter().any(|r| r == n.name))),
                 );
                 pods.extend(cluster_pods);
@@ -59,7 +60,10 @@ pub async fn render_table(layout: &Layout) -> Result<String> {
             Ok(Err(e)) => format!(": {e:#}"),
             Err(_) => " within 5 s".to_owned(),
         };
-        let _ = writeln!(out, "the API server for {cluster_id} did not respond{reason}");
+        let _ = writeln!(
+            out,
+            "the API server for {cluster_id} did not respond{reason}"
+        );
     }
 
     let _ = writeln!(
@@ -115,7 +119,11 @@ pub async fn render_table(layout: &Layout) -> Result<String> {
             .cluster()
             .region
             .map_or(String::new(), |r| format!(" of {r}"));
-        let _ = writeln!(out, "control plane{cluster_id}  {}", descriptions.join(", "));
+        let _ = writeln!(
+            out,
+            "control plane{cluster_id}  {}",
+            descriptions.join(", ")
+        );
     }
     if !faults.latencies.is_empty() {
         let _ = writeln!(out, "latency relay  {}", describe_daemon(layout, RELAY));

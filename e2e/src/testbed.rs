@@ -3,12 +3,12 @@
 //! The handle holds only a client. Several handles can be used at once, also from several
 //! processes, provided that each heals the faults it injects.
 
-use crate::faults::{Partition, Faults};
+use crate::faults::{Faults, Partition};
 use crate::layout::{Layout, cache_dir};
 use crate::run::{domicile_binary, run, run_with_input};
 use crate::tools::{self, HELM, KUBERNETES};
 use crate::topology::{Cluster, NODES, Node, Region, Shape};
-use crate::{cgroups, lifecycle, control_plane, images};
+use crate::{cgroups, control_plane, images, lifecycle};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, ResourceExt};
@@ -144,7 +144,8 @@ impl TestBed {
     /// Sets the one-way latency between two regions, in both directions. Zero removes it.
     pub async fn set_latency(&self, a: &str, b: &str, milliseconds: u64) -> Result<()> {
         let (a, b) = (find_region(a)?, find_region(b)?);
-        self.update_faults(|f| f.set_latency(a, b, milliseconds)).await
+        self.update_faults(|f| f.set_latency(a, b, milliseconds))
+            .await
     }
 
     /// Removes all partitions and thaws all frozen pods. Latencies are kept.

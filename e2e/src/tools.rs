@@ -75,8 +75,7 @@ pub async fn build_lock() -> Result<Flock<fs::File>> {
 /// Acquires an exclusive file lock. If the lock is taken, prints that it is waiting for `holder`.
 pub async fn lock(path: &Path, holder: &str) -> Result<Flock<fs::File>> {
     if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir)
-            .with_context(|| format!("failed to create {}", dir.display()))?;
+        fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     }
     let file =
         fs::File::create(path).with_context(|| format!("failed to create {}", path.display()))?;
@@ -183,8 +182,7 @@ fn create_staging_dir(tool: &Tool) -> Result<PathBuf> {
         .join("bin")
         .join(format!("{}.unfinished", tool.cache_key()));
     let _ = fs::remove_dir_all(&dir);
-    fs::create_dir_all(&dir)
-        .with_context(|| format!("failed to create {}", dir.display()))?;
+    fs::create_dir_all(&dir).with_context(|| format!("failed to create {}", dir.display()))?;
     Ok(dir)
 }
 
@@ -227,6 +225,11 @@ mod tests {
     #[test]
     fn finds_binary_by_name() {
         assert_eq!(binary_path("helm").unwrap(), HELM.path("helm").unwrap());
-        assert!(binary_path("tiller").unwrap_err().to_string().contains("tiller"));
+        assert!(
+            binary_path("tiller")
+                .unwrap_err()
+                .to_string()
+                .contains("tiller")
+        );
     }
 }

@@ -346,7 +346,8 @@ pub fn merge(
         })
         .collect();
     merged.extend(
-        existing.iter()
+        existing
+            .iter()
             .filter(|c| drafts.iter().all(|draft| draft.kind != c.type_))
             .cloned(),
     );

@@ -7,7 +7,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::CustomResourceExt;
 use serde_json::{Value, json};
 
-use super::schema::{VALID_UTF8_RULE, VALID_UTF8_MESSAGE};
+use super::schema::{VALID_UTF8_MESSAGE, VALID_UTF8_RULE};
 use super::{
     BackupLocation, FailoverDrill, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow,
 };
@@ -106,7 +106,9 @@ fn add_utf8_rules(schema: &mut Value) {
     }
     for (keyword, inner) in fields.iter_mut() {
         match (keyword.as_str(), inner) {
-            ("properties", Value::Object(properties)) => properties.values_mut().for_each(add_utf8_rules),
+            ("properties", Value::Object(properties)) => {
+                properties.values_mut().for_each(add_utf8_rules)
+            }
             ("items" | "additionalProperties", inner) => add_utf8_rules(inner),
             _ => {}
         }

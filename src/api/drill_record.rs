@@ -96,12 +96,17 @@ mod rows {
 
     use super::Second;
 
-    pub(super) fn serialize<S: Serializer>(seconds: &[Second], serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        seconds: &[Second],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         let to_row = |s: &Second| (s.acknowledged, s.slowest_millis, s.failed);
         serializer.collect_seq(seconds.iter().map(to_row))
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Second>, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<Second>, D::Error> {
         let rows = Vec::<(u32, u32, u32)>::deserialize(deserializer)?;
         let from_row = |(acknowledged, slowest_millis, failed)| Second {
             acknowledged,

@@ -11,7 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::region::NameRef;
 use super::schema::{conditions_schema, date_time_schema};
-use super::store_backup::{CRON_DAY_EXISTS_RULE, CRON_DAY_EXISTS_MESSAGE, CRON_SYNTAX_MESSAGE, CRON_SYNTAX_RULE};
+use super::store_backup::{
+    CRON_DAY_EXISTS_MESSAGE, CRON_DAY_EXISTS_RULE, CRON_SYNTAX_MESSAGE, CRON_SYNTAX_RULE,
+};
 
 /// Desired state of the drill: the fault to inject, the write load to generate, and the criteria for passing.
 #[derive(CustomResource, KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -8,6 +8,8 @@
 //! well-formed; `domicile-rules` decides whether the residency policy permits it and whether it can
 //! be placed.
 
+#![deny(missing_docs)]
+
 pub mod backup_location;
 pub mod conditions;
 pub mod crds;

@@ -125,7 +125,8 @@ impl DeskSpec {
             (files::CLIENT_SECRET, sign_in.map(|s| &s.client_secret_from)),
             (files::PROVIDER_CA, sign_in.and_then(|s| s.ca_from.as_ref())),
         ];
-        sources.into_iter()
+        sources
+            .into_iter()
             .filter_map(|(file, source)| Some((file, &source?.secret_key_ref)))
             .collect()
     }
@@ -293,7 +294,10 @@ mod tests {
             },
         }));
         let credentials = spec.credentials();
-        let keys: Vec<&str> = credentials.iter().map(|(_, key)| key.key.as_str()).collect();
+        let keys: Vec<&str> = credentials
+            .iter()
+            .map(|(_, key)| key.key.as_str())
+            .collect();
         assert_eq!(keys, ["a", "b"]);
         let files: BTreeSet<&str> = credentials.iter().map(|(file, _)| *file).collect();
         assert_eq!(files.len(), credentials.len());

@@ -239,7 +239,8 @@ impl Target {
             .chain(self.mysql.iter().flat_map(|t| &t.ca_from))
             .chain(self.webhook.iter().flat_map(|t| &t.ca_from));
         sources.extend(ca_sources.map(|source| (files::CA, source)));
-        sources.into_iter()
+        sources
+            .into_iter()
             .map(|(file, source)| (file, &source.secret_key_ref))
             .collect()
     }

@@ -65,12 +65,23 @@ mod tests {
         );
         let request = request.unwrap();
         assert!(!request.sessions_hang);
-        assert_eq!(StandStill::read(&request.annotation()).as_ref(), Some(&request));
-        let remaining = |now: &str| request.remaining(now.parse().unwrap()).map(|remaining| remaining.as_secs());
+        assert_eq!(
+            StandStill::read(&request.annotation()).as_ref(),
+            Some(&request)
+        );
+        let remaining = |now: &str| {
+            request
+                .remaining(now.parse().unwrap())
+                .map(|remaining| remaining.as_secs())
+        };
         assert_eq!(remaining("2026-12-01T03:05:00Z"), Some(20));
         assert_eq!(remaining("2026-12-01T03:05:20Z"), None);
         assert_eq!(remaining("2026-12-01T03:06:00Z"), None);
-        assert_eq!(remaining("2026-12-01T02:55:19Z"), Some(601), "clock skew is tolerated");
+        assert_eq!(
+            remaining("2026-12-01T02:55:19Z"),
+            Some(601),
+            "clock skew is tolerated"
+        );
         assert_eq!(remaining("2026-12-01T02:54:00Z"), None);
         for malformed in [
             "",

@@ -32,12 +32,16 @@ impl From<IntOrString> for String {
 }
 
 /// Deserializes an `x-kubernetes-int-or-string` field as a string.
-pub(super) fn int_or_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+pub(super) fn int_or_string<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<String, D::Error> {
     IntOrString::deserialize(deserializer).map(Into::into)
 }
 
 /// Like [`int_or_string`], for an optional field.
-pub(super) fn optional_int_or_string<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+pub(super) fn optional_int_or_string<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<String>, D::Error> {
     Ok(Option::<IntOrString>::deserialize(deserializer)?.map(Into::into))
 }
 

@@ -56,7 +56,10 @@ pub fn select_base_backup(backups: &[BaseBackup], target: RecoveryTarget) -> Opt
         RecoveryTarget::Time(at) => backup.finished_at <= at,
         RecoveryTarget::Position(at) => backup.end <= at,
     };
-    backups.iter().filter(can_reach_target).max_by_key(|backup| backup.end)
+    backups
+        .iter()
+        .filter(can_reach_target)
+        .max_by_key(|backup| backup.end)
 }
 
 #[cfg(test)]
@@ -90,7 +93,10 @@ pub(crate) mod tests {
         assert_eq!(selected_day(time(3 * 86_400 + 600)), Some(3));
         assert_eq!(selected_day(time(3 * 86_400 + 599)), Some(2));
         assert_eq!(selected_day(time(0)), None);
-        assert_eq!(selected_day(RecoveryTarget::Position((2 << 30) + 99)), Some(1));
+        assert_eq!(
+            selected_day(RecoveryTarget::Position((2 << 30) + 99)),
+            Some(1)
+        );
         assert_eq!(select_base_backup(&[], RecoveryTarget::Latest), None);
     }
 }

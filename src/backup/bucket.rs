@@ -10,8 +10,10 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 
 use domicile_buckets::http::HttpClient;
-use domicile_buckets::{XmlElement, S3Error, ListCursor, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_buckets::{
+    ListCursor, ObjectPath, ObjectStoreClient, ObjectVersion, S3Error, S3Request, XmlElement,
+};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 use crate::mounted_secret::{self, BucketCredentials};
 
@@ -69,7 +71,10 @@ impl ObjectPager<'_> {
         let page = self.bucket.fetch_page(&query, token).await?;
         let mut objects = Vec::new();
         for object in page.response.children_named("Contents") {
-            let object = self.bucket.parse_object(object).ok_or_else(invalid_listing_error)?;
+            let object = self
+                .bucket
+                .parse_object(object)
+                .ok_or_else(invalid_listing_error)?;
             // Some object stores ignore `start-after`.
             if self.start_after.is_empty() || *object.name > *self.start_after {
                 objects.push(object);
@@ -90,7 +95,10 @@ fn invalid_listing_error() -> TargetError {
 impl BackupBucket {
     /// Creates a handle to a store's backup prefix. Fails if the endpoint or the CA bundle is
     /// invalid.
-    pub fn open(config: &mounted_secret::BackupDestination, access: &BucketCredentials) -> Result<Self, TargetError> {
+    pub fn open(
+        config: &mounted_secret::BackupDestination,
+        access: &BucketCredentials,
+    ) -> Result<Self, TargetError> {
         let key = (access.key_id.as_str(), access.secret.as_str());
         let http = HttpClient::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
         Ok(Self {
@@ -109,7 +117,10 @@ impl BackupBucket {
     }
 
     /// Returns an object's content and ETag, or `None` if the object does not exist.
-    pub async fn get_with_etag(&self, name: &str) -> Result<Option<(Vec<u8>, String)>, TargetError> {
+    pub async fn get_with_etag(
+        &self,
+        name: &str,
+    ) -> Result<Option<(Vec<u8>, String)>, TargetError> {
         let name = format!("{}{name}", self.prefix);
         Ok(self.client.get_with_etag(&name).await?)
     }
@@ -123,7 +134,10 @@ impl BackupBucket {
         bytes: impl Into<Bytes>,
     ) -> Result<bool, TargetError> {
         let name = format!("{}{name}", self.prefix);
-        Ok(self.client.compare_and_swap(&name, etag, &bytes.into()).await?)
+        Ok(self
+            .client
+            .compare_and_swap(&name, etag, &bytes.into())
+            .await?)
     }
 
     /// Returns the underlying client, for bucket-level requests.
@@ -142,7 +156,11 @@ impl BackupBucket {
     /// than `max_bytes`.
     pub async fn get(&self, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, TargetError> {
         let key = format!("{}{name}", self.prefix);
-        let mut stream = match self.client.send_streaming(S3Request::get_object(&key, READ_OPERATION)).await {
+        let mut stream = match self
+            .client
+            .send_streaming(S3Request::get_object(&key, READ_OPERATION))
+            .await
+        {
             Err(error) if error.is_not_found() => return Ok(None),
             result => result?,
         };
@@ -159,7 +177,11 @@ impl BackupBucket {
 
     /// Lists the objects whose names start with `prefix` and sort after `start_after`, in key
     /// order. For long listings, [`BackupBucket::list_pages`] uses less memory.
-    pub async fn list(&self, prefix: &str, start_after: &str) -> Result<Vec<BucketObject>, TargetError> {
+    pub async fn list(
+        &self,
+        prefix: &str,
+        start_after: &str,
+    ) -> Result<Vec<BucketObject>, TargetError> {
         let (mut objects, mut pages) = (Vec::new(), self.list_pages(prefix, start_after));
         while let Some(mut page) = pages.next_page().await? {
             objects.append(&mut page);
@@ -186,8 +208,12 @@ impl BackupBucket {
         while let Some(token) = next_token {
             let page = self.fetch_page(&query, &token).await?;
             for entry in page.response.children_named("CommonPrefixes") {
-                let full_prefix = entry.decoded_child_text("Prefix", true).ok_or_else(invalid_listing_error)?;
-                let name = full_prefix.strip_prefix(&prefix).ok_or_else(invalid_listing_error)?;
+                let full_prefix = entry
+                    .decoded_child_text("Prefix", true)
+                    .ok_or_else(invalid_listing_error)?;
+                let name = full_prefix
+                    .strip_prefix(&prefix)
+                    .ok_or_else(invalid_listing_error)?;
                 dirs.push(name.to_owned());
             }
             next_token = page.next_token;
@@ -196,13 +222,20 @@ impl BackupBucket {
         Ok(dirs)
     }
 
-    async fn fetch_page(&self, query: &[(&str, &str)], token: &str) -> Result<ListPage, TargetError> {
+    async fn fetch_page(
+        &self,
+        query: &[(&str, &str)],
+        token: &str,
+    ) -> Result<ListPage, TargetError> {
         let mut query = query.to_vec();
         query.extend([("list-type", "2"), ("encoding-type", "url")]);
         if !token.is_empty() {
             query.push(("continuation-token", token));
         }
-        let response = self.client.send(S3Request::get(&query, LIST_OPERATION)).await?;
+        let response = self
+            .client
+            .send(S3Request::get(&query, LIST_OPERATION))
+            .await?;
         let truncated = response.child_text("IsTruncated") == "true";
         let next_token = response.child_text("NextContinuationToken").to_owned();
         if truncated && next_token.is_empty() {
@@ -240,7 +273,11 @@ impl BackupBucket {
             versions.extend(result?);
         }
         let versions: Vec<&ObjectVersion> = versions.iter().collect();
-        let undeleted = self.client.delete_versions(&versions).await.map_err(TargetError::from)?;
+        let undeleted = self
+            .client
+            .delete_versions(&versions)
+            .await
+            .map_err(TargetError::from)?;
         let mut undeleted: Vec<String> = undeleted
             .into_iter()
             .filter(|(_, code)| code != "NoSuchKey" && code != "NoSuchVersion")
@@ -261,7 +298,10 @@ impl BackupBucket {
         };
         let (mut versions, mut cursor) = (Vec::new(), None::<ListCursor>);
         loop {
-            let page = self.client.list_versions(&selector, cursor.as_ref()).await?;
+            let page = self
+                .client
+                .list_versions(&selector, cursor.as_ref())
+                .await?;
             versions.extend(page.entries.into_iter().map(|entry| entry.version));
             cursor = page.next;
             if cursor.is_none() {

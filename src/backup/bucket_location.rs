@@ -6,8 +6,8 @@
 
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::region::BucketCriteria;
-use domicile_buckets::{XmlElement, S3Request, ObjectStoreClient, parse_bucket_location};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_buckets::{ObjectStoreClient, S3Request, XmlElement, parse_bucket_location};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The result of inspecting a bucket's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +21,8 @@ pub struct BucketInspection {
 const GET_LOCATION: &str = "read the bucket's region (s3:GetBucketLocation)";
 const GET_REPLICATION: &str = "read the replication configuration (s3:GetReplicationConfiguration)";
 const GET_VERSIONING: &str = "read the versioning configuration (s3:GetBucketVersioning)";
-const GET_OBJECT_LOCK: &str = "read the Object Lock configuration (s3:GetBucketObjectLockConfiguration)";
+const GET_OBJECT_LOCK: &str =
+    "read the Object Lock configuration (s3:GetBucketObjectLockConfiguration)";
 const GET_LIFECYCLE: &str = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
 /// Storage classes whose objects must be restored hours before they can be read.
 const ARCHIVE_STORAGE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
@@ -30,28 +31,51 @@ const ARCHIVE_STORAGE_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 ///
 /// Fails if the object store is unreachable, the bucket does not exist, or the credentials are
 /// rejected.
-pub async fn inspect_bucket(client: &ObjectStoreClient, backup_prefix: &str) -> Result<BucketInspection, TargetError> {
+pub async fn inspect_bucket(
+    client: &ObjectStoreClient,
+    backup_prefix: &str,
+) -> Result<BucketInspection, TargetError> {
     let mut inspection = BucketInspection::default();
     let region = get_subresource(client, "location", GET_LOCATION, &mut inspection.denied).await?;
-    inspection.observed.region = region.as_ref().and_then(parse_bucket_location).map(str::to_owned);
+    inspection.observed.region = region
+        .as_ref()
+        .and_then(parse_bucket_location)
+        .map(str::to_owned);
     if region.is_some() && inspection.observed.region.is_none() && client.is_aws {
         inspection.observed.region = Some("us-east-1".to_owned());
     }
-    if let Some(rules) = get_subresource(client, "replication", GET_REPLICATION, &mut inspection.denied).await? {
+    if let Some(rules) = get_subresource(
+        client,
+        "replication",
+        GET_REPLICATION,
+        &mut inspection.denied,
+    )
+    .await?
+    {
         inspection.observed.replicated_to = replication_destinations(&rules);
     }
-    let versioning = get_subresource(client, "versioning", GET_VERSIONING, &mut inspection.denied).await?;
+    let versioning =
+        get_subresource(client, "versioning", GET_VERSIONING, &mut inspection.denied).await?;
     inspection.observed.versions = versioning.is_some_and(|v| !v.child_text("Status").is_empty());
-    let lock = get_subresource(client, "object-lock", GET_OBJECT_LOCK, &mut inspection.denied).await?;
+    let lock = get_subresource(
+        client,
+        "object-lock",
+        GET_OBJECT_LOCK,
+        &mut inspection.denied,
+    )
+    .await?;
     inspection.observed.lock_days = lock.as_ref().and_then(lock_days);
-    let rules = match get_subresource(client, "lifecycle", GET_LIFECYCLE, &mut inspection.denied).await {
-        // Some object stores do not support lifecycle rules, and return an unrelated response.
-        Err(failure) if failure.reason == FailureReason::Protocol => None,
-        rules => rules?,
-    };
+    let rules =
+        match get_subresource(client, "lifecycle", GET_LIFECYCLE, &mut inspection.denied).await {
+            // Some object stores do not support lifecycle rules, and return an unrelated response.
+            Err(failure) if failure.reason == FailureReason::Protocol => None,
+            rules => rules?,
+        };
     if let Some(rules) = rules {
         let min_days = |rule_days: fn(&XmlElement) -> Option<i32>| {
-            let rules = rules.children_named("Rule").filter(|rule| rule_applies(rule, backup_prefix));
+            let rules = rules
+                .children_named("Rule")
+                .filter(|rule| rule_applies(rule, backup_prefix));
             rules.filter_map(rule_days).min()
         };
         inspection.observed.expires_after_days = min_days(expiration_days);
@@ -68,7 +92,10 @@ async fn get_subresource(
     operation: &'static str,
     denied: &mut Vec<&'static str>,
 ) -> Result<Option<XmlElement>, TargetError> {
-    match client.send(S3Request::get(&[(subresource, "")], operation)).await {
+    match client
+        .send(S3Request::get(&[(subresource, "")], operation))
+        .await
+    {
         Ok(response) => Ok(Some(response)),
         Err(error) if error.code == "AccessDenied" => {
             denied.push(operation);
@@ -127,7 +154,9 @@ fn expiration_days(rule: &XmlElement) -> Option<i32> {
 
 fn archive_transition_days(rule: &XmlElement) -> Option<i32> {
     let transitions = rule.children_named("Transition");
-    let transitions = transitions.filter(|transition| ARCHIVE_STORAGE_CLASSES.contains(&transition.child_text("StorageClass")));
+    let transitions = transitions.filter(|transition| {
+        ARCHIVE_STORAGE_CLASSES.contains(&transition.child_text("StorageClass"))
+    });
     transitions.filter_map(action_days).min()
 }
 
@@ -170,8 +199,11 @@ pub fn check_endpoint_trusted(
     let Some(at) = endpoint else {
         return Ok(());
     };
-    let matches_endpoint = |listed: &String| listed.trim_end_matches('/') == at.trim_end_matches('/');
-    if region_buckets.is_some_and(|region_buckets| region_buckets.endpoints.iter().any(matches_endpoint)) {
+    let matches_endpoint =
+        |listed: &String| listed.trim_end_matches('/') == at.trim_end_matches('/');
+    if region_buckets
+        .is_some_and(|region_buckets| region_buckets.endpoints.iter().any(matches_endpoint))
+    {
         return Ok(());
     }
     Err(BucketLocationError::Unknown(format!(
@@ -204,7 +236,8 @@ pub fn check_location(
     if endpoint.is_some() {
         return Ok(());
     }
-    let is_in_region = |reported: &String| region_buckets.is_some_and(|w| w.regions.contains(reported));
+    let is_in_region =
+        |reported: &String| region_buckets.is_some_and(|w| w.regions.contains(reported));
     match &inspection.observed.region {
         Some(reported) if is_in_region(reported) => Ok(()),
         Some(reported) => Err(BucketLocationError::Outside(format!(
@@ -228,27 +261,39 @@ mod tests {
             regions: list(&["us-west-2"]),
             endpoints: list(&["https://objects.west.example/"]),
         };
-        let inspection = |region: Option<&str>, replicas: &[&str], denied: &[&'static str]| BucketInspection {
-            observed: BucketSeen {
-                region: region.map(str::to_owned),
-                replicated_to: list(replicas),
-                ..BucketSeen::default()
-            },
-            denied: denied.to_vec(),
-        };
+        let inspection =
+            |region: Option<&str>, replicas: &[&str], denied: &[&'static str]| BucketInspection {
+                observed: BucketSeen {
+                    region: region.map(str::to_owned),
+                    replicated_to: list(replicas),
+                    ..BucketSeen::default()
+                },
+                denied: denied.to_vec(),
+            };
         let listed_endpoint = Some("https://objects.west.example");
-        let check = |inspection: &BucketInspection, endpoint| check_location(inspection, endpoint, "west", Some(&west));
-        assert_eq!(check(&inspection(Some("us-west-2"), &[], &[]), None), Ok(()));
+        let check = |inspection: &BucketInspection, endpoint| {
+            check_location(inspection, endpoint, "west", Some(&west))
+        };
+        assert_eq!(
+            check(&inspection(Some("us-west-2"), &[], &[]), None),
+            Ok(())
+        );
         assert_eq!(check(&inspection(None, &[], &[]), listed_endpoint), Ok(()));
         // Many object stores report us-east-1 regardless of their location.
-        assert_eq!(check(&inspection(Some("us-east-1"), &[], &[]), listed_endpoint), Ok(()));
+        assert_eq!(
+            check(&inspection(Some("us-east-1"), &[], &[]), listed_endpoint),
+            Ok(())
+        );
         for outside in [
             check(&inspection(Some("us-east-1"), &[], &[]), None),
             check(&inspection(Some("us-west-2"), &["copy"], &[]), None),
             check(&inspection(None, &["copy"], &[]), listed_endpoint),
             check_location(&inspection(Some("us-west-2"), &[], &[]), None, "west", None),
         ] {
-            assert!(matches!(outside, Err(BucketLocationError::Outside(_))), "{outside:?}");
+            assert!(
+                matches!(outside, Err(BucketLocationError::Outside(_))),
+                "{outside:?}"
+            );
         }
         for unknown in [
             check(&inspection(None, &[], &[GET_LOCATION]), None),
@@ -257,9 +302,15 @@ mod tests {
                 &inspection(Some("us-west-2"), &[], &[]),
                 Some("https://another.example"),
             ),
-            check(&inspection(Some("us-west-2"), &[], &[GET_REPLICATION]), None),
+            check(
+                &inspection(Some("us-west-2"), &[], &[GET_REPLICATION]),
+                None,
+            ),
         ] {
-            assert!(matches!(unknown, Err(BucketLocationError::Unknown(_))), "{unknown:?}");
+            assert!(
+                matches!(unknown, Err(BucketLocationError::Unknown(_))),
+                "{unknown:?}"
+            );
         }
     }
 
@@ -276,7 +327,11 @@ mod tests {
         };
         let expiration = "<Expiration><Days>90</Days></Expiration>";
         for matching in ["", "<Prefix/>", "<Filter><Prefix>pro</Prefix></Filter>"] {
-            assert_eq!(evaluate(matching, expiration), Some((Some(90), None)), "{matching}");
+            assert_eq!(
+                evaluate(matching, expiration),
+                Some((Some(90), None)),
+                "{matching}"
+            );
         }
         for other in [
             "<Prefix>test/</Prefix>",
@@ -286,7 +341,9 @@ mod tests {
             assert_eq!(evaluate(other, expiration), None, "{other}");
         }
         let transition = |storage_class: &str| {
-            format!("<Transition><Days>1</Days><StorageClass>{storage_class}</StorageClass></Transition>")
+            format!(
+                "<Transition><Days>1</Days><StorageClass>{storage_class}</StorageClass></Transition>"
+            )
         };
         assert_eq!(evaluate("", &transition("GLACIER")), Some((None, Some(1))));
         assert_eq!(evaluate("", &transition("STANDARD_IA")), Some((None, None)));

@@ -19,11 +19,17 @@ pub fn compress_and_encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>
 
 /// Reverses [`compress_and_encrypt`]. Fails if no key matches, the data is corrupt, or the result
 /// exceeds `max_bytes`.
-pub fn decrypt_and_decompress(keys: &Keyring, ciphertext: &[u8], max_bytes: usize) -> Result<Vec<u8>, String> {
+pub fn decrypt_and_decompress(
+    keys: &Keyring,
+    ciphertext: &[u8],
+    max_bytes: usize,
+) -> Result<Vec<u8>, String> {
     let compressed = keys.decrypt(ciphertext)?;
     let reader = zstd::stream::read::Decoder::new(compressed);
     let mut plaintext = Vec::new();
-    let limit = u64::try_from(max_bytes).unwrap_or(u64::MAX).saturating_add(1);
+    let limit = u64::try_from(max_bytes)
+        .unwrap_or(u64::MAX)
+        .saturating_add(1);
     let result = reader.and_then(|reader| reader.take(limit).read_to_end(&mut plaintext));
     result.map_err(|e| format!("is corrupt: {e}"))?;
     if plaintext.len() > max_bytes {
@@ -46,7 +52,10 @@ mod tests {
         let ciphertext = compress_and_encrypt(&key.public, &plaintext).unwrap();
         assert!(ciphertext.len() < 5000);
         let keys = Keyring::new([other.private(), key.private()]).unwrap();
-        assert_eq!(decrypt_and_decompress(&keys, &ciphertext, plaintext.len()).unwrap(), plaintext);
+        assert_eq!(
+            decrypt_and_decompress(&keys, &ciphertext, plaintext.len()).unwrap(),
+            plaintext
+        );
         assert!(decrypt_and_decompress(&keys, &ciphertext, 99_999).is_err());
         let wrong_keys = Keyring::new([other.private()]).unwrap();
         assert!(decrypt_and_decompress(&wrong_keys, &ciphertext, plaintext.len()).is_err());

@@ -61,7 +61,11 @@ pub struct JournalRow {
 /// The journal table assigns sequence numbers without gaps. `last`, if known, is the number up to
 /// which objects must exist.
 #[must_use]
-pub fn first_missing_object(numbers: &BTreeSet<u64>, last_restored: u64, last: Option<u64>) -> Option<u64> {
+pub fn first_missing_object(
+    numbers: &BTreeSet<u64>,
+    last_restored: u64,
+    last: Option<u64>,
+) -> Option<u64> {
     let last = last.max(numbers.last().copied())?;
     let mut expected = last_restored.saturating_add(1)..=last;
     expected.find(|number| !numbers.contains(number))
@@ -99,8 +103,9 @@ mod tests {
 
     #[test]
     fn detects_gap_in_sequence_numbers() {
-        let missing =
-            |numbers: &[u64], last_restored| first_missing_object(&numbers.iter().copied().collect(), last_restored, None);
+        let missing = |numbers: &[u64], last_restored| {
+            first_missing_object(&numbers.iter().copied().collect(), last_restored, None)
+        };
         assert_eq!(missing(&[], 0), None);
         assert_eq!(missing(&[1, 2, 3], 0), None);
         assert_eq!(missing(&[2, 3], 0), Some(1));
@@ -114,7 +119,11 @@ mod tests {
     #[test]
     fn detects_missing_objects_at_end_of_journal() {
         let missing = |numbers: &[u64], last_restored, last| {
-            first_missing_object(&numbers.iter().copied().collect(), last_restored, Some(last))
+            first_missing_object(
+                &numbers.iter().copied().collect(),
+                last_restored,
+                Some(last),
+            )
         };
         assert_eq!(missing(&[1, 2, 3], 0, 3), None);
         assert_eq!(missing(&[1, 2], 0, 3), Some(3));

@@ -69,7 +69,11 @@ pub fn parse_lineage_term(dir: &str, store_uid: Option<&str>) -> Option<u64> {
 /// Returns the last eight characters of a public key, which identify the key.
 #[must_use]
 pub fn key_suffix(public_key: &str) -> &str {
-    let suffix_start = public_key.char_indices().rev().nth(7).map_or(0, |(index, _)| index);
+    let suffix_start = public_key
+        .char_indices()
+        .rev()
+        .nth(7)
+        .map_or(0, |(index, _)| index);
     public_key.get(suffix_start..).unwrap_or_default()
 }
 
@@ -163,8 +167,15 @@ impl WalObject {
     /// Returns the object name, relative to the lineage's directory.
     #[must_use]
     pub fn name(&self) -> String {
-        let len_suffix = self.partial_len.map(|len| format!(".{len:08X}")).unwrap_or_default();
-        format!("{}{}{len_suffix}{PACKED_SUFFIX}", wal_dir(self.term), self.file)
+        let len_suffix = self
+            .partial_len
+            .map(|len| format!(".{len:08X}"))
+            .unwrap_or_default();
+        format!(
+            "{}{}{len_suffix}{PACKED_SUFFIX}",
+            wal_dir(self.term),
+            self.file
+        )
     }
 
     /// Parses an object name. Returns `None` if it is not a WAL object.
@@ -259,10 +270,7 @@ mod tests {
 
     #[test]
     fn directory_and_key_names_identify_their_owner() {
-        assert_eq!(
-            store_dir(Some("prod"), "records", "a"),
-            "prod/records/a/"
-        );
+        assert_eq!(store_dir(Some("prod"), "records", "a"), "prod/records/a/");
         let dir = lineage_dir("1-2", 7);
         assert_eq!(parse_lineage_term(&dir, Some("1-2")), Some(7));
         assert_eq!(parse_lineage_term(&dir, None), Some(7));

@@ -16,12 +16,12 @@
 
 pub mod base_backup;
 pub mod bucket;
-pub mod erasure_journal;
-pub mod wal_summary;
-pub mod layout;
-pub mod wal_index;
-pub mod restore_request;
-pub mod codec;
-pub mod mounted_secret;
-pub mod retention;
 pub mod bucket_location;
+pub mod codec;
+pub mod erasure_journal;
+pub mod layout;
+pub mod mounted_secret;
+pub mod restore_request;
+pub mod retention;
+pub mod wal_index;
+pub mod wal_summary;

@@ -32,7 +32,8 @@ pub struct SuspendedBackups {
     pub gone_after_days: Option<u32>,
     /// Unarchived WAL is retained until this time. If `None`, it is not retained.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "holdLog")] pub retain_wal_until: Option<Timestamp>,
+    #[serde(rename = "holdLog")]
+    pub retain_wal_until: Option<Timestamp>,
 }
 
 impl SuspendedBackups {
@@ -47,7 +48,8 @@ impl SuspendedBackups {
         let bytes = read_bounded(&dir.join(SUSPENDED_FILE), 1 << 16);
         let bytes = bytes.map_err(|e| format!("failed to read {SUSPENDED_FILE}: {e}"))?;
         let parsed = bytes.map(|bytes| serde_json::from_slice(&bytes));
-        parsed.transpose()
+        parsed
+            .transpose()
             .map_err(|e| format!("failed to parse {SUSPENDED_FILE}: {e}"))
     }
 
@@ -57,13 +59,22 @@ impl SuspendedBackups {
     /// If backups are already suspended, the existing WAL retention deadline can be cleared but is
     /// never extended.
     #[must_use]
-    pub fn from_secret_files(files: &BTreeMap<String, Vec<u8>>, retain_wal_until: Option<Timestamp>) -> Option<Self> {
+    pub fn from_secret_files(
+        files: &BTreeMap<String, Vec<u8>>,
+        retain_wal_until: Option<Timestamp>,
+    ) -> Option<Self> {
         if let Some(json) = files.get(SUSPENDED_FILE) {
             let existing: Self = serde_json::from_slice(json).ok()?;
-            let retain_wal_until = existing.retain_wal_until.filter(|_| retain_wal_until.is_some());
-            return Some(Self { retain_wal_until, ..existing });
+            let retain_wal_until = existing
+                .retain_wal_until
+                .filter(|_| retain_wal_until.is_some());
+            return Some(Self {
+                retain_wal_until,
+                ..existing
+            });
         }
-        let destination: BackupDestination = serde_json::from_slice(files.get(DESTINATION_FILE)?).ok()?;
+        let destination: BackupDestination =
+            serde_json::from_slice(files.get(DESTINATION_FILE)?).ok()?;
         let recipients = String::from_utf8_lossy(files.get(RECIPIENTS_FILE)?);
         let (_, recipient) = parse_recipients(&recipients).pop_last()?;
         Some(Self {
@@ -131,8 +142,9 @@ impl BackupSecret {
         let Some(destination) = read(DESTINATION_FILE)? else {
             return Ok(None);
         };
-        let destination = serde_json::from_slice(&destination)
-            .map_err(|e| format!("failed to parse {DESTINATION_FILE} in the mounted backup Secret: {e}"))?;
+        let destination = serde_json::from_slice(&destination).map_err(|e| {
+            format!("failed to parse {DESTINATION_FILE} in the mounted backup Secret: {e}")
+        })?;
         let read_text = |name: &str| {
             let bytes = read(name)?
                 .ok_or_else(|| format!("{name} is missing from the mounted backup Secret"))?;
@@ -226,13 +238,21 @@ mod tests {
         let suspended_files = serde_json::to_vec(&suspended).unwrap();
         let suspended_files = [(SUSPENDED_FILE.to_owned(), suspended_files)].into();
         let later = until.checked_add(jiff::SignedDuration::from_hours(9));
-        assert_eq!(SuspendedBackups::from_secret_files(&suspended_files, later.ok()), Some(suspended));
         assert_eq!(
-            SuspendedBackups::from_secret_files(&suspended_files, None).unwrap().retain_wal_until,
+            SuspendedBackups::from_secret_files(&suspended_files, later.ok()),
+            Some(suspended)
+        );
+        assert_eq!(
+            SuspendedBackups::from_secret_files(&suspended_files, None)
+                .unwrap()
+                .retain_wal_until,
             None,
             "backups were turned off"
         );
-        assert_eq!(SuspendedBackups::from_secret_files(&BTreeMap::new(), None), None);
+        assert_eq!(
+            SuspendedBackups::from_secret_files(&BTreeMap::new(), None),
+            None
+        );
         assert_eq!(secret.recipient("2026-11-21"), Some("a"));
         assert_eq!(secret.recipient("2026-12-24"), Some("b"));
         assert_eq!(secret.recipient("2026-01-01"), Some("a"));

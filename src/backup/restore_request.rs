@@ -19,7 +19,8 @@ pub const RESTORE_REQUEST_FILE: &str = "restore.json";
 pub struct RestoreRequest {
     /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
-    #[serde(rename = "moment")] pub recovery_target: RecoveryTarget,
+    #[serde(rename = "moment")]
+    pub recovery_target: RecoveryTarget,
     /// The new store, as `NAMESPACE/NAME`. `None` for a restore test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub into: Option<String>,
@@ -50,7 +51,8 @@ pub struct RestoreRequest {
 pub struct RestoreOrigin {
     /// The source store, as `NAMESPACE/NAME`.
     pub store: String,
-    #[serde(rename = "moment")] pub recovery_target: RecoveryTarget,
+    #[serde(rename = "moment")]
+    pub recovery_target: RecoveryTarget,
 }
 
 impl RestoreRequest {
@@ -126,10 +128,17 @@ mod tests {
         ] {
             let text = format!(r#"{{"locationRef":{{"name":"b"}},"store":"old","to":{to}}}"#);
             let restore = serde_json::from_str(&text).unwrap();
-            let request = RestoreRequest::new(&restore, ("ns", "new"), &Database::default()).unwrap();
-            assert_eq!((request.store.as_str(), request.recovery_target), ("ns/old", expected));
+            let request =
+                RestoreRequest::new(&restore, ("ns", "new"), &Database::default()).unwrap();
+            assert_eq!(
+                (request.store.as_str(), request.recovery_target),
+                ("ns/old", expected)
+            );
             let json = serde_json::to_vec(&request).unwrap();
-            assert_eq!(serde_json::from_slice::<RestoreRequest>(&json).unwrap(), request);
+            assert_eq!(
+                serde_json::from_slice::<RestoreRequest>(&json).unwrap(),
+                request
+            );
         }
         let point = RestorePoint {
             kind: RestorePointType::Time,

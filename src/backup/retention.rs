@@ -9,8 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::base_backup::BaseBackup;
 use crate::bucket::BucketObject;
-use crate::wal_summary::WalSummary;
 use crate::layout::{self, Lsn};
+use crate::wal_summary::WalSummary;
 
 /// An incomplete backup that has received no chunk for this long is considered abandoned.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(48);
@@ -22,12 +22,18 @@ const HISTORY_SUFFIX: &str = ".history.zst.age";
 /// Returns the backups of a lineage that are needed to recover to any point in the last `keep_days`
 /// days, newest first.
 #[must_use]
-pub fn retained_backups(backups: &[BaseBackup], keep_days: i64, now: Timestamp) -> Vec<&BaseBackup> {
+pub fn retained_backups(
+    backups: &[BaseBackup],
+    keep_days: i64,
+    now: Timestamp,
+) -> Vec<&BaseBackup> {
     let window_start = days_before(now, keep_days);
     let mut retained: Vec<&BaseBackup> = backups.iter().collect();
     retained.sort_by_key(|backup| std::cmp::Reverse(backup.end));
     // Recovery to the start of the window needs the last backup before it.
-    let first = retained.iter().position(|backup| backup.finished_at <= window_start);
+    let first = retained
+        .iter()
+        .position(|backup| backup.finished_at <= window_start);
     retained.truncate(first.map_or(retained.len(), |first| first + 1));
     retained
 }
@@ -69,17 +75,26 @@ impl PrunePlan {
         now: Timestamp,
     ) -> Self {
         let retained = retained_backups(completed, keep_days, now);
-        let completed_ids: BTreeSet<&str> = completed.iter().map(|completed_ids| completed_ids.id.as_str()).collect();
-        let retained_ids: BTreeSet<&str> = retained.iter().map(|completed_ids| completed_ids.id.as_str()).collect();
+        let completed_ids: BTreeSet<&str> = completed
+            .iter()
+            .map(|completed_ids| completed_ids.id.as_str())
+            .collect();
+        let retained_ids: BTreeSet<&str> = retained
+            .iter()
+            .map(|completed_ids| completed_ids.id.as_str())
+            .collect();
         let is_expired = |(id, chunks): &(&String, &ChunkSummary)| {
             // Use the last chunk: a large backup takes days, so its first chunks are old while it
             // is still running.
             let abandoned = now.duration_since(chunks.last_written) > ABANDONED_AFTER;
-            !retained_ids.contains(id.as_str()) && (completed_ids.contains(id.as_str()) || abandoned)
+            !retained_ids.contains(id.as_str())
+                && (completed_ids.contains(id.as_str()) || abandoned)
         };
         let expired_ids = chunks.iter().filter(is_expired).map(|(id, _)| id.clone());
         let oldest_retained = retained.last();
-        let cutoff = oldest.checked_sub(CLOCK_SKEW_MARGIN).unwrap_or(Timestamp::MIN);
+        let cutoff = oldest
+            .checked_sub(CLOCK_SKEW_MARGIN)
+            .unwrap_or(Timestamp::MIN);
         Self {
             base_backups: expired_ids.collect(),
             wal_cutoff: oldest_retained.map_or(0, |oldest_retained| oldest_retained.start),
@@ -120,7 +135,9 @@ pub fn is_pruned_by_age(name: &str) -> bool {
 /// are older than their backup.
 #[must_use]
 pub fn residue_days(keep_days: u32, max_interval_days: u32) -> u32 {
-    keep_days.saturating_add(max_interval_days).saturating_add(3)
+    keep_days
+        .saturating_add(max_interval_days)
+        .saturating_add(3)
 }
 
 /// Returns the days whose keys encrypt no retained object. `oldest` is the write time of the oldest
@@ -128,7 +145,10 @@ pub fn residue_days(keep_days: u32, max_interval_days: u32) -> u32 {
 ///
 /// A day without a key of its own uses the previous key, so one additional key is kept.
 #[must_use]
-pub fn expired_key_days<'a>(days: impl Iterator<Item = &'a str>, oldest: Timestamp) -> Vec<&'a str> {
+pub fn expired_key_days<'a>(
+    days: impl Iterator<Item = &'a str>,
+    oldest: Timestamp,
+) -> Vec<&'a str> {
     let oldest_day = format_day(oldest);
     let mut expired: Vec<&str> = days.filter(|day| **day < *oldest_day).collect();
     expired.sort_unstable();
@@ -152,7 +172,10 @@ pub fn days_before(now: Timestamp, days: i64) -> Timestamp {
 mod tests {
     use super::*;
     use crate::base_backup::tests::backup_on_day;
-    use crate::layout::{BACKUP_METADATA_FILE, WalObject, base_backup_dir, base_backup_chunk_path, journal_object_path, segment_name};
+    use crate::layout::{
+        BACKUP_METADATA_FILE, WalObject, base_backup_chunk_path, base_backup_dir,
+        journal_object_path, segment_name,
+    };
     use proptest::prelude::*;
 
     const SEGMENT_BYTES: u64 = 1 << 30;
@@ -173,7 +196,10 @@ mod tests {
             let number = u64::try_from(day).unwrap();
             let file = segment_name(1, number, SEGMENT_BYTES);
             objects.push(object(base_backup_chunk_path(&id, 0), day));
-            objects.push(object(format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id)), day));
+            objects.push(object(
+                format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id)),
+                day,
+            ));
             let wal = WalObject {
                 term: 1,
                 file,
@@ -204,7 +230,9 @@ mod tests {
 
     fn deleted_names(objects: &[BucketObject], plan: &PrunePlan) -> Vec<String> {
         let wal = WalSummary::from_objects(objects, SEGMENT_BYTES);
-        let deleted = objects.iter().filter(|object| plan.should_delete(object, &wal));
+        let deleted = objects
+            .iter()
+            .filter(|object| plan.should_delete(object, &wal));
         deleted.map(|object| object.name.clone()).collect()
     }
 
@@ -252,7 +280,13 @@ mod tests {
         };
         let objects = [chunk(0, 1), chunk(1, 4), chunk(2, 5)];
         let deleted_on = |day| {
-            let plan = PrunePlan::new(&summarize_chunks(&objects), &[], 1, time_on_day(1), time_on_day(day));
+            let plan = PrunePlan::new(
+                &summarize_chunks(&objects),
+                &[],
+                1,
+                time_on_day(1),
+                time_on_day(day),
+            );
             deleted_names(&objects, &plan)
         };
         assert!(deleted_on(6).is_empty());
@@ -265,7 +299,10 @@ mod tests {
         let expired_at = |at: &str| expired_key_days(days.into_iter(), at.parse().unwrap());
         assert_eq!(expired_at("2026-11-08T01:00:00Z"), ["2026-11-05"]);
         // Objects of the 10th were encrypted with the key of the 8th.
-        assert_eq!(expired_at("2026-11-10T01:00:00Z"), ["2026-11-05", "2026-11-07"]);
+        assert_eq!(
+            expired_at("2026-11-10T01:00:00Z"),
+            ["2026-11-05", "2026-11-07"]
+        );
         assert!(expired_at("2026-11-05T01:00:00Z").is_empty());
     }
 }

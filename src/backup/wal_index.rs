@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
-use crate::layout::{WalObject, Lsn, parse_segment_name};
+use crate::layout::{Lsn, WalObject, parse_segment_name};
 
 /// Upper bound on the number of segments that an archiver uploads concurrently.
 pub(crate) const MAX_SEGMENTS_IN_FLIGHT: u64 = 8;
@@ -59,7 +59,10 @@ impl WalIndex {
                 object: parsed,
                 written: object.last_modified,
             };
-            let best = index.segments.entry((number, timeline)).or_insert(candidate.clone());
+            let best = index
+                .segments
+                .entry((number, timeline))
+                .or_insert(candidate.clone());
             if candidate.object.rank() > best.object.rank() {
                 *best = candidate;
             }
@@ -83,9 +86,15 @@ impl WalIndex {
     pub fn end(&self) -> Option<(Lsn, Timestamp)> {
         let (number, _) = *self.segments.last_key_value()?.0;
         let last = self.segments.range((number, 0)..);
-        let archived_len = |archived: &ArchivedSegment| archived.object.partial_len.unwrap_or(self.segment_bytes);
-        last.map(|(_, archived)| (number * self.segment_bytes + archived_len(archived), archived.written))
-            .max()
+        let archived_len =
+            |archived: &ArchivedSegment| archived.object.partial_len.unwrap_or(self.segment_bytes);
+        last.map(|(_, archived)| {
+            (
+                number * self.segment_bytes + archived_len(archived),
+                archived.written,
+            )
+        })
+        .max()
     }
 
     /// Returns the LSN from which archiving must resume. Segments are uploaded concurrently, so an
@@ -116,7 +125,10 @@ impl WalIndex {
     /// Returns the write time of the oldest segment.
     #[must_use]
     pub fn first_write_time(&self) -> Option<Timestamp> {
-        self.segments.values().map(|archived| archived.written).min()
+        self.segments
+            .values()
+            .map(|archived| archived.written)
+            .min()
     }
 
     /// Returns the write time of the last segment before the one that contains `lsn`.
@@ -191,10 +203,20 @@ pub(crate) mod tests {
 
     /// Returns a WAL object whose write time grows with its segment number, at a few segments per
     /// day.
-    pub fn wal_object(term: u64, timeline: u32, number: u64, partial_len: Option<u64>) -> BucketObject {
+    pub fn wal_object(
+        term: u64,
+        timeline: u32,
+        number: u64,
+        partial_len: Option<u64>,
+    ) -> BucketObject {
         let file = segment_name(timeline, number, SEGMENT_BYTES);
         BucketObject {
-            name: WalObject { term, file, partial_len }.name(),
+            name: WalObject {
+                term,
+                file,
+                partial_len,
+            }
+            .name(),
             bytes: 1,
             last_modified: Timestamp::from_second(i64::try_from(number).unwrap() * 20_000).unwrap(),
         }
@@ -210,13 +232,26 @@ pub(crate) mod tests {
         ];
         let index = WalIndex::new(&objects, SEGMENT_BYTES);
         assert_eq!(index.end().unwrap().0, 6 * SEGMENT_BYTES + 400);
-        assert_eq!((index.latest_timeline(), index.last_term()), (Some(2), Some(2)));
+        assert_eq!(
+            (index.latest_timeline(), index.last_term()),
+            (Some(2), Some(2))
+        );
         assert_eq!(index.first_write_time(), Some(objects[0].last_modified));
-        let len_on_timeline = |timeline| index.find(&segment_name(timeline, 6, SEGMENT_BYTES)).unwrap().partial_len;
-        assert_eq!((len_on_timeline(1), len_on_timeline(2)), (Some(300), Some(400)));
+        let len_on_timeline = |timeline| {
+            index
+                .find(&segment_name(timeline, 6, SEGMENT_BYTES))
+                .unwrap()
+                .partial_len
+        };
+        assert_eq!(
+            (len_on_timeline(1), len_on_timeline(2)),
+            (Some(300), Some(400))
+        );
         assert_eq!(index.find(&segment_name(3, 6, SEGMENT_BYTES)), None);
         assert_eq!(index.first_gap(5 * SEGMENT_BYTES), None);
-        let obsolete: Vec<_> = index.obsolete_objects(&objects, 6 * SEGMENT_BYTES).collect();
+        let obsolete: Vec<_> = index
+            .obsolete_objects(&objects, 6 * SEGMENT_BYTES)
+            .collect();
         assert_eq!(obsolete, [&objects[0], &objects[1]]);
     }
 
@@ -224,12 +259,18 @@ pub(crate) mod tests {
     fn missing_or_partial_segment_is_a_gap() {
         let build_index = |objects: &[BucketObject]| WalIndex::new(objects, SEGMENT_BYTES);
         let missing = build_index(&[wal_object(1, 1, 5, None), wal_object(1, 1, 7, Some(1))]);
-        assert_eq!(missing.first_gap(5 * SEGMENT_BYTES), Some((6 * SEGMENT_BYTES, 7 * SEGMENT_BYTES)));
+        assert_eq!(
+            missing.first_gap(5 * SEGMENT_BYTES),
+            Some((6 * SEGMENT_BYTES, 7 * SEGMENT_BYTES))
+        );
         assert_eq!(missing.first_gap(7 * SEGMENT_BYTES), None);
         let last = missing.last_write_time_before(6 * SEGMENT_BYTES);
         assert_eq!(last, Some(wal_object(1, 1, 5, None).last_modified));
         let partial = build_index(&[wal_object(1, 1, 5, Some(9)), wal_object(2, 2, 6, None)]);
-        assert_eq!(partial.first_gap(5 * SEGMENT_BYTES), Some((5 * SEGMENT_BYTES, 6 * SEGMENT_BYTES)));
+        assert_eq!(
+            partial.first_gap(5 * SEGMENT_BYTES),
+            Some((5 * SEGMENT_BYTES, 6 * SEGMENT_BYTES))
+        );
         // The next timeline has the complete segment, including the part from the previous
         // timeline.
         let followed = build_index(&[
@@ -241,13 +282,14 @@ pub(crate) mod tests {
         assert_eq!(followed.resume_lsn(), Some(6 * SEGMENT_BYTES + 3));
         assert_eq!(missing.resume_lsn(), Some(6 * SEGMENT_BYTES));
         let mut objects = vec![wal_object(1, 1, 5, None)];
-        objects.extend((7..=7 + MAX_SEGMENTS_IN_FLIGHT).map(|number| wal_object(1, 1, number, None)));
+        objects
+            .extend((7..=7 + MAX_SEGMENTS_IN_FLIGHT).map(|number| wal_object(1, 1, number, None)));
         let old_gap = build_index(&objects);
-        assert_eq!(
-            old_gap.resume_lsn(),
-            old_gap.end().map(|(end, _)| end)
-        );
+        assert_eq!(old_gap.resume_lsn(), old_gap.end().map(|(end, _)| end));
         // The first segment that a backup needs is missing.
-        assert_eq!(followed.first_gap(4 * SEGMENT_BYTES), Some((4 * SEGMENT_BYTES, 5 * SEGMENT_BYTES)));
+        assert_eq!(
+            followed.first_gap(4 * SEGMENT_BYTES),
+            Some((4 * SEGMENT_BYTES, 5 * SEGMENT_BYTES))
+        );
     }
 }

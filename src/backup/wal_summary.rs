@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
-use crate::layout::{WalObject, Lsn, parse_segment_name};
+use crate::layout::{Lsn, WalObject, parse_segment_name};
 use crate::wal_index::{MAX_SEGMENTS_IN_FLIGHT, rank};
 
 /// The archived WAL of one lineage, stored as runs of consecutive segments.
@@ -91,7 +91,8 @@ impl WalSummary {
         };
         let existing = self.partials.get(&segment_id);
         self.has_superseded |= existing.is_some() || self.find_run(segment_id).is_some();
-        let is_better = existing.is_none_or(|existing| (len, parsed.term) > (existing.len, existing.term));
+        let is_better =
+            existing.is_none_or(|existing| (len, parsed.term) > (existing.len, existing.term));
         if is_better && self.find_run(segment_id).is_none() {
             let partial = PartialSegment {
                 len,
@@ -109,9 +110,15 @@ impl WalSummary {
         (number <= run.last).then_some((*first, run))
     }
 
-    fn add_complete_segment(&mut self, (timeline, number): (u32, u64), term: u64, written: Timestamp) {
+    fn add_complete_segment(
+        &mut self,
+        (timeline, number): (u32, u64),
+        term: u64,
+        written: Timestamp,
+    ) {
         let existing = self.find_run((timeline, number));
-        if let Some((first, existing)) = existing.map(|(first, existing)| (first, existing.clone())) {
+        if let Some((first, existing)) = existing.map(|(first, existing)| (first, existing.clone()))
+        {
             self.has_superseded = true;
             if existing.term >= term {
                 return;
@@ -134,7 +141,9 @@ impl WalSummary {
             self.runs.get_mut(&(timeline, first))
         });
         match previous {
-            Some(previous) if previous.term == term && is_same_day(previous.last_written, written) => {
+            Some(previous)
+                if previous.term == term && is_same_day(previous.last_written, written) =>
+            {
                 previous.last = number;
                 previous.first_written = previous.first_written.min(written);
                 previous.last_written = previous.last_written.max(written);
@@ -160,13 +169,16 @@ impl WalSummary {
             first_written: run.first_written,
             last_written: run.last_written,
         });
-        let partial = self.partials.iter().map(|((_, number), partial)| SegmentRange {
-            first: *number,
-            last: *number,
-            partial_len: Some(partial.len),
-            first_written: partial.written,
-            last_written: partial.written,
-        });
+        let partial = self
+            .partials
+            .iter()
+            .map(|((_, number), partial)| SegmentRange {
+                first: *number,
+                last: *number,
+                partial_len: Some(partial.len),
+                first_written: partial.written,
+                last_written: partial.written,
+            });
         let mut ranges: Vec<SegmentRange> = complete.chain(partial).collect();
         ranges.sort_by_key(|range| range.first);
         ranges
@@ -181,7 +193,10 @@ impl WalSummary {
     /// nothing is archived.
     #[must_use]
     pub fn end(&self) -> Option<(Lsn, Timestamp)> {
-        self.ranges().iter().map(|range| self.range_end(range)).max()
+        self.ranges()
+            .iter()
+            .map(|range| self.range_end(range))
+            .max()
     }
 
     /// Returns the LSN from which archiving must resume. Segments are uploaded concurrently, so an
@@ -314,14 +329,20 @@ mod tests {
     #[test]
     fn objects_newer_than_listing_are_not_obsolete() {
         let listed = [wal_object(1, 1, 5, None), wal_object(1, 1, 6, Some(9))];
-        let (index, summary) = (WalIndex::new(&listed, SEGMENT_BYTES), WalSummary::from_objects(&listed, SEGMENT_BYTES));
+        let (index, summary) = (
+            WalIndex::new(&listed, SEGMENT_BYTES),
+            WalSummary::from_objects(&listed, SEGMENT_BYTES),
+        );
         let newer = [
             wal_object(1, 1, 6, Some(10)),
             wal_object(1, 1, 6, None),
             wal_object(2, 1, 5, None),
         ];
         for object in &newer {
-            assert!(!summary.is_obsolete(object, 5 * SEGMENT_BYTES), "{object:?}");
+            assert!(
+                !summary.is_obsolete(object, 5 * SEGMENT_BYTES),
+                "{object:?}"
+            );
         }
         assert_eq!(index.obsolete_objects(&newer, 5 * SEGMENT_BYTES).count(), 0);
         assert!(summary.is_obsolete(&wal_object(1, 1, 6, Some(8)), 5 * SEGMENT_BYTES));
@@ -344,9 +365,18 @@ mod tests {
         let objects = [1, 2, 3, 5, 6].map(|number| wal_object(1, 1, number, None));
         let summary = WalSummary::from_objects(&objects, SEGMENT_BYTES);
         let end_from = |number| summary.contiguous_end(number * SEGMENT_BYTES + 1);
-        assert_eq!(end_from(1), Some((4 * SEGMENT_BYTES, objects[2].last_modified)));
-        assert_eq!(end_from(5), Some((7 * SEGMENT_BYTES, objects[4].last_modified)));
+        assert_eq!(
+            end_from(1),
+            Some((4 * SEGMENT_BYTES, objects[2].last_modified))
+        );
+        assert_eq!(
+            end_from(5),
+            Some((7 * SEGMENT_BYTES, objects[4].last_modified))
+        );
         assert_eq!((end_from(4), end_from(8)), (None, None));
-        assert_eq!(summary.oldest_write_time(5 * SEGMENT_BYTES), Some(objects[3].last_modified));
+        assert_eq!(
+            summary.oldest_write_time(5 * SEGMENT_BYTES),
+            Some(objects[3].last_modified)
+        );
     }
 }

@@ -17,12 +17,12 @@ use reqwest::{RequestBuilder, StatusCode};
 use rusty_s3::{Bucket, Method, UrlStyle, signing};
 use tokio::sync::OnceCell;
 
-use crate::response::validate_response;
 use crate::error::{RequestContext, S3Error, classify_error};
 use crate::http::{HttpClient, StreamingResponse};
 use crate::objects::ObjectVersion;
+use crate::response::validate_response;
 use crate::xml::XmlElement;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Validity of a signature. Object stores tolerate the same amount of clock skew.
 const SIGNATURE_TTL_SECONDS: u64 = 900;
@@ -155,11 +155,18 @@ impl ObjectStoreClient {
     }
 
     /// Like [`Self::send`], but streams the response body.
-    pub async fn send_streaming(&self, request: S3Request<'_>) -> Result<StreamingResponse, S3Error> {
+    pub async fn send_streaming(
+        &self,
+        request: S3Request<'_>,
+    ) -> Result<StreamingResponse, S3Error> {
         self.send_ranged(request, None).await
     }
 
-    async fn send_ranged(&self, request: S3Request<'_>, range: Option<&str>) -> Result<StreamingResponse, S3Error> {
+    async fn send_ranged(
+        &self,
+        request: S3Request<'_>,
+        range: Option<&str>,
+    ) -> Result<StreamingResponse, S3Error> {
         let mut retry = RetryState::default();
         loop {
             let result = self.send_ranged_once(request, range).await;
@@ -204,7 +211,9 @@ impl ObjectStoreClient {
     /// Returns whether an object exists in a bucket that was never versioned. This request costs
     /// less than a listing. Returns `None` if only a listing can determine the result.
     pub async fn object_exists(&self, object: &str) -> Result<Option<bool>, S3Error> {
-        let unversioned = self.unversioned.get_or_try_init(|| self.was_never_versioned());
+        let unversioned = self
+            .unversioned
+            .get_or_try_init(|| self.was_never_versioned());
         if !self.may_read.load(Ordering::Relaxed) || !*unversioned.await? {
             return Ok(None);
         }
@@ -230,8 +239,13 @@ impl ObjectStoreClient {
 
     /// Returns whether a version was replicated to another bucket, even by a rule that has since
     /// been removed. Returns `None` if the access key cannot read the replication status.
-    pub async fn was_replicated(&self, version: &ObjectVersion) -> Result<Option<bool>, TargetError> {
-        let unversioned = self.unversioned.get_or_try_init(|| self.was_never_versioned());
+    pub async fn was_replicated(
+        &self,
+        version: &ObjectVersion,
+    ) -> Result<Option<bool>, TargetError> {
+        let unversioned = self
+            .unversioned
+            .get_or_try_init(|| self.was_never_versioned());
         // Replication requires versioning.
         if *unversioned.await? {
             return Ok(Some(false));
@@ -268,16 +282,28 @@ impl ObjectStoreClient {
     /// cannot report this may have versions.
     async fn was_never_versioned(&self) -> Result<bool, S3Error> {
         let operation = "read the versioning configuration (s3:GetBucketVersioning)";
-        match self.send(S3Request::get(&[("versioning", "")], operation)).await {
+        match self
+            .send(S3Request::get(&[("versioning", "")], operation))
+            .await
+        {
             Ok(response) => Ok(response.child_text("Status").is_empty()),
-            Err(error) if matches!(error.failure.reason, FailureReason::Refused | FailureReason::Protocol) => {
+            Err(error)
+                if matches!(
+                    error.failure.reason,
+                    FailureReason::Refused | FailureReason::Protocol
+                ) =>
+            {
                 Ok(false)
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn send_ranged_once(&self, s3_request: S3Request<'_>, range: Option<&str>) -> Result<StreamingResponse, S3Error> {
+    async fn send_ranged_once(
+        &self,
+        s3_request: S3Request<'_>,
+        range: Option<&str>,
+    ) -> Result<StreamingResponse, S3Error> {
         let mut request = self.build_request(s3_request)?;
         if let Some(range) = range {
             request = request.header(RANGE, range);
@@ -294,12 +320,19 @@ impl ObjectStoreClient {
             }
         }
         let parsed = self.parse_response(stream.status, &body, s3_request);
-        Err(parsed.err().unwrap_or_else(|| protocol_failure(INVALID_RESPONSE_MESSAGE).into()))
+        Err(parsed
+            .err()
+            .unwrap_or_else(|| protocol_failure(INVALID_RESPONSE_MESSAGE).into()))
     }
 
     /// Builds the signed HTTP request.
-    pub(crate) fn build_request(&self, s3_request: S3Request<'_>) -> Result<RequestBuilder, TargetError> {
-        let digest = s3_request.body.map(|body| STANDARD.encode(Md5::digest(body)));
+    pub(crate) fn build_request(
+        &self,
+        s3_request: S3Request<'_>,
+    ) -> Result<RequestBuilder, TargetError> {
+        let digest = s3_request
+            .body
+            .map(|body| STANDARD.encode(Md5::digest(body)));
         let url = self.signed_url(s3_request, digest.as_deref())?;
         let method = match s3_request.method {
             Method::Post => reqwest::Method::POST,
@@ -388,7 +421,8 @@ impl ObjectStoreClient {
     }
 }
 
-const INVALID_RESPONSE_MESSAGE: &str = "the endpoint did not return a valid S3 response; check the endpoint URL";
+const INVALID_RESPONSE_MESSAGE: &str =
+    "the endpoint did not return a valid S3 response; check the endpoint URL";
 
 fn protocol_failure(message: &str) -> TargetError {
     TargetError::new(FailureReason::Protocol, message).mark_maybe_applied()
@@ -434,10 +468,14 @@ fn resolve_bucket(config: &ObjectStore) -> Option<(Bucket, bool)> {
     let mut endpoint = endpoint.parse::<reqwest::Url>().ok()?;
     let host = endpoint.host_str()?.to_owned();
     let bucket_label = format!("{}.", config.bucket);
-    let domain = host.strip_prefix(&bucket_label).filter(|rest| !is_service_domain(rest));
+    let domain = host
+        .strip_prefix(&bucket_label)
+        .filter(|rest| !is_service_domain(rest));
     let host_has_bucket = domain.is_some();
     endpoint.set_host(domain.or(Some(&host))).ok()?;
-    let is_aws = AWS_HOST_SUFFIXES.iter().any(|suffix| host.ends_with(suffix));
+    let is_aws = AWS_HOST_SUFFIXES
+        .iter()
+        .any(|suffix| host.ends_with(suffix));
     // Amazon's wildcard certificate does not cover bucket names that contain a dot.
     let style = if host_has_bucket || is_aws && !config.bucket.contains('.') {
         UrlStyle::VirtualHost

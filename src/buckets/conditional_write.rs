@@ -11,9 +11,9 @@ use reqwest::StatusCode;
 use reqwest::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use rusty_s3::Method;
 
+use crate::client::{ObjectStoreClient, S3Request};
 use crate::error::S3Error;
-use crate::client::{S3Request, ObjectStoreClient};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Size limit of an object that is read with its ETag.
 const MAX_OBJECT_BYTES: usize = 1 << 20;
@@ -23,7 +23,10 @@ impl ObjectStoreClient {
     pub async fn get_with_etag(&self, object: &str) -> Result<Option<(Vec<u8>, String)>, S3Error> {
         let s3_request = S3Request::get_object(object, "read objects (s3:GetObject)");
         let request = self.build_request(s3_request)?;
-        let response = self.http().send_with_size_limit(request, MAX_OBJECT_BYTES).await?;
+        let response = self
+            .http()
+            .send_with_size_limit(request, MAX_OBJECT_BYTES)
+            .await?;
         let response = response.ok_or_else(|| {
             TargetError::new(
                 FailureReason::Protocol,
@@ -36,7 +39,10 @@ impl ObjectStoreClient {
                 other => other.map(|_| None),
             };
         }
-        let etag = response.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
+        let etag = response
+            .headers
+            .get(ETAG)
+            .and_then(|etag| etag.to_str().ok());
         let etag = etag.ok_or_else(|| {
             TargetError::new(
                 FailureReason::Protocol,

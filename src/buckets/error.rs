@@ -6,7 +6,7 @@ use reqwest::StatusCode;
 
 use crate::region::validate_region_name;
 use crate::xml::XmlElement;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// A failed S3 request.
 #[derive(Clone, Debug)]
@@ -71,7 +71,11 @@ pub struct RequestContext<'a> {
 }
 
 /// Classifies an error response.
-pub fn classify_error(status: StatusCode, response: &XmlElement, context: RequestContext<'_>) -> S3Error {
+pub fn classify_error(
+    status: StatusCode,
+    response: &XmlElement,
+    context: RequestContext<'_>,
+) -> S3Error {
     let RequestContext {
         bucket,
         region,
@@ -172,7 +176,8 @@ mod tests {
             operation: "list objects (s3:ListBucketVersions)",
         };
         let response = XmlElement::parse(body.as_bytes()).unwrap_or_default();
-        let failure = classify_error(StatusCode::from_u16(status).unwrap(), &response, context).failure;
+        let failure =
+            classify_error(StatusCode::from_u16(status).unwrap(), &response, context).failure;
         (failure.reason, failure.detail)
     }
 

@@ -11,7 +11,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 
 use crate::tls::{CA_FROM_REMEDY, tls_failure};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Size limit of a buffered response. A listing of 1,000 objects takes about a tenth of it.
 pub const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -50,8 +50,13 @@ pub struct HttpClient {
 impl HttpClient {
     /// Creates a client that verifies the server's certificate against `ca` (PEM), or against the
     /// system roots if `ca` is `None`. Fails if the CA bundle is invalid.
-    pub fn new(ca: Option<&[u8]>, connect_timeout: Duration, response_timeout: Duration) -> Result<Self, TargetError> {
-        let credentials_error = |message: String| TargetError::new(FailureReason::Credentials, message);
+    pub fn new(
+        ca: Option<&[u8]>,
+        connect_timeout: Duration,
+        response_timeout: Duration,
+    ) -> Result<Self, TargetError> {
+        let credentials_error =
+            |message: String| TargetError::new(FailureReason::Credentials, message);
         let tls = tls_client_config(ca, None).map_err(credentials_error)?;
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
@@ -60,7 +65,10 @@ impl HttpClient {
             .no_proxy()
             .build()
             .map_err(|_| credentials_error("failed to initialize the TLS client".into()))?;
-        Ok(Self { client, response_timeout })
+        Ok(Self {
+            client,
+            response_timeout,
+        })
     }
 
     /// Returns the underlying client, for building requests.
@@ -76,7 +84,10 @@ impl HttpClient {
     }
 
     /// Sends a request and returns as soon as the response headers have arrived.
-    pub async fn send_streaming(&self, request: RequestBuilder) -> Result<StreamingResponse, TargetError> {
+    pub async fn send_streaming(
+        &self,
+        request: RequestBuilder,
+    ) -> Result<StreamingResponse, TargetError> {
         let result = tokio::time::timeout(self.response_timeout, request.send()).await;
         let response = result.map_err(|_| timeout_failure(self.response_timeout))?;
         let response = response.map_err(|e| transport_failure(&e))?;
@@ -93,7 +104,8 @@ impl HttpClient {
         request: RequestBuilder,
         timeout: Duration,
     ) -> Result<BufferedResponse, TargetError> {
-        let result = tokio::time::timeout(timeout, send_and_buffer(request, MAX_RESPONSE_BYTES)).await;
+        let result =
+            tokio::time::timeout(timeout, send_and_buffer(request, MAX_RESPONSE_BYTES)).await;
         let response = result.unwrap_or_else(|_| Err(timeout_failure(timeout)))?;
         response.ok_or_else(|| {
             let message = format!(
@@ -110,12 +122,16 @@ impl HttpClient {
         request: RequestBuilder,
         max_bytes: usize,
     ) -> Result<Option<BufferedResponse>, TargetError> {
-        let result = tokio::time::timeout(self.response_timeout, send_and_buffer(request, max_bytes)).await;
+        let result =
+            tokio::time::timeout(self.response_timeout, send_and_buffer(request, max_bytes)).await;
         result.unwrap_or_else(|_| Err(timeout_failure(self.response_timeout)))
     }
 }
 
-async fn send_and_buffer(request: RequestBuilder, max_bytes: usize) -> Result<Option<BufferedResponse>, TargetError> {
+async fn send_and_buffer(
+    request: RequestBuilder,
+    max_bytes: usize,
+) -> Result<Option<BufferedResponse>, TargetError> {
     let mut response = request.send().await.map_err(|e| transport_failure(&e))?;
     let status = response.status();
     let headers = std::mem::take(response.headers_mut());
@@ -148,7 +164,10 @@ fn transport_failure(error: &reqwest::Error) -> TargetError {
         return failure;
     }
     if error.is_connect() {
-        return TargetError::new(FailureReason::Unreachable, "failed to connect to the server");
+        return TargetError::new(
+            FailureReason::Unreachable,
+            "failed to connect to the server",
+        );
     }
     if error.is_timeout() {
         return TargetError::new(
@@ -157,5 +176,9 @@ fn transport_failure(error: &reqwest::Error) -> TargetError {
         )
         .mark_maybe_applied();
     }
-    TargetError::new(FailureReason::Unreachable, "the connection to the server was lost").mark_maybe_applied()
+    TargetError::new(
+        FailureReason::Unreachable,
+        "the connection to the server was lost",
+    )
+    .mark_maybe_applied()
 }

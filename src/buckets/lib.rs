@@ -12,17 +12,19 @@
 pub mod http;
 pub mod tls;
 
-mod response;
+mod client;
 mod conditional_write;
 mod error;
 mod objects;
 mod region;
-mod client;
+mod response;
 mod xml;
 
-pub use error::{S3Error, is_retryable_code, is_not_found_code};
-pub use objects::{VersionEntry, ListCursor, ObjectPath, VersionPage, MultipartUpload, ObjectVersion};
+pub use client::{ObjectStoreClient, S3Request};
+pub use error::{S3Error, is_not_found_code, is_retryable_code};
+pub use objects::{
+    ListCursor, MultipartUpload, ObjectPath, ObjectVersion, VersionEntry, VersionPage,
+};
 pub use region::parse_bucket_location;
 pub use rusty_s3::Method;
-pub use client::{S3Request, ObjectStoreClient};
 pub use xml::XmlElement;

@@ -7,10 +7,10 @@ use std::fmt;
 
 use rusty_s3::Method;
 
+use crate::client::{ObjectStoreClient, S3Request};
 use crate::error::S3Error;
-use crate::client::{S3Request, ObjectStoreClient};
 use crate::xml::{XmlElement, escape};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Maximum number of versions per delete request and per listing page.
 pub const MAX_KEYS_PER_REQUEST: usize = 1000;
@@ -98,7 +98,11 @@ fn invalid_listing_error() -> S3Error {
 
 impl ObjectStoreClient {
     /// Lists one page of the versions of the selected objects.
-    pub async fn list_versions(&self, selector: &ObjectPath, cursor: Option<&ListCursor>) -> Result<VersionPage, S3Error> {
+    pub async fn list_versions(
+        &self,
+        selector: &ObjectPath,
+        cursor: Option<&ListCursor>,
+    ) -> Result<VersionPage, S3Error> {
         if !selector.is_prefix
             && cursor.is_none()
             && let Some(exists) = self.object_exists(&selector.path).await?
@@ -116,7 +120,12 @@ impl ObjectStoreClient {
                 next: None,
             });
         }
-        let max_keys = if selector.is_prefix { MAX_KEYS_PER_REQUEST } else { SINGLE_OBJECT_PAGE_SIZE }.to_string();
+        let max_keys = if selector.is_prefix {
+            MAX_KEYS_PER_REQUEST
+        } else {
+            SINGLE_OBJECT_PAGE_SIZE
+        }
+        .to_string();
         let mut query = vec![
             ("versions", ""),
             ("max-keys", max_keys.as_str()),
@@ -136,7 +145,9 @@ impl ObjectStoreClient {
         }
         let operation = "list object versions (s3:ListBucketVersions)";
         let response = match self.send(S3Request::get(&query, operation)).await {
-            Err(error) if error.is_not_implemented() => return self.list_unversioned(selector, cursor, &max_keys).await,
+            Err(error) if error.is_not_implemented() => {
+                return self.list_unversioned(selector, cursor, &max_keys).await;
+            }
             response => response?,
         };
         let encoded = response.child_text("EncodingType") == "url";
@@ -147,7 +158,9 @@ impl ObjectStoreClient {
             if !is_delete_marker && child.name != "Version" {
                 continue;
             }
-            let object = child.decoded_child_text("Key", encoded).ok_or_else(invalid_listing_error)?;
+            let object = child
+                .decoded_child_text("Key", encoded)
+                .ok_or_else(invalid_listing_error)?;
             if !selector.matches(&object) {
                 saw_other_keys = true;
                 continue;
@@ -191,7 +204,9 @@ impl ObjectStoreClient {
         let mut entries = Vec::new();
         let mut saw_other_keys = false;
         for object in response.children_named("Contents") {
-            let object = object.decoded_child_text("Key", encoded).ok_or_else(invalid_listing_error)?;
+            let object = object
+                .decoded_child_text("Key", encoded)
+                .ok_or_else(invalid_listing_error)?;
             if !selector.matches(&object) {
                 saw_other_keys = true;
                 continue;
@@ -229,7 +244,10 @@ impl ObjectStoreClient {
 
     /// Deletes versions, and returns the S3 error code of each version that was not deleted. In a
     /// versioned bucket, an entry without a version ID adds a delete marker.
-    pub async fn delete_versions(&self, versions: &[&ObjectVersion]) -> Result<HashMap<ObjectVersion, String>, S3Error> {
+    pub async fn delete_versions(
+        &self,
+        versions: &[&ObjectVersion],
+    ) -> Result<HashMap<ObjectVersion, String>, S3Error> {
         let mut undeleted = HashMap::new();
         for batch in versions.chunks(MAX_KEYS_PER_REQUEST) {
             let mut body = String::from(
@@ -297,7 +315,10 @@ impl ObjectStoreClient {
 
     /// Lists one page of all incomplete multipart uploads in the bucket. No prefix is used: there
     /// are few uploads, and some object stores match only complete keys.
-    pub async fn list_uploads(&self, cursor: Option<&ListCursor>) -> Result<(Vec<MultipartUpload>, Option<ListCursor>), S3Error> {
+    pub async fn list_uploads(
+        &self,
+        cursor: Option<&ListCursor>,
+    ) -> Result<(Vec<MultipartUpload>, Option<ListCursor>), S3Error> {
         let mut query = vec![("uploads", ""), ("encoding-type", "url")];
         if let Some(next) = cursor {
             query.push(("key-marker", &next.key_marker));
@@ -323,21 +344,30 @@ impl ObjectStoreClient {
             id_marker: response.child_text("NextUploadIdMarker").to_owned(),
         };
         let has_more = response.child_text("IsTruncated") == "true" && !next.key_marker.is_empty();
-        Ok((uploads.ok_or_else(invalid_listing_error)?, has_more.then_some(next)))
+        Ok((
+            uploads.ok_or_else(invalid_listing_error)?,
+            has_more.then_some(next),
+        ))
     }
 
     /// Aborts a multipart upload and removes its parts.
     pub async fn abort_upload(&self, upload: &MultipartUpload) -> Result<(), S3Error> {
         let operation = "abort incomplete multipart uploads (s3:AbortMultipartUpload)";
-        let result = self.send_upload_request(upload, Method::Delete, operation).await;
+        let result = self
+            .send_upload_request(upload, Method::Delete, operation)
+            .await;
         result.map(drop).map_err(mark_outcome_unknown)
     }
 
     /// Returns whether an upload exists. Some object stores list uploads of other buckets, or
     /// uploads that no longer exist.
     pub async fn upload_exists(&self, upload: &MultipartUpload) -> Result<bool, S3Error> {
-        let operation = "list the parts of incomplete multipart uploads (s3:ListMultipartUploadParts)";
-        match self.send_upload_request(upload, Method::Get, operation).await {
+        let operation =
+            "list the parts of incomplete multipart uploads (s3:ListMultipartUploadParts)";
+        match self
+            .send_upload_request(upload, Method::Get, operation)
+            .await
+        {
             Err(error) if error.is_not_found() => Ok(false),
             response => response.map(|_| true),
         }
@@ -397,7 +427,9 @@ fn record_delete_error(
         return Ok(());
     }
     let message = "the object store failed to delete some objects and did not report which ones";
-    Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied().into())
+    Err(TargetError::new(FailureReason::Protocol, message)
+        .mark_maybe_applied()
+        .into())
 }
 
 /// Marks the operation as possibly applied despite the error.

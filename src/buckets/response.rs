@@ -5,7 +5,7 @@
 
 use crate::error::S3Error;
 use crate::xml::XmlElement;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Root element of an object listing.
 const OBJECT_LIST_ROOT: &str = "ListBucketResult";
@@ -74,13 +74,17 @@ pub fn validate_response(
     let message = format!(
         "the endpoint returned a response that is not for bucket {bucket}; check the endpoint URL"
     );
-    Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied().into())
+    Err(TargetError::new(FailureReason::Protocol, message)
+        .mark_maybe_applied()
+        .into())
 }
 
 /// Converts a version listing of Google Cloud Storage to the S3 format.
 fn convert_gcs_version_list(mut list: XmlElement) -> XmlElement {
     let rename = |element: &mut XmlElement| {
-        let s3_name = GCS_TO_S3_ELEMENTS.iter().find(|(gcs_name, _)| element.name == *gcs_name);
+        let s3_name = GCS_TO_S3_ELEMENTS
+            .iter()
+            .find(|(gcs_name, _)| element.name == *gcs_name);
         if let Some((_, s3_name)) = s3_name {
             (*s3_name).clone_into(&mut element.name);
         }
@@ -111,7 +115,10 @@ mod tests {
         let is_valid = |text: &str, subresource: &str| validate(text, subresource, false).is_ok();
         let list = "<ListVersionsResult><Name>photos</Name></ListVersionsResult>";
         assert!(is_valid(list, "versions"));
-        assert!(is_valid(&list.replace("<Name>photos</Name>", ""), "versions"));
+        assert!(is_valid(
+            &list.replace("<Name>photos</Name>", ""),
+            "versions"
+        ));
         assert!(!is_valid(&list.replace("photos", "mails"), "versions"));
         for unrelated in [
             "",
@@ -119,7 +126,10 @@ mod tests {
             "<html/>",
             "<ListBucketResult/>",
         ] {
-            for (subresource, _) in EXPECTED_ROOTS.iter().filter(|(_, name)| *name != OBJECT_LIST_ROOT) {
+            for (subresource, _) in EXPECTED_ROOTS
+                .iter()
+                .filter(|(_, name)| *name != OBJECT_LIST_ROOT)
+            {
                 let error = validate(unrelated, subresource, true).err().unwrap();
                 assert_eq!(
                     error.failure.reason,
@@ -137,7 +147,12 @@ mod tests {
             let error = validate(list, subresource, false).err().unwrap();
             assert!(error.is_not_implemented() && error.failure.reason == FailureReason::Refused);
         }
-        assert!(!validate(list, "uploads", false).err().unwrap().is_not_implemented());
+        assert!(
+            !validate(list, "uploads", false)
+                .err()
+                .unwrap()
+                .is_not_implemented()
+        );
         let other_bucket = list.replace("photos", "mails");
         assert!(
             !validate(&other_bucket, "versions", false)
@@ -155,6 +170,9 @@ mod tests {
         let converted = validate(list, "versions", true).unwrap();
         assert_eq!(converted.child_text("NextKeyMarker"), "a/2");
         assert_eq!(converted.child_text("NextVersionIdMarker"), "9");
-        assert_eq!(converted.child("Version").unwrap().child_text("VersionId"), "7");
+        assert_eq!(
+            converted.child("Version").unwrap().child_text("VersionId"),
+            "7"
+        );
     }
 }

@@ -37,7 +37,9 @@ impl XmlElement {
                     }
                     stack.push(Self::with_name(tag.local_name().as_ref()));
                 }
-                Event::Empty(tag) => parent.children.push(Self::with_name(tag.local_name().as_ref())),
+                Event::Empty(tag) => parent
+                    .children
+                    .push(Self::with_name(tag.local_name().as_ref())),
                 Event::End(_) => {
                     let closed = stack.pop()?;
                     stack.last_mut()?.children.push(closed);
@@ -167,7 +169,10 @@ mod tests {
     fn decodes_url_encoded_keys() {
         let root = XmlElement::parse(b"<a><k>u/a+b%2B%25%C3%A9</k><x>%zz</x></a>").unwrap();
         assert_eq!(root.decoded_child_text("k", true).unwrap(), "u/a b+%é");
-        assert_eq!(root.decoded_child_text("k", false).unwrap(), "u/a+b%2B%25%C3%A9");
+        assert_eq!(
+            root.decoded_child_text("k", false).unwrap(),
+            "u/a+b%2B%25%C3%A9"
+        );
         assert_eq!(root.decoded_child_text("x", true), None);
     }
 }

@@ -17,14 +17,16 @@ use kube::{Api, Client};
 
 use super::output::{OutputFormat, json_text};
 use super::status::format_table;
-use super::{drill_report, errors, audit_log};
+use super::{audit_log, drill_report, errors};
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::residency::attestation::chain::{
-    self, ChainError, VerifiedAttestation, AttestationExport, TrustAnchors,
+    self, AttestationExport, ChainError, TrustAnchors, VerifiedAttestation,
 };
 use domicile_rules::residency::attestation::signing::PublicKey;
-use domicile_rules::residency::attestation::{AttestedFinding, ResidencyVerdict, StatementBody, AttestationContent};
+use domicile_rules::residency::attestation::{
+    AttestationContent, AttestedFinding, ResidencyVerdict, StatementBody,
+};
 
 /// What `attest` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -107,7 +109,11 @@ pub async fn attest(
                 file.display()
             )
         })?;
-        return Ok(render_verification(file, &verified, &TrustAnchors::default()));
+        return Ok(render_verification(
+            file,
+            &verified,
+            &TrustAnchors::default(),
+        ));
     }
     let verified = verified.with_context(|| {
         format!("the attestations in ConfigMap {name} failed verification (use `-o FILE` to export them unchanged as evidence)")
@@ -154,7 +160,9 @@ pub fn verify_with_format(args: &VerifyArgs, format: OutputFormat) -> anyhow::Re
             OutputFormat::Text => {
                 drill_report::verify(&args.file, &text, &anchors)? + &render_caveats(&anchors)
             }
-            OutputFormat::Json => json_text(&drill_report::verify_json(&args.file, &text, &anchors)?),
+            OutputFormat::Json => {
+                json_text(&drill_report::verify_json(&args.file, &text, &anchors)?)
+            }
         });
     }
     let verified = verify_export(&text, &anchors)
@@ -201,7 +209,11 @@ fn resolve_key_id(key_arg: &str) -> anyhow::Result<String> {
 
 /// Renders the result of a successful verification, including the keys and hashes that it relies
 /// on.
-fn render_verification(file: &Path, verified: &[VerifiedAttestation], anchors: &TrustAnchors) -> String {
+fn render_verification(
+    file: &Path,
+    verified: &[VerifiedAttestation],
+    anchors: &TrustAnchors,
+) -> String {
     let mut out = String::new();
     let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return out;
@@ -346,7 +358,9 @@ fn render_list(verified: &[VerifiedAttestation]) -> String {
     for entry in verified {
         let statement = &entry.statement;
         let findings_summary = match &statement.content {
-            StatementBody::Full(_) => format!("{} data copies and channels", entry.content.findings.len()),
+            StatementBody::Full(_) => {
+                format!("{} data copies and channels", entry.content.findings.len())
+            }
             StatementBody::Same(full) => format!("same as entry {}", full.sequence),
         };
         rows.push([
@@ -440,7 +454,8 @@ fn render_latest(verified: &[VerifiedAttestation]) -> String {
     out.push('\n');
     let mut rows = vec![["NOT OBSERVED", "REASON"].map(str::to_owned)];
     // List data that should have been observed before data that is out of scope.
-    let (unexpected, out_of_scope): (Vec<_>, Vec<_>) = content.unobserved.iter().partition(|u| !u.out_of_scope);
+    let (unexpected, out_of_scope): (Vec<_>, Vec<_>) =
+        content.unobserved.iter().partition(|u| !u.out_of_scope);
     for unobserved in unexpected.into_iter().chain(out_of_scope) {
         let subject = unobserved.subject.as_deref();
         rows.push([

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::attest::{key_origin, render_caveats};
 use super::output::OutputFormat;
-use domicile_rules::audit_log::verify::{AuditLogVerifier, VerifiedAuditLog};
 use domicile_rules::audit_log::export::FORMAT;
+use domicile_rules::audit_log::verify::{AuditLogVerifier, VerifiedAuditLog};
 use domicile_rules::residency::attestation::chain::{ChainError, TrustAnchors};
 
 /// Returns whether the start of the file identifies it as an audit log.
@@ -31,14 +31,19 @@ pub(super) fn verify(
     format: OutputFormat,
 ) -> anyhow::Result<String> {
     let verified = verify_entries(file, anchors, Timestamp::now());
-    let verified = verified.with_context(|| format!("verification of {} FAILED", file.display()))?;
+    let verified =
+        verified.with_context(|| format!("verification of {} FAILED", file.display()))?;
     Ok(format.render(
         || render_verification(file, &verified, anchors) + &render_caveats(anchors),
         || to_json(file, &verified, anchors),
     ))
 }
 
-fn verify_entries(file: &Path, anchors: &TrustAnchors, now: Timestamp) -> anyhow::Result<VerifiedAuditLog> {
+fn verify_entries(
+    file: &Path,
+    anchors: &TrustAnchors,
+    now: Timestamp,
+) -> anyhow::Result<VerifiedAuditLog> {
     let mut lines = BufReader::new(File::open(file)?).lines();
     let header = lines.next().transpose()?;
     let mut verifier = AuditLogVerifier::from_header(&header.unwrap_or_default(), anchors)?;

@@ -14,7 +14,7 @@ use kube::{Api, Client, ResourceExt};
 
 use super::output::OutputFormat;
 use super::status;
-use domicile_api::store_backup::{BackupSpan, BackupStatus, RestoreTestResult, RestoreRecord};
+use domicile_api::store_backup::{BackupSpan, BackupStatus, RestoreRecord, RestoreTestResult};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
 /// Fetches a store and renders its backups.
@@ -78,7 +78,11 @@ pub fn render(store: &PrivacyDataStore, now: Timestamp) -> String {
         }
     }
     if let Some(backup_status) = &status.backup {
-        out.push_str(&render_backup_status(backup_status, store.spec.backup.is_some(), now));
+        out.push_str(&render_backup_status(
+            backup_status,
+            store.spec.backup.is_some(),
+            now,
+        ));
     }
     if has_unescrowed_keys(store) {
         let _ = writeln!(
@@ -112,7 +116,11 @@ fn has_unescrowed_keys(store: &PrivacyDataStore) -> bool {
 /// are still being taken.
 fn render_backup_status(backup_status: &BackupStatus, enabled: bool, now: Timestamp) -> String {
     let mut out = String::new();
-    if let Some(note) = backup_status.message.as_ref().filter(|_| backup_status.reason.is_none()) {
+    if let Some(note) = backup_status
+        .message
+        .as_ref()
+        .filter(|_| backup_status.reason.is_none())
+    {
         let _ = writeln!(out, "note: {note}");
     }
     match (&backup_status.earliest, &backup_status.latest) {
@@ -152,7 +160,11 @@ fn render_backup_status(backup_status: &BackupStatus, enabled: bool, now: Timest
         );
     }
     if let Some(running) = &backup_status.wanted {
-        let _ = writeln!(out, "{:<18} in progress on {}", running.id, running.instance);
+        let _ = writeln!(
+            out,
+            "{:<18} in progress on {}",
+            running.id, running.instance
+        );
     }
     if let Some(restore_test) = &backup_status.last_drill {
         out.push_str(&render_restore_test(restore_test, now));
@@ -164,7 +176,11 @@ fn render_restore_test(restore_test: &RestoreTestResult, now: Timestamp) -> Stri
     let mut out = format!(
         "\nlast restore test, {} ago: {}",
         format_age(&restore_test.finished_at, now),
-        if restore_test.passed { "passed" } else { "FAILED" }
+        if restore_test.passed {
+            "passed"
+        } else {
+            "FAILED"
+        }
     );
     if let Some(message) = &restore_test.message {
         let _ = write!(out, ": {message}");
@@ -223,7 +239,9 @@ fn render_table(stores: &[PrivacyDataStore], all_namespaces: bool, now: Timestam
             .iter()
             .find(|c| c.type_ == conditions::BACKED_UP);
         let backup_status = status.backup.unwrap_or_default();
-        let last_test_age = backup_status.last_drill.map(|d| format_age(&d.finished_at, now));
+        let last_test_age = backup_status
+            .last_drill
+            .map(|d| format_age(&d.finished_at, now));
         let (backed_up, message) = match (&store.spec.backup, condition) {
             (None, _) => ("no", "spec.backup is not set"),
             (Some(_), None) => ("-", ""),
@@ -233,7 +251,10 @@ fn render_table(stores: &[PrivacyDataStore], all_namespaces: bool, now: Timestam
         let line = format!(
             "{namespace_column}{:<24} {backed_up:<9} {:<21} {:<10} {message}",
             store.name_any(),
-            backup_status.earliest.as_ref().map_or_else(|| "-".into(), format_time),
+            backup_status
+                .earliest
+                .as_ref()
+                .map_or_else(|| "-".into(), format_time),
             last_test_age.unwrap_or_else(|| "-".into()),
         );
         let _ = writeln!(out, "{}", line.trim_end());
@@ -253,7 +274,11 @@ fn format_age(at: &MicroTime, now: Timestamp) -> String {
 /// zero.
 pub(super) fn format_duration(duration: SignedDuration) -> String {
     let duration = duration.max(SignedDuration::ZERO);
-    let (days, hours, minutes) = (duration.as_hours() / 24, duration.as_hours(), duration.as_mins());
+    let (days, hours, minutes) = (
+        duration.as_hours() / 24,
+        duration.as_hours(),
+        duration.as_mins(),
+    );
     match (days, hours, minutes) {
         (2.., _, _) => format!("{days} days"),
         (_, 2.., _) => format!("{hours} h"),

@@ -13,9 +13,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::postgres_query::{InstanceArgs, query_json};
 use super::backups::format_duration;
 use super::output::OutputFormat;
+use super::postgres_query::{InstanceArgs, query_json};
 use super::status::{format_table, get_store};
 use domicile_api::PrivacyDataStore;
 
@@ -65,11 +65,13 @@ struct WaitingSession {
     role: String,
     database: Option<String>,
     /// Description of the locked object, such as "a row of public.loan".
-    #[serde(rename = "what")] lock_target: String,
+    #[serde(rename = "what")]
+    lock_target: String,
     since: String,
     seconds: i64,
     /// PIDs that hold the lock or are ahead in its wait queue. PID 0 is a prepared transaction.
-    #[serde(rename = "behind")] blocked_by: Vec<i32>,
+    #[serde(rename = "behind")]
+    blocked_by: Vec<i32>,
 }
 
 /// A backend that blocks other backends.
@@ -90,7 +92,8 @@ struct BlockingSession {
     /// Age of the current transaction.
     seconds: Option<i64>,
     /// Whether the backend has committed locally and is waiting for a synchronous standby.
-    #[serde(rename = "commits")] waiting_for_standby: bool,
+    #[serde(rename = "commits")]
+    waiting_for_standby: bool,
 }
 
 /// Queries the lock waits of a store and renders them.
@@ -104,7 +107,14 @@ pub async fn run(
 ) -> anyhow::Result<String> {
     let store = get_store(&client, namespace, name).await?;
     let database = &store.spec.database.name;
-    let lock_waits: LockWaits = query_json((&store, namespace), target, database, LOCK_WAITS_SQL, cluster).await?;
+    let lock_waits: LockWaits = query_json(
+        (&store, namespace),
+        target,
+        database,
+        LOCK_WAITS_SQL,
+        cluster,
+    )
+    .await?;
     Ok(format.render(
         || render(&store, namespace, target, &lock_waits),
         || to_json(name, &lock_waits),
@@ -136,7 +146,9 @@ impl BlockingSession {
         match (&self.began, &self.connected) {
             _ if self.waiting_for_standby || !self.client => None,
             (Some(xact_start), _) => Some(terminate_transaction_sql(self.process, xact_start)),
-            (None, Some(backend_start)) => Some(terminate_idle_session_sql(self.process, backend_start)),
+            (None, Some(backend_start)) => {
+                Some(terminate_idle_session_sql(self.process, backend_start))
+            }
             (None, None) => None,
         }
     }
@@ -155,7 +167,8 @@ impl LockWaits {
     fn count_blocked_by(&self, pid: i32) -> usize {
         let mut reached = BTreeSet::from([pid]);
         loop {
-            let is_blocked = |waiter: &&WaitingSession| waiter.blocked_by.iter().any(|b| reached.contains(b));
+            let is_blocked =
+                |waiter: &&WaitingSession| waiter.blocked_by.iter().any(|b| reached.contains(b));
             let blocked_pids: Vec<i32> = self
                 .waiting
                 .iter()
@@ -181,7 +194,12 @@ fn format_seconds(seconds: i64) -> String {
 
 /// Renders the lock waits as text.
 #[must_use]
-pub fn render(store: &PrivacyDataStore, namespace: &str, target: &InstanceArgs, lock_waits: &LockWaits) -> String {
+pub fn render(
+    store: &PrivacyDataStore,
+    namespace: &str,
+    target: &InstanceArgs,
+    lock_waits: &LockWaits,
+) -> String {
     let name = store.name_any();
     let mut out = String::new();
     match lock_waits.waiting.iter().map(|waiter| waiter.seconds).max() {
@@ -268,9 +286,17 @@ fn format_pid(pid: i32) -> String {
 }
 
 /// Renders the root blockers, with advice on how to release each one's locks.
-fn render_blockers(namespace: &str, store: &str, target: &InstanceArgs, lock_waits: &LockWaits) -> String {
+fn render_blockers(
+    namespace: &str,
+    store: &str,
+    target: &InstanceArgs,
+    lock_waits: &LockWaits,
+) -> String {
     let blockers = lock_waits.root_blockers();
-    let prepared = lock_waits.waiting.iter().any(|waiter| waiter.blocked_by.contains(&0));
+    let prepared = lock_waits
+        .waiting
+        .iter()
+        .any(|waiter| waiter.blocked_by.contains(&0));
     if blockers.is_empty() && !prepared {
         return "\nThe blocking session has finished, or the sessions are in a deadlock, which PostgreSQL resolves within seconds. Run \
          the command again.\n"
@@ -303,8 +329,10 @@ fn render_blockers(namespace: &str, store: &str, target: &InstanceArgs, lock_wai
             } else {
                 blocker.state.clone()
             },
-            blocker.seconds
-                .map_or_else(|| "-".to_owned(), |s| format!("open for {}", format_seconds(s))),
+            blocker.seconds.map_or_else(
+                || "-".to_owned(),
+                |s| format!("open for {}", format_seconds(s)),
+            ),
         ]);
         let pid = blocker.process;
         let terminate_hint = |effect: &str, sql: &str| {
@@ -362,7 +390,8 @@ mod tests {
         let mut session = json!({"process": pid, "role": "app", "database": "app", "state": "idle in transaction",
                "began": "2026-12-24 11:00:01.123456+00", "seconds": 260, "commits": false,
                "client": true, "connected": "2026-12-24 10:00:00+00"});
-        session.as_object_mut()
+        session
+            .as_object_mut()
             .unwrap()
             .extend(overrides.as_object().unwrap().clone());
         session

@@ -6,9 +6,9 @@
 //! row. It submits nothing while an ambiguity is unresolved, and prints no row values in an
 //! unattended run.
 
-pub mod submission;
 mod json;
 mod preview;
+pub mod submission;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -27,10 +27,12 @@ use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
 use domicile_rules::deadlines::PrivacyRequestKind;
-use domicile_table::grid::MAX_FILE_BYTES;
 use domicile_table::file_format::file_too_large;
-use domicile_table::settings::{self, DateOrder, DigitCount, WorkflowContext, RowAction, ImportSettings};
-use domicile_table::{SpreadsheetError, results, parse_spreadsheet};
+use domicile_table::grid::MAX_FILE_BYTES;
+use domicile_table::settings::{
+    self, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
+};
+use domicile_table::{SpreadsheetError, parse_spreadsheet, results};
 
 /// Exit status if some rows were not submitted.
 const EXIT_PARTIAL_IMPORT: u8 = 3;
@@ -103,7 +105,10 @@ const SPREADSHEET_HEADING: &str = "Spreadsheet options";
 
 impl ImportArgs {
     fn settings(&self) -> ImportSettings {
-        let default_kind = self.kind.iter().find(|(cell_value, _)| cell_value.is_none());
+        let default_kind = self
+            .kind
+            .iter()
+            .find(|(cell_value, _)| cell_value.is_none());
         let kind_mappings = self
             .kind
             .iter()
@@ -157,9 +162,15 @@ pub async fn run(
     let bytes = read_spreadsheet(spreadsheet)?;
     let workflow = requests::get_workflow(&client, namespace, &args.workflow).await?;
     let context = import_context(&workflow, Timestamp::now());
-    let parsed = parse_spreadsheet(&bytes, &args.settings(), &context).map_err(|SpreadsheetError(ambiguity)| {
-        anyhow::anyhow!("{}: {}", spreadsheet.display(), preview::format_ambiguity(&ambiguity))
-    })?;
+    let parsed = parse_spreadsheet(&bytes, &args.settings(), &context).map_err(
+        |SpreadsheetError(ambiguity)| {
+            anyhow::anyhow!(
+                "{}: {}",
+                spreadsheet.display(),
+                preview::format_ambiguity(&ambiguity)
+            )
+        },
+    )?;
     drop(bytes);
     // The output of an unattended run ends up in job logs, which must not hold personal data.
     let with_samples = !args.yes || std::io::stdout().is_terminal();

@@ -11,9 +11,7 @@ use domicile_api::crds;
 pub fn write_dir(dir: &Path) -> anyhow::Result<()> {
     let files = crds::files()?;
     fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
-    for entry in
-        fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))?
-    {
+    for entry in fs::read_dir(dir).with_context(|| format!("failed to read {}", dir.display()))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let generated =

@@ -23,7 +23,9 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::gateway_session::{TOKEN_TTL_SECONDS, ServiceConnection, read_ca_certificate, create_token};
+use super::gateway_session::{
+    ServiceConnection, TOKEN_TTL_SECONDS, create_token, read_ca_certificate,
+};
 use super::{ClusterArgs, requests};
 use domicile_api::names::rights::{self, FRONT_DESK};
 
@@ -129,7 +131,10 @@ pub async fn run(
     }
 }
 
-async fn handle_request(State((guard, proxy)): State<(AccessGuard, Arc<DeskProxy>)>, request: Request) -> Response {
+async fn handle_request(
+    State((guard, proxy)): State<(AccessGuard, Arc<DeskProxy>)>,
+    request: Request,
+) -> Response {
     match guard.authorize(request.uri().path(), request.headers()) {
         Ok(()) => proxy.handle(request).await,
         Err(response) => *response,
@@ -145,9 +150,14 @@ impl AccessGuard {
                 .get(name)
                 .and_then(|v: &HeaderValue| v.to_str().ok())
         };
-        let reject = |status, message: &'static str| Err(Box::new((status, message).into_response()));
+        let reject =
+            |status, message: &'static str| Err(Box::new((status, message).into_response()));
         let allowed_hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{}", self.port));
-        if !header_value(header::HOST).is_some_and(|host| allowed_hosts.iter().any(|allowed_hosts| allowed_hosts == host)) {
+        if !header_value(header::HOST).is_some_and(|host| {
+            allowed_hosts
+                .iter()
+                .any(|allowed_hosts| allowed_hosts == host)
+        }) {
             return reject(
                 StatusCode::MISDIRECTED_REQUEST,
                 "Invalid Host header. Open the desk at 127.0.0.1 or localhost.\n",
@@ -164,7 +174,10 @@ impl AccessGuard {
             return Err(Box::new((StatusCode::SEE_OTHER, headers).into_response()));
         }
         let cookies = header_value(header::COOKIE).unwrap_or_default();
-        if cookies.split(';').any(|candidate| candidate.trim() == cookie) {
+        if cookies
+            .split(';')
+            .any(|candidate| candidate.trim() == cookie)
+        {
             return Ok(());
         }
         reject(
@@ -202,7 +215,10 @@ impl DeskProxy {
         loop {
             let upstream_request = connection
                 .client
-                .request(parts.method.clone(), format!("{}{path}", connection.base_url))
+                .request(
+                    parts.method.clone(),
+                    format!("{}{path}", connection.base_url),
+                )
                 .headers(headers.clone())
                 .bearer_auth(self.cached_token().await?)
                 .body(body.clone());
@@ -221,19 +237,18 @@ impl DeskProxy {
 
     /// Returns the cached connection. Opens a new one if there is none, or if the cached one is
     /// `broken`.
-    async fn connect(&self, broken: Option<&Arc<ServiceConnection>>) -> anyhow::Result<Arc<ServiceConnection>> {
+    async fn connect(
+        &self,
+        broken: Option<&Arc<ServiceConnection>>,
+    ) -> anyhow::Result<Arc<ServiceConnection>> {
         let mut cached = self.connection.lock().await;
         if let Some(connection) = &*cached
             && broken.is_none_or(|broken| !Arc::ptr_eq(connection, broken))
         {
             return Ok(connection.clone());
         }
-        let opened = ServiceConnection::open(
-            &self.namespace,
-            &self.service,
-            &self.ca_pem,
-            &self.cluster,
-        );
+        let opened =
+            ServiceConnection::open(&self.namespace, &self.service, &self.ca_pem, &self.cluster);
         let opened = Arc::new(opened.await?);
         *cached = Some(opened.clone());
         Ok(opened)
@@ -286,8 +301,16 @@ mod tests {
         assert_eq!(authorize("/", local_host, valid_cookie), Ok(()));
         assert_eq!(authorize("/", "localhost:4000", valid_cookie), Ok(()));
         for invalid_host in ["evil.example:4000", "127.0.0.1:4001", "127.0.0.1", ""] {
-            assert_eq!(authorize("/", invalid_host, valid_cookie), Err(421), "{invalid_host}");
-            assert_eq!(authorize("/open/word", invalid_host, ""), Err(421), "{invalid_host}");
+            assert_eq!(
+                authorize("/", invalid_host, valid_cookie),
+                Err(421),
+                "{invalid_host}"
+            );
+            assert_eq!(
+                authorize("/open/word", invalid_host, ""),
+                Err(421),
+                "{invalid_host}"
+            );
         }
         assert_eq!(authorize("/open/word", local_host, ""), Err(303));
         for invalid_cookie in [
@@ -296,7 +319,11 @@ mod tests {
             "domicile-desk-4001=word",
             "word",
         ] {
-            assert_eq!(authorize("/", local_host, invalid_cookie), Err(403), "{invalid_cookie}");
+            assert_eq!(
+                authorize("/", local_host, invalid_cookie),
+                Err(403),
+                "{invalid_cookie}"
+            );
         }
         assert_eq!(authorize("/open/other", local_host, ""), Err(403));
     }

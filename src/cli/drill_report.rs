@@ -3,12 +3,12 @@
 //! The command reads only one ConfigMap, so it works while the operator is down and after the drill
 //! is deleted. It never presents a report as valid unless the report has passed verification.
 
-mod verification;
-mod time_series;
-mod legacy_text;
 mod html;
+mod legacy_text;
 mod model;
 mod text;
+mod time_series;
+mod verification;
 mod wording;
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use serde_json::json;
 use super::errors;
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
-use domicile_rules::drill::reports::{self, VerifiedReport, ReportFile};
+use domicile_rules::drill::reports::{self, ReportFile, VerifiedReport};
 use domicile_rules::residency::attestation::chain::TrustAnchors;
 use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
 use model::ReportModel;
@@ -158,7 +158,8 @@ fn render_or_export(
             Ok(serde_json::to_string_pretty(&document)? + "\n")
         }
         None | Some((_, ReportFormat::Text)) => {
-            let model = ReportModel::from_reports(window, &wording::CURRENT).context("no drill report found")?;
+            let model = ReportModel::from_reports(window, &wording::CURRENT)
+                .context("no drill report found")?;
             let mut output = text::render(&model);
             if number.is_none() && verified.len() > 1 {
                 output.push('\n');

@@ -103,7 +103,10 @@ fn describe_client_error(error: &Error) -> Option<String> {
                 }
                 cause = next;
             }
-            let location = API_SERVER_URL.get().map(|s| format!(" at {s}")).unwrap_or_default();
+            let location = API_SERVER_URL
+                .get()
+                .map(|s| format!(" at {s}"))
+                .unwrap_or_default();
             Some(format!(
                 "failed to connect to the API server{location} ({cause}); check the kubeconfig context and that the cluster is running"
             ))
@@ -230,7 +233,9 @@ mod tests {
             "user system:serviceaccount:shelf:newcomer is not allowed to read PrivacyDataStores in namespace shelf; the ClusterRole \
              view grants this permission"
         );
-        assert!(denial("patch", "privacydatastores", in_namespace).contains("not allowed to update"));
+        assert!(
+            denial("patch", "privacydatastores", in_namespace).contains("not allowed to update")
+        );
         assert!(denial("patch", "privacydatastores", in_namespace).contains("ClusterRole edit "));
         let cluster_scoped = denial("list", "residencypolicies", "at the cluster scope");
         assert!(
@@ -260,7 +265,10 @@ mod tests {
             "{missing_crd}"
         );
         let missing_pod = "pods \"books-1\" not found";
-        assert_eq!(format_kube_error(&api_error(404, "NotFound", missing_pod)), missing_pod);
+        assert_eq!(
+            format_kube_error(&api_error(404, "NotFound", missing_pod)),
+            missing_pod
+        );
     }
 
     #[test]

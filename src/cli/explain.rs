@@ -18,7 +18,9 @@ use domicile_api::privacy_data_store::{Durability, InstanceStatus, PrivacyDataSt
 use domicile_api::{PrivacyDataStore, conditions, labels};
 use domicile_failover::Configuration;
 use domicile_operator::store::primary::{self, instance_name};
-use domicile_rules::whatif::{CommitStatus, FailureForecast, Voter, quorum_configuration, healthy_voters, predict_failure};
+use domicile_rules::whatif::{
+    CommitStatus, FailureForecast, Voter, healthy_voters, predict_failure, quorum_configuration,
+};
 
 /// Fetches a store and renders its explanation.
 pub async fn run(
@@ -159,11 +161,17 @@ fn quorum_lines(
     if !non_voting.is_empty() {
         lines.push((
             "non-voting",
-            format!("{} (still joining, or being removed)", non_voting.join(", ")),
+            format!(
+                "{} (still joining, or being removed)",
+                non_voting.join(", ")
+            ),
         ));
     }
     if let Some(failover) = &status.last_failover {
-        let at = failover.promoted_at.as_ref().or(failover.elected_at.as_ref());
+        let at = failover
+            .promoted_at
+            .as_ref()
+            .or(failover.elected_at.as_ref());
         let replaced = failover
             .previous_primary
             .as_deref()
@@ -298,7 +306,8 @@ fn render_scenarios(
             }
             FailureDomain::Region(region) => format!("region {region}"),
         };
-        let [result, commits, data_loss] = scenario_cells(store, status, &forecast, &config.primary);
+        let [result, commits, data_loss] =
+            scenario_cells(store, status, &forecast, &config.primary);
         rows.push([failed, result, commits, data_loss]);
     }
     format_table(&rows)
@@ -329,7 +338,10 @@ fn scenario_cells(
                 "none".to_owned(),
             ]
         }
-        FailureForecast::Unavailable { reason, may_lose_commits } => {
+        FailureForecast::Unavailable {
+            reason,
+            may_lose_commits,
+        } => {
             let data_loss = match (may_lose_commits, store.spec.durability) {
                 (false, _) => "none",
                 (true, Durability::Required) => "none, once the failed instances recover",
@@ -408,7 +420,10 @@ records/consumers
                 .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
                 .collect()
         };
-        assert_eq!(normalize_whitespace(&render(&store)), normalize_whitespace(expected));
+        assert_eq!(
+            normalize_whitespace(&render(&store)),
+            normalize_whitespace(expected)
+        );
         let document = json::explanation(&store);
         assert_eq!(
             document["requestedActions"],

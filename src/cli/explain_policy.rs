@@ -12,12 +12,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::explain_region::{render_dry_run, dry_run_json};
-use super::topology::TopologySnapshot;
+use super::explain_region::{dry_run_json, render_dry_run};
 use super::output::{OutputFormat, condition_json};
 use super::status::format_table;
+use super::topology::TopologySnapshot;
 use domicile_api::{ResidencyPolicy, conditions, labels};
-use domicile_rules::residency::{NodeFacts, ResidencyPermissions, RegionMatch, binding, locate_node};
+use domicile_rules::residency::{
+    NodeFacts, RegionMatch, ResidencyPermissions, binding, locate_node,
+};
 
 /// Explains a policy. If `manifests` (YAML) is given, shows the effect of applying them instead.
 pub async fn run(
@@ -153,9 +155,16 @@ fn reported_conditions(policy: &ResidencyPolicy) -> Vec<&Condition> {
 }
 
 /// Returns the namespaces whose residency label names this policy.
-fn limited_namespaces<'a>(topology: &'a TopologySnapshot, policy: &ResidencyPolicy) -> Vec<&'a str> {
+fn limited_namespaces<'a>(
+    topology: &'a TopologySnapshot,
+    policy: &ResidencyPolicy,
+) -> Vec<&'a str> {
     let name = policy.name_any();
-    let limited = topology.namespace_policies.iter().flatten().filter(|(_, p)| **p == name);
+    let limited = topology
+        .namespace_policies
+        .iter()
+        .flatten()
+        .filter(|(_, p)| **p == name);
     limited.map(|(namespace, _)| namespace.as_str()).collect()
 }
 
@@ -230,7 +239,11 @@ fn status_lines(topology: &TopologySnapshot, policy: &ResidencyPolicy) -> Vec<St
     lines
 }
 
-fn render_permits(topology: &TopologySnapshot, policy: &ResidencyPolicy, permissions: &ResidencyPermissions) -> String {
+fn render_permits(
+    topology: &TopologySnapshot,
+    policy: &ResidencyPolicy,
+    permissions: &ResidencyPermissions,
+) -> String {
     let mut rows = vec![["DATA", "PERMITTED REGIONS", "NODES"].map(str::to_owned)];
     for permit in &policy.spec.permits {
         let regions: Vec<&str> = permissions.regions(permit.data).collect();
@@ -241,7 +254,8 @@ fn render_permits(topology: &TopologySnapshot, policy: &ResidencyPolicy, permiss
             } else {
                 regions.join(", ")
             },
-            node_count(topology, &regions).map_or_else(|| "?".to_owned(), |count| count.to_string()),
+            node_count(topology, &regions)
+                .map_or_else(|| "?".to_owned(), |count| count.to_string()),
         ]);
     }
     format_table(&rows)

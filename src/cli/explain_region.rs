@@ -11,9 +11,9 @@ use anyhow::Context as _;
 use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::topology::TopologySnapshot;
 use super::output::{OutputFormat, condition_json};
 use super::status::format_table;
+use super::topology::TopologySnapshot;
 use domicile_api::{Region, conditions};
 use domicile_rules::residency::{NodeFacts, RegionMatch, check_signals, locate_node};
 
@@ -99,7 +99,10 @@ struct MatchingNode<'a> {
 }
 
 /// Returns `None` if the user may not list nodes.
-fn matching_nodes<'a>(topology: &'a TopologySnapshot, region: &Region) -> Option<Vec<MatchingNode<'a>>> {
+fn matching_nodes<'a>(
+    topology: &'a TopologySnapshot,
+    region: &Region,
+) -> Option<Vec<MatchingNode<'a>>> {
     let name = region.name_any();
     let node_stores = stores_by_node(topology);
     let mut sorted: Vec<&NodeFacts> = topology.nodes.as_ref()?.iter().collect();
@@ -126,7 +129,10 @@ fn matching_nodes<'a>(topology: &'a TopologySnapshot, region: &Region) -> Option
         matching.push(MatchingNode {
             name: &node.name,
             exclusion_reason,
-            stores: node_stores.get(node.name.as_str()).cloned().unwrap_or_default(),
+            stores: node_stores
+                .get(node.name.as_str())
+                .cloned()
+                .unwrap_or_default(),
         });
     }
     Some(matching)
@@ -166,7 +172,11 @@ pub fn render_dry_run(current: &TopologySnapshot, proposed: &TopologySnapshot) -
         let stores_note = stores_note.map_or_else(String::new, |stores| {
             format!("; stores on the node: {}", stores.join(", "))
         });
-        let (name, before, after) = (&node.name, format_location(&before), format_location(&after));
+        let (name, before, after) = (
+            &node.name,
+            format_location(&before),
+            format_location(&after),
+        );
         report_change(format!(
             "node {name} would change from {before} to {after}{reason}{stores_note}"
         ));
@@ -288,7 +298,9 @@ spec:
             pods: Some(vec![]),
             ..TopologySnapshot::default()
         };
-        empty.with_manifests(&format!("{REGION}---{POLICY}")).unwrap()
+        empty
+            .with_manifests(&format!("{REGION}---{POLICY}"))
+            .unwrap()
     }
 
     #[test]
@@ -309,7 +321,9 @@ spec:
     #[test]
     fn dry_run_reports_moved_nodes_and_new_violations() {
         let topology = sample_topology();
-        let dry_run = |manifests: &str| render_dry_run(&topology, &topology.with_manifests(manifests).unwrap());
+        let dry_run = |manifests: &str| {
+            render_dry_run(&topology, &topology.with_manifests(manifests).unwrap())
+        };
         let typo = dry_run(&REGION.replace("us-west-2", "us-west2"));
         assert!(
             typo.contains(
@@ -340,7 +354,8 @@ spec:
 
     #[test]
     fn dry_run_rejects_invalid_or_irrelevant_manifests() {
-        let apply_error = |text: &str| format!("{:#}", sample_topology().with_manifests(text).unwrap_err());
+        let apply_error =
+            |text: &str| format!("{:#}", sample_topology().with_manifests(text).unwrap_err());
         assert_eq!(
             apply_error("kind: Pod"),
             "the --if file contains no Region or ResidencyPolicy"
@@ -359,7 +374,8 @@ spec:
             to_json(&topology, &topology.regions[0])["nodes"][0],
             json!({ "name": "w1", "inRegion": true, "message": null, "stores": ["r/consumers"] })
         );
-        let dry_run = |manifests: &str| dry_run_json(&topology, &topology.with_manifests(manifests).unwrap());
+        let dry_run =
+            |manifests: &str| dry_run_json(&topology, &topology.with_manifests(manifests).unwrap());
         assert_eq!(
             dry_run(REGION),
             json!({ "nodeChanges": [], "newViolations": [], "resolvedViolations": [], "notChecked": [] })

@@ -50,7 +50,10 @@ pub async fn run(
             .ok()
             .map(|list| list.into_iter().map(Arc::new).collect()),
     };
-    Ok(format.render(|| render(&snapshot, Timestamp::now()), || to_json(&snapshot)))
+    Ok(format.render(
+        || render(&snapshot, Timestamp::now()),
+        || to_json(&snapshot),
+    ))
 }
 
 /// Renders the explanation as text.
@@ -285,7 +288,9 @@ fn recommended_actions(
             "check which requests are overdue, and why: kubectl domicile requests {name} -n {namespace}"
         ));
     }
-    if find_condition(status, conditions::BACKLOG_KNOWN).is_some_and(|(_, state, _)| state == "False") {
+    if find_condition(status, conditions::BACKLOG_KNOWN)
+        .is_some_and(|(_, state, _)| state == "False")
+    {
         actions.push(format!(
             "check the store that holds the ledger: kubectl domicile status {} -n {namespace}",
             workflow.spec.ledger_ref.name
@@ -299,7 +304,10 @@ fn recommended_actions(
         ));
     }
     if has_reason(conditions::SCALED, reasons::SET_ELSEWHERE) {
-        let externally_scaled = deployed.into_iter().flatten().filter(|f| f.external_manager.is_some());
+        let externally_scaled = deployed
+            .into_iter()
+            .flatten()
+            .filter(|f| f.external_manager.is_some());
         let regions: Vec<&str> = externally_scaled.map(|f| f.pool.region.as_str()).collect();
         let regions = if regions.is_empty() {
             "REGION".to_owned()

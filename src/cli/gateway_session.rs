@@ -103,11 +103,14 @@ impl GatewaySession {
 
     /// Posts a JSON body. Unlike [`Self::call`], this also returns non-2xx responses.
     pub async fn post(&self, path: &str, body: &Value) -> anyhow::Result<Response> {
-        self.send(self.build_request(Method::POST, path).json(body)).await
+        self.send(self.build_request(Method::POST, path).json(body))
+            .await
     }
 
     fn build_request(&self, method: Method, path: &str) -> RequestBuilder {
-        let ServiceConnection { client, base_url, .. } = &self.connection;
+        let ServiceConnection {
+            client, base_url, ..
+        } = &self.connection;
         let builder = client.request(method, format!("{base_url}{path}"));
         builder.bearer_auth(&self.token)
     }
@@ -161,7 +164,8 @@ pub(super) async fn create_token(
                 "failed to create a token for ServiceAccount {account} in namespace {namespace}"
             )
         })?;
-    response.status
+    response
+        .status
         .and_then(|s| s.token)
         .context("the API server returned no ServiceAccount token")
 }
@@ -235,7 +239,10 @@ mod tests {
             parse_local_port("Forwarding from 127.0.0.1:40123 -> 8443"),
             Some(40123)
         );
-        assert_eq!(parse_local_port("Forwarding from [::1]:40123 -> 8443"), Some(40123));
+        assert_eq!(
+            parse_local_port("Forwarding from [::1]:40123 -> 8443"),
+            Some(40123)
+        );
         assert_eq!(parse_local_port("error: no pods"), None);
     }
 }

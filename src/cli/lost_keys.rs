@@ -56,7 +56,11 @@ pub async fn run(
     let is_processed = |workflow: Option<&RightsWorkflow>| {
         workflow.is_none_or(|w| !w.annotations().contains_key(labels::ACCEPT_LOST_KEYS))
     };
-    let Ok(result) = tokio::time::timeout(KEY_REPLACEMENT_TIMEOUT, await_condition(api, name, is_processed)).await
+    let Ok(result) = tokio::time::timeout(
+        KEY_REPLACEMENT_TIMEOUT,
+        await_condition(api, name, is_processed),
+    )
+    .await
     else {
         print!("{description}");
         bail!(
@@ -66,7 +70,8 @@ pub async fn run(
             labels::ACCEPT_LOST_KEYS
         );
     };
-    result.context("new keys were requested, but watching the workflow for the result failed")?
+    result
+        .context("new keys were requested, but watching the workflow for the result failed")?
         .context("the workflow was deleted while waiting for new keys")?;
     Ok(format!(
         "{description}\nThe operator has processed your confirmation. See the events in `kubectl describe rwf {name}` for the result, and \
@@ -112,7 +117,9 @@ fn describe_key_loss(workflow: &RightsWorkflow) -> anyhow::Result<(String, Strin
 }
 
 fn keys_present_condition(workflow_conditions: &[Condition]) -> Option<&Condition> {
-    workflow_conditions.iter().find(|c| c.type_ == conditions::KEYS_PRESENT)
+    workflow_conditions
+        .iter()
+        .find(|c| c.type_ == conditions::KEYS_PRESENT)
 }
 
 #[cfg(test)]
@@ -143,10 +150,16 @@ mod tests {
     fn describes_loss_and_binds_token_to_it() {
         let (token, description) = describe_key_loss(&workflow("False", "KeysLost", 7)).unwrap();
         assert_eq!(token, "KeysLost@2027-01-01T00:00:07Z");
-        assert!(description.starts_with("Secret x is gone\n"), "{description}");
+        assert!(
+            description.starts_with("Secret x is gone\n"),
+            "{description}"
+        );
         assert!(description.contains("7 requests are open"), "{description}");
         let (_, description) = describe_key_loss(&workflow("False", "KeysLost", 0)).unwrap();
-        assert!(description.contains("There are no open requests"), "{description}");
+        assert!(
+            description.contains("There are no open requests"),
+            "{description}"
+        );
         let (token, _) = describe_key_loss(&workflow("False", "KeysDamaged", 7)).unwrap();
         assert_eq!(token, "KeysDamaged@2027-01-01T00:00:07Z");
     }

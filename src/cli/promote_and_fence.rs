@@ -22,8 +22,10 @@ use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels};
 use domicile_operator::store::annotations::is_fenced;
-use domicile_operator::store::switchover_target::{best_switchover_target, count_missing_slots, switchover_blocker};
-use domicile_operator::store::{remote_clusters, primary};
+use domicile_operator::store::switchover_target::{
+    best_switchover_target, count_missing_slots, switchover_blocker,
+};
+use domicile_operator::store::{primary, remote_clusters};
 
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -184,7 +186,12 @@ pub async fn promote(
 }
 
 /// Renders the result of a switchover, including how long writes were paused.
-fn render_switchover(store: &PrivacyDataStore, term: i64, target: &str, old_primary: Option<&str>) -> String {
+fn render_switchover(
+    store: &PrivacyDataStore,
+    term: i64,
+    target: &str,
+    old_primary: Option<&str>,
+) -> String {
     let mut out = format!("{target} is now the primary (term {term})");
     if let Some(old_primary) = old_primary {
         let _ = write!(out, ", replacing {old_primary}");
@@ -241,11 +248,16 @@ fn describe_data_loss(statuses: &[(String, Result<Status, String>)], target: &st
 
 /// Returns the instance with the highest LSN among those that responded, are eligible as primary
 /// and are not fenced.
-fn most_advanced_instance(store: &PrivacyDataStore, statuses: &[(String, Result<Status, String>)]) -> Option<String> {
-    statuses.iter()
+fn most_advanced_instance(
+    store: &PrivacyDataStore,
+    statuses: &[(String, Result<Status, String>)],
+) -> Option<String> {
+    statuses
+        .iter()
         .filter(|(name, _)| {
             let instance_status = instances(store).iter().find(|e| e.name == *name);
-            instance_status.is_some_and(|e| e.may_be_primary == Some(true)) && !is_fenced(store, name)
+            instance_status.is_some_and(|e| e.may_be_primary == Some(true))
+                && !is_fenced(store, name)
         })
         .filter_map(|(name, status)| {
             let lsn = status
@@ -416,7 +428,8 @@ pub async fn fence(
              the store:\n\n{}",
             WAIT_TIMEOUT.as_secs(),
             labels::FENCE,
-            updated.annotations()
+            updated
+                .annotations()
                 .get(labels::FENCE)
                 .map_or("", String::as_str),
             explain::render(&updated)
@@ -489,9 +502,18 @@ mod tests {
     #[test]
     fn fence_list_is_sorted_and_deduplicated() {
         assert_eq!(updated_fence_list(None, "a", true).as_deref(), Some("a"));
-        assert_eq!(updated_fence_list(Some(" b ,a"), "c", true).as_deref(), Some("a,b,c"));
-        assert_eq!(updated_fence_list(Some("a,b"), "a", true).as_deref(), Some("a,b"));
-        assert_eq!(updated_fence_list(Some("a,b"), "a", false).as_deref(), Some("b"));
+        assert_eq!(
+            updated_fence_list(Some(" b ,a"), "c", true).as_deref(),
+            Some("a,b,c")
+        );
+        assert_eq!(
+            updated_fence_list(Some("a,b"), "a", true).as_deref(),
+            Some("a,b")
+        );
+        assert_eq!(
+            updated_fence_list(Some("a,b"), "a", false).as_deref(),
+            Some("b")
+        );
         assert_eq!(updated_fence_list(Some("a"), "a", false), None);
     }
 

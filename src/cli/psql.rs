@@ -15,7 +15,7 @@ use super::ClusterArgs;
 use super::status::get_store;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
-use domicile_operator::store::{remote_clusters, primary};
+use domicile_operator::store::{primary, remote_clusters};
 
 /// What `psql` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -52,7 +52,10 @@ pub async fn run(
 }
 
 /// Returns the instance to connect to: `requested` if it is given, otherwise the primary.
-pub(super) fn select_instance(store: &PrivacyDataStore, requested: Option<&str>) -> anyhow::Result<String> {
+pub(super) fn select_instance(
+    store: &PrivacyDataStore,
+    requested: Option<&str>,
+) -> anyhow::Result<String> {
     let primary = primary::current(store).map(|l| l.name);
     if let (None, Some(remote)) = (
         requested,
@@ -181,7 +184,8 @@ mod tests {
     #[test]
     fn fails_without_primary() {
         let (args, cluster) = (PsqlArgs::default(), ClusterArgs::default());
-        let error = kubectl_exec_args(&store(&json!({})), "shelf", &args, &cluster, true).unwrap_err();
+        let error =
+            kubectl_exec_args(&store(&json!({})), "shelf", &args, &cluster, true).unwrap_err();
         assert!(
             error.to_string().contains("the store has no primary yet"),
             "{error}"

@@ -9,9 +9,9 @@
 mod download;
 mod evidence;
 mod json;
-mod workflow_details;
-pub(super) mod terminal_text;
 mod request_details;
+pub(super) mod terminal_text;
+mod workflow_details;
 mod workflow_list;
 
 use anyhow::Context as _;
@@ -215,7 +215,12 @@ fn unhealthy_conditions(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
         conditions::SCALED,
         conditions::BACKLOG_KNOWN,
     ];
-    let priority = |kind: &str| priority_order.iter().position(|f| *f == kind).unwrap_or(priority_order.len());
+    let priority = |kind: &str| {
+        priority_order
+            .iter()
+            .position(|f| *f == kind)
+            .unwrap_or(priority_order.len())
+    };
     let mut unhealthy: Vec<_> = workflow_conditions
         .iter()
         // `Ready` already reports that reconciliation is in progress.
@@ -226,7 +231,10 @@ fn unhealthy_conditions(workflow: &RightsWorkflow) -> Vec<(&str, &str, &str)> {
     let mut unique: Vec<(&str, &str, &str)> = Vec::new();
     for condition in unhealthy {
         // `Ready` can repeat the message of `TargetsReady`.
-        if !unique.iter().any(|(_, _, message)| *message == condition.message) {
+        if !unique
+            .iter()
+            .any(|(_, _, message)| *message == condition.message)
+        {
             unique.push((&condition.type_, &condition.status, &condition.message));
         }
     }

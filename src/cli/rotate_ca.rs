@@ -51,7 +51,8 @@ pub async fn run(
         store.is_none_or(|s| {
             // The operator removes the annotation when the rotation starts. The reason can still be
             // `EndsSoon`, which takes precedence over `Rotating`.
-            let consumed = !kube::ResourceExt::annotations(s).contains_key(labels::ROTATE_AUTHORITY);
+            let consumed =
+                !kube::ResourceExt::annotations(s).contains_key(labels::ROTATE_AUTHORITY);
             let condition = certified_condition(s);
             let reported = condition.as_ref().is_some_and(|(reason, _)| {
                 [reasons::ROTATING, reasons::ENDS_SOON].contains(&reason.as_str())

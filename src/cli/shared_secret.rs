@@ -14,7 +14,9 @@ use std::collections::BTreeMap;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_operator::common::certificates::{self, keys};
 use domicile_operator::store::app_secret;
-use domicile_operator::store::shared_secret::{APP_PASSWORD_KEY, SEED_KEY, role_password_key, new_seed};
+use domicile_operator::store::shared_secret::{
+    APP_PASSWORD_KEY, SEED_KEY, new_seed, role_password_key,
+};
 
 /// Returns the Secret as YAML. If the store already references a shared Secret that exists, its
 /// contents are returned unchanged.
@@ -36,14 +38,21 @@ pub async fn run(client: Client, namespace: &str, name: &str) -> anyhow::Result<
     }
     let mut content = BTreeMap::from([(SEED_KEY.to_owned(), new_seed())]);
     let ca = match get_secret(&names::ca_secret(name)).await? {
-        Some(existing) if store.is_some() => certificates::read_cert_key_pair(&existing, keys::ACTIVE)?,
+        Some(existing) if store.is_some() => {
+            certificates::read_cert_key_pair(&existing, keys::ACTIVE)?
+        }
         _ => certificates::generate_ca(name, namespace, Timestamp::now())?,
     };
     content.insert(keys::ACTIVE.0.to_owned(), ca.certificate);
     content.insert(keys::ACTIVE.1.to_owned(), ca.key);
     if let Some(store) = &store {
         let roles = store.spec.roles.iter();
-        let roles = roles.map(|r| (role_password_key(&r.name), names::role_secret(name, &r.name)));
+        let roles = roles.map(|r| {
+            (
+                role_password_key(&r.name),
+                names::role_secret(name, &r.name),
+            )
+        });
         let application = (APP_PASSWORD_KEY.to_owned(), names::app_secret(name));
         for (key, secret) in roles.chain([application]) {
             let password = get_secret(&secret)
@@ -54,7 +63,10 @@ pub async fn run(client: Client, namespace: &str, name: &str) -> anyhow::Result<
             }
         }
     }
-    let secret_ref = secret_ref.map_or_else(|| format!("{name}-shared"), |secret_ref| secret_ref.name.clone());
+    let secret_ref = secret_ref.map_or_else(
+        || format!("{name}-shared"),
+        |secret_ref| secret_ref.name.clone(),
+    );
     render_secret(&secret_ref, content)
 }
 

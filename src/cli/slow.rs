@@ -12,9 +12,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::postgres_query::{InstanceArgs, query_json};
 use super::backups::format_duration;
 use super::output::OutputFormat;
+use super::postgres_query::{InstanceArgs, query_json};
 use super::sql_redaction;
 use super::status::{format_table, get_store};
 
@@ -43,8 +43,10 @@ const MAX_STATEMENT_CHARS: usize = 120;
 /// The result of [`STATS_AVAILABILITY_SQL`].
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct StatsAvailability {
-    #[serde(rename = "counted")] library_loaded: bool,
-    #[serde(rename = "askable")] function_installed: bool,
+    #[serde(rename = "counted")]
+    library_loaded: bool,
+    #[serde(rename = "askable")]
+    function_installed: bool,
 }
 
 /// The result of [`TOP_STATEMENTS_SQL`].
@@ -78,9 +80,23 @@ pub async fn run(
 ) -> anyhow::Result<String> {
     let store = get_store(&client, namespace, name).await?;
     let store_ref = (&store, namespace);
-    let availability: StatsAvailability = query_json(store_ref, target, STATS_DATABASE, STATS_AVAILABILITY_SQL, cluster).await?;
+    let availability: StatsAvailability = query_json(
+        store_ref,
+        target,
+        STATS_DATABASE,
+        STATS_AVAILABILITY_SQL,
+        cluster,
+    )
+    .await?;
     ensure_available(name, availability)?;
-    let stats: StatementStats = query_json(store_ref, target, STATS_DATABASE, TOP_STATEMENTS_SQL, cluster).await?;
+    let stats: StatementStats = query_json(
+        store_ref,
+        target,
+        STATS_DATABASE,
+        TOP_STATEMENTS_SQL,
+        cluster,
+    )
+    .await?;
     Ok(format.render(|| render(name, &stats), || to_json(name, &stats)))
 }
 
@@ -214,7 +230,15 @@ mod tests {
 
     #[test]
     fn unavailable_statistics_error_includes_remedy() {
-        let check = |library_loaded, function_installed| ensure_available("books", StatsAvailability { library_loaded, function_installed });
+        let check = |library_loaded, function_installed| {
+            ensure_available(
+                "books",
+                StatsAvailability {
+                    library_loaded,
+                    function_installed,
+                },
+            )
+        };
         assert!(check(true, true).is_ok());
         let error = check(false, false).unwrap_err().to_string();
         assert!(error.contains("set spec.postgres.image"), "{error}");

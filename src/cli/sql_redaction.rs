@@ -121,7 +121,11 @@ fn skip_dollar_quoted(text: &str) -> Option<&str> {
         return None;
     }
     let closing_tag = format!("${tag}$");
-    Some(inside.split_once(&closing_tag).map_or("", |(_, after)| after))
+    Some(
+        inside
+            .split_once(&closing_tag)
+            .map_or("", |(_, after)| after),
+    )
 }
 
 #[cfg(test)]

@@ -66,7 +66,11 @@ pub(super) async fn get_store(
     anyhow::bail!("PrivacyDataStore {name} not found in namespace {namespace}{hint}")
 }
 
-async fn load_snapshot(client: Client, namespace: &str, name: &str) -> anyhow::Result<StoreSnapshot> {
+async fn load_snapshot(
+    client: Client,
+    namespace: &str,
+    name: &str,
+) -> anyhow::Result<StoreSnapshot> {
     let store = get_store(&client, namespace, name).await?;
     let policies: Api<ResidencyPolicy> = Api::all(client.clone());
     let regions: Api<Region> = Api::all(client.clone());
@@ -78,9 +82,11 @@ async fn load_snapshot(client: Client, namespace: &str, name: &str) -> anyhow::R
         _ => None,
     };
     let primary = match store.status.as_ref().and_then(|s| s.primary.clone()) {
-        Some(primary) if remote_clusters::remote_status(&store, &primary).is_some() => Err(format!(
-            "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
-        )),
+        Some(primary) if remote_clusters::remote_status(&store, &primary).is_some() => {
+            Err(format!(
+                "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
+            ))
+        }
         Some(primary) => fetch_pod_status(&client, namespace, &primary).await,
         None => Err("the store has no primary yet".to_owned()),
     };
@@ -175,7 +181,11 @@ pub fn render(snapshot: &StoreSnapshot) -> String {
         }
     }
     out.push('\n');
-    let mut instances = store.with_remote_instances().status.unwrap_or_default().instances;
+    let mut instances = store
+        .with_remote_instances()
+        .status
+        .unwrap_or_default()
+        .instances;
     for instance in &mut instances {
         if remote_clusters::remote_status(store, &instance.name).is_some() {
             instance.node = Some("(another cluster)".to_owned());
@@ -205,7 +215,11 @@ pub fn to_json(snapshot: &StoreSnapshot) -> Value {
         .ok()
         .and_then(|primary| primary.synchronous.as_ref());
     let quorum = quorum.map(|quorum| json!({ "acks": quorum.acks, "standbys": quorum.members, "applied": quorum.in_force }));
-    let mut instances = store.with_remote_instances().status.unwrap_or_default().instances;
+    let mut instances = store
+        .with_remote_instances()
+        .status
+        .unwrap_or_default()
+        .instances;
     instances.sort_by(|a, b| (&a.region, &a.zone, &a.name).cmp(&(&b.region, &b.zone, &b.name)));
     let instances: Vec<Value> = instances
         .iter()

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_operator::common::context::node_facts;
-use domicile_rules::residency::binding::{self, PodBinding, POD_KINDS, STORE_KINDS};
+use domicile_rules::residency::binding::{self, POD_KINDS, PodBinding, STORE_KINDS};
 use domicile_rules::residency::{NodeFacts, ResidencyPermissions, check_signals, policy_report};
 
 /// A pod that is bound to a node.
@@ -90,13 +90,19 @@ impl TopologySnapshot {
         let namespaces: Api<Namespace> = Api::all(client.clone());
         let labeled = ListParams::default().labels(labels::RESIDENCY);
         let namespace_policies = none_if_forbidden(namespaces.list(&labeled).await)?.map(|items| {
-            items.iter()
+            items
+                .iter()
                 .filter_map(|n| Some((n.name_any(), n.labels().get(labels::RESIDENCY)?.clone())))
                 .collect::<BTreeMap<_, _>>()
         });
         let mut pods = namespace_policies.is_some().then(Vec::new);
-        let is_selected = |limiting_policy: &str| policy.is_none_or(|policy| policy == limiting_policy);
-        for (namespace, _) in namespace_policies.iter().flatten().filter(|(_, c)| is_selected(c)) {
+        let is_selected =
+            |limiting_policy: &str| policy.is_none_or(|policy| policy == limiting_policy);
+        for (namespace, _) in namespace_policies
+            .iter()
+            .flatten()
+            .filter(|(_, c)| is_selected(c))
+        {
             let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
             let listed = none_if_forbidden(api.list(&ListParams::default()).await)?;
             pods = match (pods, listed) {
@@ -153,9 +159,9 @@ impl TopologySnapshot {
                 .find_map(|(_, p)| self.policies.iter().find(|q| q.name_any() == *p));
             let own = permissions.clone();
             match namespace_policy {
-                Some(namespace_policy) if namespace_policy.name_any() != name => {
-                    own.limited_by(ResidencyPermissions::resolve(namespace_policy, &self.regions))
-                }
+                Some(namespace_policy) if namespace_policy.name_any() != name => own.limited_by(
+                    ResidencyPermissions::resolve(namespace_policy, &self.regions),
+                ),
                 _ => own,
             }
         };
@@ -186,7 +192,8 @@ impl TopologySnapshot {
         permissions: &ResidencyPermissions,
         nodes: &[NodeFacts],
     ) -> Vec<String> {
-        let (Some(pods), Some(namespace_policies), Some(_)) = (&self.pods, &self.namespace_policies, &self.nodes)
+        let (Some(pods), Some(namespace_policies), Some(_)) =
+            (&self.pods, &self.namespace_policies, &self.nodes)
         else {
             return Vec::new();
         };
@@ -197,23 +204,24 @@ impl TopologySnapshot {
         let limited_pods = pods
             .iter()
             .filter(|pod| namespace_policies.get(&pod.namespace) == Some(&name));
-        limited_pods.filter_map(|pod| {
-            let node = nodes.iter().find(|n| n.name == pod.node);
-            let label = node.and_then(|n| n.labels.get(labels::NODE_TOPOLOGY_REGION));
-            let bound = PodBinding {
-                namespace: &pod.namespace,
-                node: &pod.node,
-                region: label.map(String::as_str),
-                kinds: if pod.is_store_pod {
-                    &STORE_KINDS
-                } else {
-                    &POD_KINDS
-                },
-            };
-            let violation = binding::check_binding(&current_policy, &bound).err()?;
-            Some(format!("pod {}/{}: {violation}", pod.namespace, pod.name))
-        })
-        .collect()
+        limited_pods
+            .filter_map(|pod| {
+                let node = nodes.iter().find(|n| n.name == pod.node);
+                let label = node.and_then(|n| n.labels.get(labels::NODE_TOPOLOGY_REGION));
+                let bound = PodBinding {
+                    namespace: &pod.namespace,
+                    node: &pod.node,
+                    region: label.map(String::as_str),
+                    kinds: if pod.is_store_pod {
+                        &STORE_KINDS
+                    } else {
+                        &POD_KINDS
+                    },
+                };
+                let violation = binding::check_binding(&current_policy, &bound).err()?;
+                Some(format!("pod {}/{}: {violation}", pod.namespace, pod.name))
+            })
+            .collect()
     }
 
     /// Returns the violations of all policies. Store conditions are ignored, because they reflect

@@ -7,7 +7,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::json;
 
-use crate::{SubjectResults, Connector, ExportWriter, TargetError, Presence, Residue, Subject};
+use crate::{Connector, ExportWriter, Presence, Residue, Subject, SubjectResults, TargetError};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;

@@ -10,7 +10,9 @@ use crate::shared_documents::CollateralLoss;
 pub fn shared_array(collection: &str, list: &str, loss: CollateralLoss) -> String {
     let lost = match loss {
         CollateralLoss::Documents => "deletes these documents, with what they have of the others",
-        CollateralLoss::Array => "clears the whole list, so that nobody finds the others by it any more",
+        CollateralLoss::Array => {
+            "clears the whole list, so that nobody finds the others by it any more"
+        }
     };
     format!(
         "documents of {collection} have several people in {list}, and erasing one {lost}: have only the person taken out (takeOut: {list}), \

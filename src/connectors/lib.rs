@@ -27,9 +27,10 @@ mod webhook;
 mod withholding;
 
 pub use domicile_erasure::{
-    SubjectResults, Connector, ExportWriter, ConnectorLimits, Presence, Residue, Subject, check_combination_limit,
+    Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
+    check_combination_limit,
 };
-pub use domicile_ledger::failure::{TargetError, FailureReason};
+pub use domicile_ledger::failure::{FailureReason, TargetError};
 
 use std::path::Path;
 
@@ -58,17 +59,27 @@ pub fn build_connector(
             role,
             limits,
         )),
-        System::MySql { erase } => Box::new(mysql::MySqlConnector::new(target, erase, credentials_dir, limits)),
-        System::MongoDb { erase } => {
-            Box::new(mongodb::MongoDbConnector::new(target, erase, credentials_dir, limits)?)
-        }
+        System::MySql { erase } => Box::new(mysql::MySqlConnector::new(
+            target,
+            erase,
+            credentials_dir,
+            limits,
+        )),
+        System::MongoDb { erase } => Box::new(mongodb::MongoDbConnector::new(
+            target,
+            erase,
+            credentials_dir,
+            limits,
+        )?),
         System::OpenSearch { erase } => Box::new(opensearch::OpenSearch::new(
             target,
             erase,
             credentials_dir,
             limits,
         )?),
-        System::Redis { keys } => Box::new(redis::Redis::new(target, keys, credentials_dir, limits)?),
+        System::Redis { keys } => {
+            Box::new(redis::Redis::new(target, keys, credentials_dir, limits)?)
+        }
         System::Nats {
             stream,
             subjects,
@@ -81,13 +92,19 @@ pub fn build_connector(
             credentials_dir,
             limits,
         )?),
-        System::Kafka(cluster) => {
-            Box::new(kafka::KafkaConnector::new(target, cluster, credentials_dir, limits)?)
-        }
+        System::Kafka(cluster) => Box::new(kafka::KafkaConnector::new(
+            target,
+            cluster,
+            credentials_dir,
+            limits,
+        )?),
         System::S3(location) => Box::new(s3::S3::new(target, location, credentials_dir, limits)?),
-        System::Webhook(service) => {
-            Box::new(webhook::Webhook::new(target, service, credentials_dir, limits)?)
-        }
+        System::Webhook(service) => Box::new(webhook::Webhook::new(
+            target,
+            service,
+            credentials_dir,
+            limits,
+        )?),
     };
     let connector = Box::new(withholding::WithholdingConnector::new(connector, target));
     Ok(alternatives::report_unsearched(connector, target))

@@ -145,7 +145,8 @@ pub fn polymorphic_id_finding<'n>(
         "the rule for {container} matches on {field}, which holds the IDs of several entity types, so it also erases unrelated documents that \
          have the same ID. Add `only: {{{type_field}: …}}` to the rule, with the value of {type_field} that denotes a data subject"
     );
-    let finding = Finding::new(Severity::Omission, message).with_object(format!("{container}.{field}"));
+    let finding =
+        Finding::new(Severity::Omission, message).with_object(format!("{container}.{field}"));
     Some(finding.with_legacy_detail(legacy_text::polymorphic_id(container, field, &type_field)))
 }
 
@@ -167,14 +168,20 @@ mod tests {
             Some("m")
         );
         let teams = json!({"teams": [{"members": ["ada"]}, {"members": ["bob"]}]});
-        assert_eq!(shared_array(&teams, "teams.members").as_deref(), Some("teams"));
+        assert_eq!(
+            shared_array(&teams, "teams.members").as_deref(),
+            Some("teams")
+        );
         let teams = json!({"teams": [{"members": [{"id": 1}]}, {"members": [{"id": 2}]}]});
         assert_eq!(
             shared_array(&teams, "teams.members.id").as_deref(),
             Some("teams.members")
         );
         let dotted = json!({"a.members": [{"id": 1}, {"id": 2}]});
-        assert_eq!(shared_array(&dotted, "a.members.id").as_deref(), Some("a.members"));
+        assert_eq!(
+            shared_array(&dotted, "a.members.id").as_deref(),
+            Some("a.members")
+        );
     }
 
     #[test]
@@ -203,7 +210,12 @@ mod tests {
     #[test]
     fn reports_polymorphic_id_without_type_filter() {
         let report = |field: &str, matched_fields: &[String]| {
-            let finding = polymorphic_id_finding("notes", field, matched_fields, ["text", "itemType", "itemId"])?;
+            let finding = polymorphic_id_finding(
+                "notes",
+                field,
+                matched_fields,
+                ["text", "itemType", "itemId"],
+            )?;
             Some((finding.about?, finding.detail))
         };
         let (about, message) = report("about.itemId", &[]).unwrap();

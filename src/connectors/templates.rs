@@ -15,9 +15,9 @@ use uuid::Uuid;
 
 use domicile_erasure::identifiers::check_combination_limit;
 use domicile_erasure::identifiers::required_value;
-use domicile_ledger::failure::{TargetError, FailureReason};
-use domicile_ledger::model::Identifiers;
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::identifier_variants;
+use domicile_ledger::model::Identifiers;
 
 pub use self::overmatch::prefix_overlap_warning;
 
@@ -62,7 +62,9 @@ impl Template {
                 let (name, remainder) = rest.split_once('}').ok_or_else(|| {
                     anyhow::anyhow!("invalid template {text}: '{{' has no matching '}}'")
                 })?;
-                segments.push(Segment::Placeholder(name.trim_start_matches('{').to_owned()));
+                segments.push(Segment::Placeholder(
+                    name.trim_start_matches('{').to_owned(),
+                ));
                 remainder
             } else {
                 anyhow::ensure!(
@@ -124,26 +126,30 @@ impl Template {
     /// Returns a glob that matches this template's keys for all data subjects.
     #[must_use]
     pub fn wildcard_glob(&self) -> Vec<u8> {
-        let parts: Vec<Vec<u8>> = self
-            .segments
-            .iter()
-            .fold(vec![Vec::new()], |mut parts, segment| {
-                match segment {
-                    Segment::Literal(text) => {
-                        if let Some(last) = parts.last_mut() {
-                            last.extend_from_slice(text.as_bytes());
+        let parts: Vec<Vec<u8>> =
+            self.segments
+                .iter()
+                .fold(vec![Vec::new()], |mut parts, segment| {
+                    match segment {
+                        Segment::Literal(text) => {
+                            if let Some(last) = parts.last_mut() {
+                                last.extend_from_slice(text.as_bytes());
+                            }
                         }
+                        Segment::Placeholder(_) | Segment::Wildcard => parts.push(Vec::new()),
                     }
-                    Segment::Placeholder(_) | Segment::Wildcard => parts.push(Vec::new()),
-                }
-                parts
-            });
+                    parts
+                });
         KeyPattern { parts }.glob()
     }
 
     /// Returns one pattern per combination of the data subject's identifier values and spellings.
     /// Fails if an identifier is missing or could match another data subject's keys.
-    fn expand(&self, identifiers: &Identifiers, guard: &IdentifierGuard) -> Result<Vec<KeyPattern>, TargetError> {
+    fn expand(
+        &self,
+        identifiers: &Identifiers,
+        guard: &IdentifierGuard,
+    ) -> Result<Vec<KeyPattern>, TargetError> {
         let mut names: Vec<String> = Vec::new();
         for segment in &self.segments {
             if let Segment::Placeholder(name) = segment
@@ -160,7 +166,11 @@ impl Template {
     }
 
     /// Substitutes one value for each identifier.
-    fn substitute(&self, values: &BTreeMap<&str, String>, guard: &IdentifierGuard) -> Result<KeyPattern, TargetError> {
+    fn substitute(
+        &self,
+        values: &BTreeMap<&str, String>,
+        guard: &IdentifierGuard,
+    ) -> Result<KeyPattern, TargetError> {
         let mut parts = vec![Vec::new()];
         let mut prefix = String::new();
         for (i, segment) in self.segments.iter().enumerate() {
@@ -274,7 +284,9 @@ impl IdentifierGuard {
                     }
                 }
             }
-            if let [Segment::Literal(first), Segment::Placeholder(_), ..] = template.segments.as_slice() {
+            if let [Segment::Literal(first), Segment::Placeholder(_), ..] =
+                template.segments.as_slice()
+            {
                 guard.prefixes.insert(first.clone());
             }
         }
@@ -283,7 +295,12 @@ impl IdentifierGuard {
 
     /// Fails if `value`, placed between the two `surrounding` literals, could match another data
     /// subject's keys.
-    fn validate(&self, name: &str, value: &str, surrounding: (&str, &str)) -> Result<(), TargetError> {
+    fn validate(
+        &self,
+        name: &str,
+        value: &str,
+        surrounding: (&str, &str),
+    ) -> Result<(), TargetError> {
         // Hyphens in a UUID are safe, because no other identifier is a prefix of a UUID.
         let is_uuid = value.len() == 36 && Uuid::try_parse(value).is_ok();
         let separator = value
@@ -399,7 +416,11 @@ pub fn expand_templates(
     let mut expanded = Vec::new();
     for (template_index, template) in templates.iter().enumerate() {
         let patterns = template.expand(identifiers, guard)?;
-        expanded.extend(patterns.into_iter().map(|pattern| (template_index, pattern)));
+        expanded.extend(
+            patterns
+                .into_iter()
+                .map(|pattern| (template_index, pattern)),
+        );
     }
     Ok(expanded)
 }
@@ -421,7 +442,10 @@ impl<'p> PatternIndex<'p> {
             let same_length = by_prefix.entry(prefix.len()).or_default();
             same_length.entry(prefix).or_default().push(i);
         }
-        Self { patterns, by_prefix }
+        Self {
+            patterns,
+            by_prefix,
+        }
     }
 
     /// Returns the owner of each pattern that matches the key.

@@ -34,9 +34,12 @@ pub fn display_name(actor: &str) -> &str {
 #[must_use]
 pub fn is_submitted_by(user: &str, history: &[AuditEvent]) -> bool {
     let actor = actor_id(user);
-    let is_own_submission = |event: &AuditEvent| event.action == "file" && event.by.as_ref() == Some(&actor);
+    let is_own_submission =
+        |event: &AuditEvent| event.action == "file" && event.by.as_ref() == Some(&actor);
     let self_approval = |event: &AuditEvent| event.details["selfApproval"] == true;
-    history.iter().any(|event| is_own_submission(event) && !self_approval(event))
+    history
+        .iter()
+        .any(|event| is_own_submission(event) && !self_approval(event))
 }
 
 /// Returns the actor's display name, or `You` if the actor is `viewer`.
@@ -170,11 +173,18 @@ mod tests {
             "details": {"reason": "exempt", "section": "Civ. Code 1798.105(d)(8)"},
         });
         let event: AuditEvent = serde_json::from_value(event).unwrap();
-        assert_eq!(describe_actor(&event, "desk:ada@example.com"), "ben@example.com");
+        assert_eq!(
+            describe_actor(&event, "desk:ada@example.com"),
+            "ben@example.com"
+        );
         assert_eq!(describe_actor(&event, "desk:ben@example.com"), "You");
         assert_eq!(describe_action(&event), "denied the request");
         assert_eq!(format_relative_time(event.at, now), "2 minutes ago");
-        assert_eq!(format_relative_time(now, event.at), "just now", "clock skew");
+        assert_eq!(
+            format_relative_time(now, event.at),
+            "just now",
+            "clock skew"
+        );
         let unknown_event = AuditEvent {
             action: "hold".to_owned(),
             ..event

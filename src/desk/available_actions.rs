@@ -3,8 +3,8 @@
 //! This module applies no action. Another user or a worker may change the request first, so the
 //! ledger makes the final decision.
 
-use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::deadline_extension::extended_deadline;
+use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::model::{Evidence, PrivacyRequestKind, RequestState};
 use domicile_ledger::{RequestView, StepState, StepView};
 use jiff::Timestamp;
@@ -46,7 +46,12 @@ pub struct AvailableActions {
 impl AvailableActions {
     /// Returns the actions that are available to a user with these permissions.
     #[must_use]
-    pub fn new(details: &RequestDetails, task: Option<TaskKind>, permissions: Permissions, now: Timestamp) -> Self {
+    pub fn new(
+        details: &RequestDetails,
+        task: Option<TaskKind>,
+        permissions: Permissions,
+        now: Timestamp,
+    ) -> Self {
         let view = &details.view;
         if view.state.is_terminal() {
             return Self::default();
@@ -71,7 +76,11 @@ impl AvailableActions {
     }
 }
 
-fn close_actions(kind: PrivacyRequestKind, task: Option<TaskKind>, permissions: Permissions) -> Vec<CloseAction> {
+fn close_actions(
+    kind: PrivacyRequestKind,
+    task: Option<TaskKind>,
+    permissions: Permissions,
+) -> Vec<CloseAction> {
     let close = |outcome, label| CloseAction {
         action: "close",
         outcome,
@@ -98,7 +107,9 @@ fn retry_label(view: &RequestView, task: Option<TaskKind>) -> Option<&'static st
     let is_waiting = |step: &StepView| step.state == StepState::Waiting && !step.settling;
     match task {
         Some(TaskKind::ReviewNoMatch) => Some("Search all systems again"),
-        _ if view.state == RequestState::Open && view.steps.iter().any(is_waiting) => Some("Retry now"),
+        _ if view.state == RequestState::Open && view.steps.iter().any(is_waiting) => {
+            Some("Retry now")
+        }
         _ => None,
     }
 }

@@ -13,7 +13,12 @@ use crate::legacy_text::Labels;
 use crate::ui_text;
 
 /// The request types, in column order.
-pub const REQUEST_KINDS: [PrivacyRequestKind; 4] = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+pub const REQUEST_KINDS: [PrivacyRequestKind; 4] = [
+    PrivacyRequestKind::Deletion,
+    PrivacyRequestKind::Access,
+    PrivacyRequestKind::Correction,
+    PrivacyRequestKind::OptOut,
+];
 
 /// The dispositions that call for a final response.
 const FINAL_DISPOSITIONS: [Disposition; 4] = [
@@ -45,7 +50,10 @@ pub struct MetricsRow {
 pub fn build_reports(tallies: &[RequestTally], labels: Labels) -> Vec<MetricsReport> {
     let mut laws: BTreeMap<&str, LawTallies<'_>> = BTreeMap::new();
     // A resubmitted request counts only once.
-    for tally in tallies.iter().filter(|t| t.disposition != Disposition::Resubmitted) {
+    for tally in tallies
+        .iter()
+        .filter(|t| t.disposition != Disposition::Resubmitted)
+    {
         laws.entry(&tally.law).or_default().0.push(tally);
     }
     if laws.len() == 2 {
@@ -67,29 +75,48 @@ struct LawTallies<'a>(Vec<&'a RequestTally>);
 
 impl LawTallies<'_> {
     fn rows(&self, labels: Labels) -> Vec<MetricsRow> {
-        let disposition_row = |disposition| self.count_row(labels.outcome(disposition), move |t| t.disposition == disposition);
+        let disposition_row = |disposition| {
+            self.count_row(labels.outcome(disposition), move |t| {
+                t.disposition == disposition
+            })
+        };
         let mut rows = vec![
             self.count_row("received", |_| true),
             disposition_row(Disposition::Complied),
             disposition_row(Disposition::PartlyComplied),
         ];
         rows.extend(self.retention_rows(labels));
-        rows.extend([disposition_row(Disposition::NoMatch), disposition_row(Disposition::Refused)]);
+        rows.extend([
+            disposition_row(Disposition::NoMatch),
+            disposition_row(Disposition::Refused),
+        ]);
         rows.extend(self.denial_rows(labels));
-        rows.extend([Disposition::Withdrawn, Disposition::Lapsed, Disposition::Open].map(disposition_row));
+        rows.extend(
+            [
+                Disposition::Withdrawn,
+                Disposition::Lapsed,
+                Disposition::Open,
+            ]
+            .map(disposition_row),
+        );
         rows.push(self.count_row("closed without a recorded response", |t| {
             FINAL_DISPOSITIONS.contains(&t.disposition) && t.days.is_none()
         }));
         rows.push(self.response_time_row(&labels.response_days("median"), median));
         rows.push(self.response_time_row(&labels.response_days("mean"), mean));
-        let needs_response = |t: &RequestTally| FINAL_DISPOSITIONS.contains(&t.disposition) || t.disposition == Disposition::Open;
+        let needs_response = |t: &RequestTally| {
+            FINAL_DISPOSITIONS.contains(&t.disposition) || t.disposition == Disposition::Open
+        };
         rows.push(self.count_row("late", |t| t.late && needs_response(t)));
         rows
     }
 
     /// Returns one row for each legal ground on which data was retained.
     fn retention_rows(&self, labels: Labels) -> Vec<MetricsRow> {
-        let partial = self.0.iter().filter(|t| t.disposition == Disposition::PartlyComplied);
+        let partial = self
+            .0
+            .iter()
+            .filter(|t| t.disposition == Disposition::PartlyComplied);
         let grounds: BTreeSet<&String> = partial.flat_map(|t| &t.grounds).collect();
         let to_row = |ground: &String| MetricsRow {
             is_detail: true,
@@ -102,25 +129,37 @@ impl LawTallies<'_> {
 
     /// Returns one row for each combination of denial reason and legal grounds.
     fn denial_rows(&self, labels: Labels) -> Vec<MetricsRow> {
-        let refused = self.0.iter().filter(|t| t.disposition == Disposition::Refused);
+        let refused = self
+            .0
+            .iter()
+            .filter(|t| t.disposition == Disposition::Refused);
         let reasons: BTreeSet<_> = refused.map(|t| (&t.reason, &t.grounds)).collect();
         let to_row = |(reason, grounds): (&Option<String>, &Vec<String>)| MetricsRow {
             is_detail: true,
             ..self.count_row(labels.denied(reason.as_deref(), grounds), |t| {
-                t.disposition == Disposition::Refused && (&t.reason, &t.grounds) == (reason, grounds)
+                t.disposition == Disposition::Refused
+                    && (&t.reason, &t.grounds) == (reason, grounds)
             })
         };
         reasons.into_iter().map(to_row).collect()
     }
 
-    fn count_row(&self, label: impl Into<String>, predicate: impl Fn(&RequestTally) -> bool) -> MetricsRow {
+    fn count_row(
+        &self,
+        label: impl Into<String>,
+        predicate: impl Fn(&RequestTally) -> bool,
+    ) -> MetricsRow {
         self.row(label, |kind| {
             let matching = self.0.iter().filter(|t| t.kind == kind && predicate(t));
             matching.map(|t| t.requests).sum::<u64>().to_string()
         })
     }
 
-    fn response_time_row(&self, label: &str, statistic: fn(&DaysHistogram) -> Option<Tenths>) -> MetricsRow {
+    fn response_time_row(
+        &self,
+        label: &str,
+        statistic: fn(&DaysHistogram) -> Option<Tenths>,
+    ) -> MetricsRow {
         self.row(label, |kind| {
             let mut days = DaysHistogram::new();
             let matching = self.0.iter().filter(|t| t.kind == kind);
@@ -129,11 +168,17 @@ impl LawTallies<'_> {
                     *days.entry(elapsed).or_default() += tally.requests;
                 }
             }
-            statistic(&days).map(|days| days.to_string()).unwrap_or_default()
+            statistic(&days)
+                .map(|days| days.to_string())
+                .unwrap_or_default()
         })
     }
 
-    fn row(&self, label: impl Into<String>, value_for: impl Fn(PrivacyRequestKind) -> String) -> MetricsRow {
+    fn row(
+        &self,
+        label: impl Into<String>,
+        value_for: impl Fn(PrivacyRequestKind) -> String,
+    ) -> MetricsRow {
         MetricsRow {
             label: label.into(),
             is_detail: false,
@@ -178,7 +223,9 @@ fn median(days: &DaysHistogram) -> Option<Tenths> {
         });
         reached.map(|(days, _)| u64::from(*days))
     };
-    Some(Tenths((nth(total.checked_sub(1)? / 2)? + nth(total / 2)?) * 5))
+    Some(Tenths(
+        (nth(total.checked_sub(1)? / 2)? + nth(total / 2)?) * 5,
+    ))
 }
 
 fn mean(days: &DaysHistogram) -> Option<Tenths> {
@@ -261,13 +308,19 @@ mod tests {
             assert_eq!(metric(report, label), expected, "{label}");
         }
         let mean_row = report.rows.iter().find(|l| l.label.starts_with("mean"));
-        assert_eq!(mean_row.unwrap().values[1], "", "there are no access requests");
+        assert_eq!(
+            mean_row.unwrap().values[1],
+            "",
+            "there are no access requests"
+        );
     }
 
     #[test]
     fn report_for_all_requests_comes_first_with_several_laws() {
         let titles = |laws: &[&str]| {
-            let tallies = laws.iter().map(|law| tally(law, Disposition::Complied, 1, 1));
+            let tallies = laws
+                .iter()
+                .map(|law| tally(law, Disposition::Complied, 1, 1));
             let reports = build_reports(&tallies.collect::<Vec<_>>(), Labels::Standard).into_iter();
             reports.map(|report| report.title).collect::<Vec<_>>()
         };

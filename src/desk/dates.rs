@@ -4,7 +4,9 @@
 //! ends there. This module neither reads the clock nor defines deadline rules.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{RequestDeadlines, PrivacyRequestKind, RegimeRules, compute_deadlines, receipt_date, rules};
+use domicile_rules::deadlines::{
+    PrivacyRequestKind, RegimeRules, RequestDeadlines, compute_deadlines, receipt_date, rules,
+};
 use jiff::civil::Date;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ToSpan as _, Unit};
@@ -130,7 +132,9 @@ impl DueDate {
         let zone = law.and_then(|law| time_zone(law.zones.ends_in));
         let zone = zone.unwrap_or(TimeZone::UTC);
         let (last_day, today) = (date_in(deadline, &zone), date_in(now, &zone));
-        let days = today.until((Unit::Day, last_day)).map_or(0, |s| s.get_days());
+        let days = today
+            .until((Unit::Day, last_day))
+            .map_or(0, |s| s.get_days());
         let is_overdue = now > deadline;
         let remaining = match days {
             // Overdue by a few hours, on the same day.
@@ -180,7 +184,11 @@ fn jurisdiction_name(law: &RegimeRules) -> &'static str {
         Regime::EuGdpr => "the EU",
         Regime::UkGdpr => "the UK",
         // Drop the qualifier in parentheses.
-        _ => law.jurisdiction.split(" (").next().unwrap_or(law.jurisdiction),
+        _ => law
+            .jurisdiction
+            .split(" (")
+            .next()
+            .unwrap_or(law.jurisdiction),
     }
 }
 
@@ -217,11 +225,22 @@ mod tests {
     fn due_date_uses_time_zone_of_governing_law() {
         let regimes = ["us-ca-ccpa".to_owned(), "us-va".to_owned()];
         let received_at = context(&regimes).received_at;
-        let deadlines = compute_deadlines(&[Regime::UsCaCcpa, Regime::UsVa], PrivacyRequestKind::Deletion, received_at).unwrap();
+        let deadlines = compute_deadlines(
+            &[Regime::UsCaCcpa, Regime::UsVa],
+            PrivacyRequestKind::Deletion,
+            received_at,
+        )
+        .unwrap();
         let due = |now: &str| context(&regimes).due_date(deadlines.answer_by, at(now));
         let far = due("2026-12-01T12:00:00Z");
-        assert_eq!((&*far.day, far.jurisdiction), ("23 Dec 2026", Some("California")));
-        assert_eq!((&*far.remaining, far.urgency), ("22 days left", Urgency::Later));
+        assert_eq!(
+            (&*far.day, far.jurisdiction),
+            ("23 Dec 2026", Some("California"))
+        );
+        assert_eq!(
+            (&*far.remaining, far.urgency),
+            ("22 days left", Urgency::Later)
+        );
         // It is already the 23rd in London, but still the 22nd in California.
         assert_eq!(due("2026-12-23T05:00:00Z").remaining, "Due tomorrow");
         assert_eq!(due("2026-12-23T20:00:00Z").remaining, "Due today");

@@ -3,7 +3,9 @@
 //! The summary gives the amount of data found and the time of the last read. The page also shows
 //! every field of the evidence, with the same labels as the CLI.
 
-use domicile_ledger::evidence_labels::{has_fields, format_inline, label, sorted_fields, format_unix_time};
+use domicile_ledger::evidence_labels::{
+    format_inline, format_unix_time, has_fields, label, sorted_fields,
+};
 use domicile_ledger::model::Evidence;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
@@ -41,7 +43,9 @@ impl EvidenceSummary {
         // The first erasure shows how much data existed. The evidence of an export has no erasures.
         let erased = object.get("erased").and_then(|object| object.get(0));
         let counters = erased.and_then(Value::as_object).unwrap_or(object);
-        let counts = COUNTERS.iter().filter_map(|names| format_counter(counters, *names));
+        let counts = COUNTERS
+            .iter()
+            .filter_map(|names| format_counter(counters, *names));
         let counts: Vec<String> = counts.collect();
         let read_at = object
             .get("probed")
@@ -54,14 +58,19 @@ impl EvidenceSummary {
                 _ if counts.is_empty() => None,
                 _ => Some(counts.join(", ")),
             },
-            read_at: read_at.and_then(Value::as_str).and_then(|at| at.parse().ok()),
+            read_at: read_at
+                .and_then(Value::as_str)
+                .and_then(|at| at.parse().ok()),
             fields: flatten_fields("", object),
         }
     }
 }
 
 /// Formats one counter, such as `2 rows in customer, 5 in orders` or `14 keys`.
-fn format_counter(counters: &Map<String, Value>, (name, singular, plural): (&str, &str, &str)) -> Option<String> {
+fn format_counter(
+    counters: &Map<String, Value>,
+    (name, singular, plural): (&str, &str, &str),
+) -> Option<String> {
     let noun = |n: u64| if n == 1 { singular } else { plural };
     match counters.get(name)? {
         Value::Object(counts) => {
@@ -123,9 +132,10 @@ fn flatten_value(name: &str, value: &Value) -> Vec<(String, String)> {
             .iter()
             .flat_map(|(part, value)| flatten_value(&format!("{name} › {part}"), value))
             .collect(),
-        Value::Array(parts) if !parts.is_empty() => {
-            parts.iter().flat_map(|value| flatten_value(name, value)).collect()
-        }
+        Value::Array(parts) if !parts.is_empty() => parts
+            .iter()
+            .flat_map(|value| flatten_value(name, value))
+            .collect(),
         _ => vec![(name.to_owned(), "none".to_owned())],
     }
 }
@@ -147,7 +157,10 @@ mod tests {
             "probed": {"readAt": "2026-12-01T09:01:12Z", "standbys": ["a", "b"]},
         }));
         assert_eq!(summary.found.unwrap(), "1 row in customer, 5 in orders");
-        assert_eq!(summary.read_at, Some("2026-12-01T09:01:12Z".parse().unwrap()));
+        assert_eq!(
+            summary.read_at,
+            Some("2026-12-01T09:01:12Z".parse().unwrap())
+        );
         let standbys = ("verification › standbys".to_owned(), "a, b".to_owned());
         assert!(summary.fields.contains(&standbys), "{:?}", summary.fields);
         assert_eq!(summary.fields.len(), 9);
@@ -182,10 +195,14 @@ mod tests {
         );
         assert_eq!(export.found.unwrap(), "14 keys in session:*");
         assert!(export.read_at.is_some());
-        let no_match =
-            summarize(json!({"found": false, "erased": [{"found": false, "rows": {"customer": 0}}]}));
+        let no_match = summarize(
+            json!({"found": false, "erased": [{"found": false, "rows": {"customer": 0}}]}),
+        );
         assert_eq!(no_match.found.unwrap(), "no matching data");
         // The response to the erasure was lost, so the amount of data is unknown.
-        assert_eq!(summarize(json!({"erased": [{"unanswered": true}]})).found, None);
+        assert_eq!(
+            summarize(json!({"erased": [{"unanswered": true}]})).found,
+            None
+        );
     }
 }

@@ -29,7 +29,11 @@ pub struct AllowedHosts {
 }
 
 /// Wraps `pages` in the security middleware, which also records request metrics.
-pub fn with_security_layer(pages: Router, hosts: AllowedHosts, metrics: Arc<DeskMetrics>) -> Router {
+pub fn with_security_layer(
+    pages: Router,
+    hosts: AllowedHosts,
+    metrics: Arc<DeskMetrics>,
+) -> Router {
     pages.layer(from_fn_with_state((hosts, metrics), enforce_security))
 }
 
@@ -39,10 +43,11 @@ async fn enforce_security(
     next: Next,
 ) -> Response {
     let started = Instant::now();
-    let mut response = match check_request(&hosts, request.method(), request.uri(), request.headers()) {
-        Some((status, message)) => (status, message).into_response(),
-        None => next.run(request).await,
-    };
+    let mut response =
+        match check_request(&hosts, request.method(), request.uri(), request.headers()) {
+            Some((status, message)) => (status, message).into_response(),
+            None => next.run(request).await,
+        };
     let headers = response.headers_mut();
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),

@@ -151,7 +151,9 @@ mod tests {
             ];
             let reasons = ["not-verifiable", "not-the-person", "exempt", "other"];
             [
-                compliance_metrics::REQUEST_KINDS.map(|kind| labels.kind(kind)).join("|"),
+                compliance_metrics::REQUEST_KINDS
+                    .map(|kind| labels.kind(kind))
+                    .join("|"),
                 channels.map(|channel| labels.channel(channel)).join("|"),
                 outcomes.map(|outcome| labels.outcome(outcome)).join("|"),
                 reasons.map(|code| labels.reason(code)).join("|"),

@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 use domicile_ledger::RequestView;
 use domicile_ledger::actions::{AuditEvent, Letter};
 use domicile_ledger::deadline_extension::extended_deadline;
-use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome, RequestState};
+use domicile_ledger::model::{FinalOutcome, PrivacyRequestKind, RequestState};
 use jiff::Timestamp;
 use jiff::civil::Date;
 
 use crate::dates::DeadlineContext;
-pub use custom_templates::{DEFAULT_LANGUAGE, PlaceholderValue, Placeholders, CustomTemplates};
+pub use custom_templates::{CustomTemplates, DEFAULT_LANGUAGE, PlaceholderValue, Placeholders};
 
 /// Marks where the user must write a reason that the ledger does not record.
 pub const REASON_PLACEHOLDER: &str = "[state the reason]";
@@ -66,7 +66,11 @@ pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> 
         title,
         text: default_text(view, body),
         template_names: vec![format!("{name}-{}", view.kind), name.to_owned()],
-        placeholders: build_placeholders(view, now, [("answer-by", Some(PlaceholderValue::Date(respond_by)))]),
+        placeholders: build_placeholders(
+            view,
+            now,
+            [("answer-by", Some(PlaceholderValue::Date(respond_by)))],
+        ),
     };
     let respond_by = local_date(view, view.deadline());
     // Several laws forbid identity verification for opt-outs.
@@ -78,7 +82,13 @@ pub fn available_drafts(view: &RequestView, now: Timestamp) -> Vec<LetterDraft> 
         "We have received your request and will respond by {}. {follow_up}",
         format_long_date(respond_by)
     );
-    let receipt = draft(Letter::Receipt, "Acknowledgment", "receipt", respond_by, &receipt);
+    let receipt = draft(
+        Letter::Receipt,
+        "Acknowledgment",
+        "receipt",
+        respond_by,
+        &receipt,
+    );
     let new_deadline = match view.extended_to {
         Some(new_deadline) => Some(new_deadline),
         None => extended_deadline(view, now, now).ok(),
@@ -127,7 +137,10 @@ fn build_placeholders<const N: usize>(
     specific: [(&'static str, Option<PlaceholderValue>); N],
 ) -> Placeholders {
     let common = [
-        ("reference", Some(PlaceholderValue::Text(view.id.to_string()))),
+        (
+            "reference",
+            Some(PlaceholderValue::Text(view.id.to_string())),
+        ),
         ("received", Some(PlaceholderValue::Date(receipt_date(view)))),
         ("today", Some(PlaceholderValue::Date(local_date(view, now)))),
     ];
@@ -156,7 +169,10 @@ fn opening_sentence(view: &RequestView) -> String {
         PrivacyRequestKind::Correction => "to correct your personal data",
         PrivacyRequestKind::OptOut => "to stop selling or sharing your personal data",
     };
-    format!("On {}, you asked us {purpose}.", format_long_date(receipt_date(view)))
+    format!(
+        "On {}, you asked us {purpose}.",
+        format_long_date(receipt_date(view))
+    )
 }
 
 fn denial_body(view: &RequestView, reason: &str, section: Option<&str>) -> String {
@@ -210,7 +226,8 @@ fn final_response_draft(view: &RequestView, now: Timestamp) -> Option<LetterDraf
             "Our response does not include the following:\n{list}"
         ));
     }
-    let is_partial = omitted.is_some() || (view.kind == PrivacyRequestKind::Deletion && retention_grounds(view).is_some());
+    let is_partial = omitted.is_some()
+        || (view.kind == PrivacyRequestKind::Deletion && retention_grounds(view).is_some());
     let is_appealable = is_partial || view.state == RequestState::NobodyFound;
     if is_appealable {
         paragraphs.push(remedies::APPEAL_PARAGRAPH.to_owned());
@@ -341,7 +358,10 @@ mod tests {
         let text = |draft: LetterDraft| {
             // Each draft supplies every placeholder that a custom template may use.
             let placeholders = custom_templates::example_placeholders(draft.letter);
-            assert!(draft.placeholders.keys().eq(placeholders.keys()), "{draft:?}");
+            assert!(
+                draft.placeholders.keys().eq(placeholders.keys()),
+                "{draft:?}"
+            );
             (draft.letter, draft.text)
         };
         drafts.map(text).collect()
@@ -430,7 +450,11 @@ mod tests {
         let letters = draft_texts(&closed_request(
             &json!({"omissions": [{"about": "orders", "accepted": accepted}]}),
         ));
-        assert!(letters[0].1.contains("tax law, ten years"), "{}", letters[0].1);
+        assert!(
+            letters[0].1.contains("tax law, ten years"),
+            "{}",
+            letters[0].1
+        );
     }
 
     #[test]
@@ -454,7 +478,9 @@ mod tests {
     fn replaced_request_has_no_final_response() {
         assert_eq!(draft_texts(&closed_request(&json!({}))).len(), 1);
         assert_eq!(
-            draft_texts(&closed_request(&json!({"evidence": {"reason": "filed-anew"}}))),
+            draft_texts(&closed_request(
+                &json!({"evidence": {"reason": "filed-anew"}})
+            )),
             []
         );
     }
@@ -464,6 +490,10 @@ mod tests {
     #[test]
     fn letter_uses_entered_date_of_receipt() {
         let letters = draft_texts(&json!({"received_at": "2026-12-02T03:59:59Z"}));
-        assert!(letters[0].1.contains("On December 1, 2026"), "{}", letters[0].1);
+        assert!(
+            letters[0].1.contains("On December 1, 2026"),
+            "{}",
+            letters[0].1
+        );
     }
 }

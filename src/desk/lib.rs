@@ -27,12 +27,12 @@ pub mod sign_in;
 pub mod state;
 pub mod user;
 
-mod dates;
 mod audit_events;
-mod evidence;
+mod available_actions;
 mod compliance_metrics;
+mod dates;
+mod evidence;
 mod legacy_text;
 mod letters;
-mod available_actions;
 mod register;
 mod ui_text;

@@ -104,7 +104,9 @@ pub fn router(state: ProbeState) -> Router {
         .route("/readyz", get(readyz))
         .route(
             "/metrics",
-            get(async |State(state): State<ProbeState>| telemetry::metrics_response(state.metrics.encode_text())),
+            get(async |State(state): State<ProbeState>| {
+                telemetry::metrics_response(state.metrics.encode_text())
+            }),
         )
         .with_state(state)
 }

@@ -54,7 +54,9 @@ pub fn register_row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS
         labels.channel(request.channel).to_owned(),
         labels.kind(request.kind),
         laws.join("; "),
-        context.local_date(request.deadline, request.deadline).to_string(),
+        context
+            .local_date(request.deadline, request.deadline)
+            .to_string(),
         extension.map(|r| r.replace('-', " ")).unwrap_or_default(),
         request.closed_at.map(format_csv_time).unwrap_or_default(),
         labels.outcome(request.disposition).to_owned(),
@@ -63,7 +65,10 @@ pub fn register_row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS
         request.days.map(|d| d.to_string()).unwrap_or_default(),
         if request.late { "late" } else { "" }.to_owned(),
         request.systems.join("; "),
-        request.responded_at.map(format_csv_time).unwrap_or_default(),
+        request
+            .responded_at
+            .map(format_csv_time)
+            .unwrap_or_default(),
         received_at.map(format_csv_time).unwrap_or_default(),
         format_csv_time(request.deadline),
     ]

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use domicile_rights::gateway::ListenAddresses;
 use domicile_rights::gateway::auth::review_client::ReviewScope;
-use domicile_rights::gateway::server::{ConnectionLimits, ServerPhase, HttpServer};
+use domicile_rights::gateway::server::{ConnectionLimits, HttpServer, ServerPhase};
 use domicile_rights::gateway::tls;
 use domicile_shared::log_format::set_process_field;
 use kube::{Client, Config};

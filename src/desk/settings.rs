@@ -120,8 +120,11 @@ impl DeskSettings {
             return self.host() == Some(&host);
         };
         let namespace = &self.workflow.namespace;
-        let suffixes = ["", ".svc", ".svc.cluster.local"].map(|domain| format!(".{namespace}{domain}"));
-        rest.is_empty() || suffixes.iter().any(|suffix| suffix == rest) || self.host() == Some(&host)
+        let suffixes =
+            ["", ".svc", ".svc.cluster.local"].map(|domain| format!(".{namespace}{domain}"));
+        rest.is_empty()
+            || suffixes.iter().any(|suffix| suffix == rest)
+            || self.host() == Some(&host)
     }
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_desk::RequestKind;
 use domicile_api::rights_workflow::Regime;
-use domicile_ledger::desk::{TaskList, TaskKind};
-use domicile_ledger::standby_reads::{ReadResult, LedgerReader};
+use domicile_ledger::desk::{TaskKind, TaskList};
 use domicile_ledger::model::PrivacyRequestKind;
+use domicile_ledger::standby_reads::{LedgerReader, ReadResult};
 use domicile_ledger::workflow_file::Workflow;
 use domicile_ledger::{Ledger, WorkNotifier};
 use domicile_rights::gateway::api::archive::MAX_CONCURRENT_DOWNLOADS;
@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::user::Authenticator;
 use crate::ui_text::IdentifierLabels;
+use crate::user::Authenticator;
 
 /// A page holds a connection for only a few milliseconds.
 const CONNECTIONS_PER_INSTANCE: usize = 4;
@@ -76,8 +76,20 @@ impl Desk {
         authenticator: Arc<dyn Authenticator>,
     ) -> anyhow::Result<Self> {
         let user = role(&workflow.name, Role::Desk);
-        let reader = LedgerReader::new(&workflow.ledger, &user, tls, CONNECTIONS_PER_INSTANCE, "domicile desk")?;
-        let writer = Ledger::new(&workflow.ledger, &user, tls, CONNECTIONS_PER_INSTANCE, "domicile desk")?;
+        let reader = LedgerReader::new(
+            &workflow.ledger,
+            &user,
+            tls,
+            CONNECTIONS_PER_INSTANCE,
+            "domicile desk",
+        )?;
+        let writer = Ledger::new(
+            &workflow.ledger,
+            &user,
+            tls,
+            CONNECTIONS_PER_INSTANCE,
+            "domicile desk",
+        )?;
         Ok(Self {
             namespace: workflow.namespace.clone(),
             workflow_name: workflow.name.clone(),
@@ -101,7 +113,10 @@ impl Desk {
     /// Sets whether new requests are rejected because the workflow is being deleted.
     #[must_use]
     pub fn with_new_requests_rejected(self, rejects_new_requests: bool) -> Self {
-        Self { rejects_new_requests, ..self }
+        Self {
+            rejects_new_requests,
+            ..self
+        }
     }
 
     /// Sets the request types that their submitter may not approve.
@@ -114,7 +129,11 @@ impl Desk {
 
     /// Returns whether a user other than the submitter must approve such a request. An empty `laws`
     /// stands for all of the workflow's laws.
-    pub(crate) fn requires_two_person_approval(&self, kind: PrivacyRequestKind, laws: &[Regime]) -> bool {
+    pub(crate) fn requires_two_person_approval(
+        &self,
+        kind: PrivacyRequestKind,
+        laws: &[Regime],
+    ) -> bool {
         self.workflow.requires_two_person_approval(kind, laws)
     }
 
@@ -122,7 +141,10 @@ impl Desk {
     #[must_use]
     pub fn with_letters_dir(self, letters_dir: &Path) -> Self {
         let letters_dir = letters_dir.to_owned();
-        Self { letters_dir, ..self }
+        Self {
+            letters_dir,
+            ..self
+        }
     }
 
     /// Sets the display labels of identifiers, by name.
@@ -140,7 +162,10 @@ impl Desk {
     async fn refresh_task_cache(&self) {
         let mut was_reachable = None;
         loop {
-            let result = self.reader.list_tasks(&TaskKind::ALL, None, MAX_CACHED_TASKS).await;
+            let result = self
+                .reader
+                .list_tasks(&TaskKind::ALL, None, MAX_CACHED_TASKS)
+                .await;
             if was_reachable != Some(result.is_ok()) {
                 was_reachable = Some(result.is_ok());
                 match &result {
@@ -149,9 +174,15 @@ impl Desk {
                 }
             }
             if let Ok(result) = result {
-                let mut cached = self.cached_tasks.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut cached = self
+                    .cached_tasks
+                    .lock()
+                    .unwrap_or_else(PoisonError::into_inner);
                 // A standby that has just reconnected may return older data than the cache has.
-                if cached.as_ref().is_none_or(|cached| cached.as_of <= result.as_of) {
+                if cached
+                    .as_ref()
+                    .is_none_or(|cached| cached.as_of <= result.as_of)
+                {
                     *cached = Some(result);
                 }
             }
@@ -171,8 +202,12 @@ impl Desk {
 
     /// Returns the cached task list, unless it is older than [`MAX_CACHE_AGE`].
     pub(crate) fn cached_task_list(&self) -> Option<ReadResult<TaskList>> {
-        let cached = self.cached_tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        cached.clone()
+        let cached = self
+            .cached_tasks
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        cached
+            .clone()
             .filter(|cached| cached.age().is_some_and(|age| age <= MAX_CACHE_AGE))
     }
 }

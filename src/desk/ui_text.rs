@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use domicile_api::rights_workflow::Regime;
 use domicile_ledger::StepState;
-use domicile_ledger::desk::{TASK_COUNT_LIMIT, RequestRow, RequestBlocker, TaskKind};
 use domicile_ledger::compliance_metrics::Disposition;
+use domicile_ledger::desk::{RequestBlocker, RequestRow, TASK_COUNT_LIMIT, TaskKind};
 use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
@@ -130,7 +130,10 @@ impl IdentifierLabels {
     /// Returns the configured label, or else one that is derived from the name.
     #[must_use]
     pub fn label(&self, name: &str) -> String {
-        self.0.get(name).cloned().unwrap_or_else(|| humanize_name(name))
+        self.0
+            .get(name)
+            .cloned()
+            .unwrap_or_else(|| humanize_name(name))
     }
 }
 
@@ -155,7 +158,9 @@ pub fn extension_reason_label(code: &str) -> String {
 #[must_use]
 pub fn outcome_text(state: RequestState, outcome: Option<&str>) -> &'static str {
     match (state, outcome) {
-        (RequestState::Closed | RequestState::Withdrawn, Some("refused")) => "The request was denied.",
+        (RequestState::Closed | RequestState::Withdrawn, Some("refused")) => {
+            "The request was denied."
+        }
         (RequestState::Closed, _) => "The request was fulfilled.",
         (RequestState::NobodyFound, _) => "No system held data for the identifiers in the request.",
         (RequestState::Withdrawn, _) => "The requester withdrew the request.",
@@ -421,7 +426,11 @@ mod tests {
         let others = ["lease-expired", "no-worker", "retired", "rules-leave-out"];
         for reason in codes.into_iter().chain(others) {
             let problem = describe_blocker(Some("mail"), reason).problem;
-            assert_ne!(problem, describe_blocker(Some("mail"), "a new word").problem, "{reason}");
+            assert_ne!(
+                problem,
+                describe_blocker(Some("mail"), "a new word").problem,
+                "{reason}"
+            );
         }
     }
 
@@ -465,9 +474,18 @@ mod tests {
             let Badge { label, tone } = status_badge(status, outcome);
             (label, tone)
         };
-        assert_eq!(badge(RequestState::Closed, Some("done")), ("Completed", "success"));
-        assert_eq!(badge(RequestState::Closed, Some("refused")), ("Denied", "danger"));
-        assert_eq!(badge(RequestState::Withdrawn, None), ("Withdrawn", "neutral"));
+        assert_eq!(
+            badge(RequestState::Closed, Some("done")),
+            ("Completed", "success")
+        );
+        assert_eq!(
+            badge(RequestState::Closed, Some("refused")),
+            ("Denied", "danger")
+        );
+        assert_eq!(
+            badge(RequestState::Withdrawn, None),
+            ("Withdrawn", "neutral")
+        );
     }
 
     #[test]

@@ -31,7 +31,8 @@ impl ArrivalQueue {
     #[must_use]
     pub fn push(&self, arrival: Arrival, max_wait: Duration) -> Vec<Arrival> {
         let mut queue = self.lock_queue();
-        let first_unexpired = queue.partition_point(|old| old.scheduled_at + max_wait < arrival.scheduled_at);
+        let first_unexpired =
+            queue.partition_point(|old| old.scheduled_at + max_wait < arrival.scheduled_at);
         let expired = queue.drain(..first_unexpired).collect();
         queue.push_back(arrival);
         drop(queue);
@@ -51,7 +52,10 @@ impl ArrivalQueue {
         self.wait_for(|queue| queue.front().copied()).await;
     }
 
-    async fn wait_for(&self, try_get: impl Fn(&mut VecDeque<Arrival>) -> Option<Arrival>) -> Arrival {
+    async fn wait_for(
+        &self,
+        try_get: impl Fn(&mut VecDeque<Arrival>) -> Option<Arrival>,
+    ) -> Arrival {
         loop {
             let mut notified = std::pin::pin!(self.notify.notified());
             // Register before checking the queue, so that a concurrent push is not missed.

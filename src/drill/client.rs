@@ -13,13 +13,13 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use domicile_api::drill_progress::{ClientPhase, Progress, HEARTBEAT_TIMEOUT_SECONDS, Second};
+use domicile_api::drill_progress::{ClientPhase, HEARTBEAT_TIMEOUT_SECONDS, Progress, Second};
 use domicile_api::names;
 
-use crate::submitter::RequestSubmitter;
+use crate::commit_table;
 use crate::load::{LoadGenerator, LoadState};
 use crate::primary_finder::PrimaryFinder;
-use crate::commit_table;
+use crate::submitter::RequestSubmitter;
 
 /// How long to keep trying to reach a primary, before the load and after it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -142,7 +142,11 @@ impl DrillClient {
             self.prepare_tables().await?;
             info!("waiting for the operator's signal to start the failover drill's test workload");
             // Cannot fail, because `self` holds the sender.
-            let _ = self.command.subscribe().wait_for(|o| *o != DrillCommand::None).await;
+            let _ = self
+                .command
+                .subscribe()
+                .wait_for(|o| *o != DrillCommand::None)
+                .await;
             anyhow::Ok(())
         };
         tokio::select! {
@@ -174,7 +178,10 @@ impl DrillClient {
             if let Some(submitter) = &self.submitter {
                 submitter.verify(&session).await?;
             }
-            Ok((commit_table::read_all(&session).await?, session.host.clone()))
+            Ok((
+                commit_table::read_all(&session).await?,
+                session.host.clone(),
+            ))
         })
         .await?;
         let count = |n| i64::try_from(n).unwrap_or(i64::MAX);
@@ -197,7 +204,12 @@ impl DrillClient {
 
     async fn prepare_tables(&self) -> anyhow::Result<()> {
         if let Some(submitter) = &self.submitter {
-            with_retries(async || submitter.insert_subjects(&self.finder.try_connect().await?).await).await?;
+            with_retries(async || {
+                submitter
+                    .insert_subjects(&self.finder.try_connect().await?)
+                    .await
+            })
+            .await?;
         }
         let is_empty = with_retries(async || {
             let session = self.finder.try_connect().await?;
@@ -231,11 +243,18 @@ impl DrillClient {
 /// Waits until the operator requests verification or its heartbeats stop.
 async fn wait_for_end_of_load(mut command: watch::Receiver<DrillCommand>) {
     let heartbeat_timeout = Duration::from_secs(HEARTBEAT_TIMEOUT_SECONDS);
-    if command.wait_for(|command| *command != DrillCommand::None).await.is_err() {
+    if command
+        .wait_for(|command| *command != DrillCommand::None)
+        .await
+        .is_err()
+    {
         return;
     }
     while *command.borrow_and_update() != DrillCommand::Check {
-        if !matches!(timeout(heartbeat_timeout, command.changed()).await, Ok(Ok(()))) {
+        if !matches!(
+            timeout(heartbeat_timeout, command.changed()).await,
+            Ok(Ok(()))
+        ) {
             warn!("no heartbeat from the operator; stopping the failover drill's test workload");
             return;
         }

@@ -82,7 +82,10 @@ impl CommitStats {
     /// Returns and resets the sample of the second that ends now. The sample is empty once the load
     /// is steady.
     pub fn take_ramp_sample(&mut self) -> RampSample {
-        self.ramp_sample.as_mut().map(std::mem::take).unwrap_or_default()
+        self.ramp_sample
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 
     /// Ends the ramp-up phase and starts measuring the gap.
@@ -192,7 +195,10 @@ mod tests {
             failed,
         };
         // The third second is not complete yet.
-        assert_eq!(stats.timeline(ms(2300)), [sample(2, 30, 0), sample(0, 0, 0)]);
+        assert_eq!(
+            stats.timeline(ms(2300)),
+            [sample(2, 30, 0), sample(0, 0, 0)]
+        );
         stats.mark_ended(ms(2300));
         let expected = [sample(2, 30, 0), sample(0, 0, 0), sample(0, 0, 1)];
         assert_eq!(stats.timeline(ms(8000)), expected);

@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use domicile_api::drill_progress::{CHECK, HEARTBEAT, CONTROL_PORT, Progress};
+use domicile_api::drill_progress::{CHECK, CONTROL_PORT, HEARTBEAT, Progress};
 
 use crate::identity::RunCertificate;
 

@@ -37,7 +37,8 @@ impl RunCertificate<'_> {
     /// Returns the TLS configuration for connecting with the run's certificate.
     pub fn client_tls_config(&self) -> anyhow::Result<Arc<ClientConfig>> {
         let pair = (self.cert, self.key);
-        let mut config = tls_client_config(Some(self.ca), Some(pair)).map_err(|message| anyhow!(message))?;
+        let mut config =
+            tls_client_config(Some(self.ca), Some(pair)).map_err(|message| anyhow!(message))?;
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }

@@ -12,18 +12,18 @@
 //!
 //! The client uses only the run's own database, and never writes a row twice.
 
-pub mod commit_stats;
 pub mod arrival_queue;
+pub mod bitset;
 pub mod client;
-pub mod submitter;
+pub mod commit_stats;
+pub mod commit_table;
+pub mod controller;
 pub mod identity;
 pub mod load;
-pub mod bitset;
-pub mod controller;
-pub mod routes;
-pub mod ramp_up;
 pub mod primary_finder;
-pub mod commit_table;
+pub mod ramp_up;
+pub mod routes;
+pub mod submitter;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -43,9 +43,9 @@ use domicile_shared::postgres::ClientIdentity;
 use domicile_shared::tls::Certificate;
 
 use client::DrillClient;
-use submitter::{RequestSubmitter, GatewayEndpoint};
 use identity::RunCertificate;
 use primary_finder::PrimaryFinder;
+use submitter::{GatewayEndpoint, RequestSubmitter};
 
 /// The client exits after this time, regardless of its phase.
 const MAX_LIFETIME: Duration = Duration::from_secs(3600);
@@ -123,7 +123,12 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         Some(address) => {
             let gateway = GatewayEndpoint::new(address, &certificate)?;
             let period = Duration::from_secs(args.within_seconds.into());
-            Some(RequestSubmitter::new(gateway, finder.clone(), args.requests, period))
+            Some(RequestSubmitter::new(
+                gateway,
+                finder.clone(),
+                args.requests,
+                period,
+            ))
         }
         None => None,
     };

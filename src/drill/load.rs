@@ -15,11 +15,11 @@ use tracing::info;
 
 use domicile_shared::postgres::{Session, redact_error};
 
-use crate::commit_stats::CommitStats;
 use crate::arrival_queue::{Arrival, ArrivalQueue};
-use crate::ramp_up::{RampDecision, RampUp};
-use crate::primary_finder::{MAX_SESSIONS, PrimaryFinder};
+use crate::commit_stats::CommitStats;
 use crate::commit_table::COMMIT_TABLE;
+use crate::primary_finder::{MAX_SESSIONS, PrimaryFinder};
+use crate::ramp_up::{RampDecision, RampUp};
 
 /// How long a commit waits for a session, and then again for its response.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -127,7 +127,10 @@ impl LoadGenerator {
                 if self.stop.is_cancelled() {
                     return;
                 }
-                self.enqueue(Arrival { number, scheduled_at });
+                self.enqueue(Arrival {
+                    number,
+                    scheduled_at,
+                });
                 number += 1;
             }
             second_start += SECOND;
@@ -166,7 +169,8 @@ impl LoadGenerator {
         let expired = self.arrivals.push(arrival, COMMIT_TIMEOUT);
         let now = self.elapsed();
         for old in expired {
-            self.stats().record_failure(self.scheduled_offset(old), now, None);
+            self.stats()
+                .record_failure(self.scheduled_offset(old), now, None);
         }
     }
 
@@ -179,7 +183,9 @@ impl LoadGenerator {
     async fn commit_loop(&self) {
         let stop = &self.stop;
         while let Some(session) = stop.run_until_cancelled(self.connect_on_demand()).await {
-            while let Some(Some(arrival)) = stop.run_until_cancelled(self.next_arrival(&session)).await {
+            while let Some(Some(arrival)) =
+                stop.run_until_cancelled(self.next_arrival(&session)).await
+            {
                 if !self.commit(&session, arrival).await {
                     break;
                 }

@@ -12,7 +12,9 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 use tracing::info;
 
 use domicile_api::names::drills::CONNECTIONS;
-use domicile_shared::postgres::{PgConnector, ClientIdentity, StoreDatabase, Session, ConnectError};
+use domicile_shared::postgres::{
+    ClientIdentity, ConnectError, PgConnector, Session, StoreDatabase,
+};
 
 /// Maximum number of concurrent sessions. This is half of the role's connection limit, because a
 /// server keeps a dropped session for a while.
@@ -46,7 +48,12 @@ impl PrimaryFinder {
         let mut attempt_interval = interval(CONNECT_TIMEOUT / MAX_SESSIONS);
         attempt_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Ok(Self {
-            connector: PgConnector::for_store_with_identity(&database, run, identity, "domicile-drill")?,
+            connector: PgConnector::for_store_with_identity(
+                &database,
+                run,
+                identity,
+                "domicile-drill",
+            )?,
             primary_found: watch::Sender::new(false),
             attempt_interval: Mutex::new(attempt_interval),
         })

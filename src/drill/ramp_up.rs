@@ -145,7 +145,8 @@ impl RampUp {
 }
 
 fn is_behind_schedule(sample: &RampSample) -> bool {
-    usize::try_from(sample.late).unwrap_or(usize::MAX) > sample.latencies.len() / COMMITS_PER_LATE_START
+    usize::try_from(sample.late).unwrap_or(usize::MAX)
+        > sample.latencies.len() / COMMITS_PER_LATE_START
 }
 
 fn mostly_failed(sample: &RampSample) -> bool {
@@ -208,9 +209,15 @@ mod tests {
 
     #[test]
     fn tolerates_constant_high_latency_and_small_increases() {
-        assert!(matches!(simulate(40, |_, _| 170).1, RampDecision::Steady(_)));
+        assert!(matches!(
+            simulate(40, |_, _| 170).1,
+            RampDecision::Steady(_)
+        ));
         let small_increase = |rate, _| if rate > 10 { 45 } else { 2 };
-        assert!(matches!(simulate(40, small_increase).1, RampDecision::Steady(_)));
+        assert!(matches!(
+            simulate(40, small_increase).1,
+            RampDecision::Steady(_)
+        ));
     }
 
     #[test]
@@ -230,7 +237,10 @@ mod tests {
 
     #[test]
     fn single_slow_second_restarts_sustain_period() {
-        let (rates, decision) = simulate(10, |_, second_index| if second_index == 3 { 400 } else { 4 });
+        let (rates, decision) = simulate(
+            10,
+            |_, second_index| if second_index == 3 { 400 } else { 4 },
+        );
         assert_eq!(rates.len(), 9);
         assert_eq!(decision, RampDecision::Steady(Duration::from_millis(4)));
     }
@@ -246,7 +256,9 @@ mod tests {
             assert_eq!(ramp.advance(one_failed), RampDecision::Continue(10));
         }
         let decision = ramp.advance(uniform_sample(10, 4));
-        assert!(matches!(decision, RampDecision::Overloaded(reason) if reason.contains("to sustain 10 commits")));
+        assert!(
+            matches!(decision, RampDecision::Overloaded(reason) if reason.contains("to sustain 10 commits"))
+        );
     }
 
     #[test]

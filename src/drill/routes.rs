@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 
-use domicile_api::drill_progress::{CHECK, TIME_SERIES, HEARTBEAT, STATUS};
+use domicile_api::drill_progress::{CHECK, HEARTBEAT, STATUS, TIME_SERIES};
 
 use crate::client::{DrillClient, DrillCommand};
 

@@ -113,7 +113,12 @@ pub struct RequestSubmitter {
 impl RequestSubmitter {
     /// Creates a submitter that spreads `requests` requests evenly over `period`.
     #[must_use]
-    pub fn new(gateway: GatewayEndpoint, finder: Arc<PrimaryFinder>, requests: u32, period: Duration) -> Self {
+    pub fn new(
+        gateway: GatewayEndpoint,
+        finder: Arc<PrimaryFinder>,
+        requests: u32,
+        period: Duration,
+    ) -> Self {
         Self {
             gateway,
             finder,
@@ -132,7 +137,8 @@ impl RequestSubmitter {
             self.requests
         );
         let result = timeout(RESPONSE_TIMEOUT, session.client.batch_execute(&sql)).await;
-        let result = result.context("timed out after 15 s inserting the synthetic data subjects")?;
+        let result =
+            result.context("timed out after 15 s inserting the synthetic data subjects")?;
         result.map_err(|e| {
             anyhow!(
                 "failed to insert the synthetic data subjects (their table may not exist yet): {}",
@@ -156,7 +162,13 @@ impl RequestSubmitter {
                 let scheduled_at = start + self.period * number / self.requests;
                 sleep_until(scheduled_at.into()).await;
                 let number = u64::from(number);
-                let _expired = self.arrivals.push(Arrival { number, scheduled_at }, MAX_QUEUE_WAIT);
+                let _expired = self.arrivals.push(
+                    Arrival {
+                        number,
+                        scheduled_at,
+                    },
+                    MAX_QUEUE_WAIT,
+                );
             }
             info!(
                 requests = self.requests,
@@ -201,7 +213,11 @@ impl RequestSubmitter {
         }
     }
 
-    async fn submit(&self, connection: &mut Option<GatewayConnection>, arrival: Arrival) -> anyhow::Result<()> {
+    async fn submit(
+        &self,
+        connection: &mut Option<GatewayConnection>,
+        arrival: Arrival,
+    ) -> anyhow::Result<()> {
         let result = timeout(RESPONSE_TIMEOUT, self.send(connection, arrival.number)).await;
         let id = result.context("timed out after 15 s waiting for the gateway")??;
         let mut stats = lock(&self.stats);
@@ -211,9 +227,16 @@ impl RequestSubmitter {
     }
 
     /// Sends one request and returns its ID.
-    async fn send(&self, connection: &mut Option<GatewayConnection>, number: u64) -> anyhow::Result<String> {
+    async fn send(
+        &self,
+        connection: &mut Option<GatewayConnection>,
+        number: u64,
+    ) -> anyhow::Result<String> {
         // Gateways close connections periodically, so that clients spread across replicas.
-        if connection.as_ref().is_none_or(|connection| connection.sender.is_closed()) {
+        if connection
+            .as_ref()
+            .is_none_or(|connection| connection.sender.is_closed())
+        {
             *connection = Some(self.gateway.connect().await?);
         }
         let sender = &mut connection
@@ -286,7 +309,8 @@ impl RequestSubmitter {
         // Read the subjects second: every subject whose request was closed by then must be gone.
         let subjects = query_strings(session, &format!("select number from {PEOPLE}")).await?;
         let mut stats = lock(&self.stats);
-        *lock(&self.verification) = compare_with_ledger(&stats.accepted, self.requests, (&open, &closed), &subjects);
+        *lock(&self.verification) =
+            compare_with_ledger(&stats.accepted, self.requests, (&open, &closed), &subjects);
         stats.open = saturating_i64(open.len());
         Ok(())
     }
@@ -303,13 +327,16 @@ fn compare_with_ledger(
     let open = open.iter().map(|id| id.trim_start_matches('+'));
     let ledger_ids: Vec<&str> = open.chain(closed.iter().copied()).collect();
     let unique_ids: HashSet<&str> = ledger_ids.iter().copied().collect();
-    let lost = accepted.keys().filter(|id| !unique_ids.contains(id.as_str()));
+    let lost = accepted
+        .keys()
+        .filter(|id| !unique_ids.contains(id.as_str()));
     let unknown = unique_ids.iter().filter(|id| !accepted.contains_key(**id));
     // A request that was never acknowledged may still be in the ledger once.
     let unanswered = usize::try_from(requests)
         .unwrap_or(usize::MAX)
         .saturating_sub(accepted.len());
-    let duplicates = ledger_ids.len() - unique_ids.len() + unknown.count().saturating_sub(unanswered);
+    let duplicates =
+        ledger_ids.len() - unique_ids.len() + unknown.count().saturating_sub(unanswered);
     let erased: HashSet<u64> = closed
         .iter()
         .filter_map(|id| accepted.get(*id).copied())
@@ -378,11 +405,23 @@ mod tests {
             "one is open"
         );
         assert_eq!(discrepancies(&all, &[], &["a", "b"], &[]), (1, 0, 0));
-        assert_eq!(discrepancies(&all, &[], &["a", "b", "c", "d"], &[]), (0, 1, 0));
-        assert_eq!(discrepancies(&all, &["+a"], &["a", "b", "c"], &[]), (0, 1, 0));
-        assert_eq!(discrepancies(&all, &[], &["a", "b", "c"], &["1"]), (0, 0, 1));
+        assert_eq!(
+            discrepancies(&all, &[], &["a", "b", "c", "d"], &[]),
+            (0, 1, 0)
+        );
+        assert_eq!(
+            discrepancies(&all, &["+a"], &["a", "b", "c"], &[]),
+            (0, 1, 0)
+        );
+        assert_eq!(
+            discrepancies(&all, &[], &["a", "b", "c"], &["1"]),
+            (0, 0, 1)
+        );
         // One response was lost, but the request is in the ledger.
-        assert_eq!(discrepancies(&all[..2], &[], &["a", "b", "c"], &[]), (0, 0, 0));
+        assert_eq!(
+            discrepancies(&all[..2], &[], &["a", "b", "c"], &[]),
+            (0, 0, 0)
+        );
         assert_eq!(
             discrepancies(&all[..2], &[], &["a", "b", "c", "d"], &[]),
             (0, 1, 0)

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::connector::{SubjectResults, ConnectorLimits, Subject, missing_result_error};
+use crate::connector::{ConnectorLimits, Subject, SubjectResults, missing_result_error};
 use crate::identifiers::{check_combination_limit, check_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::failure::TargetError;
@@ -80,7 +80,11 @@ pub fn validate_subjects<'a, T>(
         let mut names = rule_identifiers.iter().flatten();
         let error = names.find_map(|name| optional_values(identifiers, name).err());
         let error = error.or_else(|| check_requirements(identifiers, requirements).err());
-        let error = error.or_else(|| rule_identifiers.iter().find_map(|n| check_combination_limit(identifiers, n).err()));
+        let error = error.or_else(|| {
+            rule_identifiers
+                .iter()
+                .find_map(|n| check_combination_limit(identifiers, n).err())
+        });
         if error.is_none() {
             items.push(BatchItem {
                 index,
@@ -149,7 +153,14 @@ impl<'p> BatchBisection<'p> {
                 continue;
             }
             let lock_timeout = self.limits.lock;
-            return Some((batch, if is_half { lock_timeout / 8 } else { lock_timeout }));
+            return Some((
+                batch,
+                if is_half {
+                    lock_timeout / 8
+                } else {
+                    lock_timeout
+                },
+            ));
         }
         None
     }
@@ -222,7 +233,8 @@ mod tests {
             identifiers: &identifiers,
         };
         let items: Vec<BatchItem<'_>> = (0..9).map(|index| BatchItem { index, subject }).collect();
-        let mut bisection = BatchBisection::new(&items, vec![None; 9], 6, &ConnectorLimits::default());
+        let mut bisection =
+            BatchBisection::new(&items, vec![None; 9], 6, &ConnectorLimits::default());
         let mut attempts = 0;
         while let Some((batch, _)) = bisection.next_batch() {
             attempts += 1;
@@ -235,7 +247,11 @@ mod tests {
             };
             bisection.record_result(batch, result).unwrap();
         }
-        let failed: Vec<bool> = bisection.into_results().iter().map(Result::is_err).collect();
+        let failed: Vec<bool> = bisection
+            .into_results()
+            .iter()
+            .map(Result::is_err)
+            .collect();
         assert_eq!(failed.iter().filter(|failed| **failed).count(), 1);
         assert!(failed[3] && attempts < 9);
     }

@@ -116,7 +116,9 @@ pub fn plan_cascade_export(graph: &RuleGraph<'_>) -> CascadeExport {
     for key in cascades {
         let others = other_owner_keys(graph, &key);
         if !others.is_empty() || export.partial.contains(graph.table_name(key.parent)) {
-            export.partial.insert(graph.table_name(key.child).to_owned());
+            export
+                .partial
+                .insert(graph.table_name(key.child).to_owned());
         }
         let mut variants = vec![DraftRule {
             followed: vec![key],
@@ -166,7 +168,9 @@ fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     let mut parent_keys = graph.outgoing(key.parent).iter();
     let mut columns = key.columns.iter();
     graph.identifies_subjects(key.parent)
-        && parent_keys.all(|parent_key| parent_key.parent == key.parent || !graph.leads_to_subjects(parent_key.parent))
+        && parent_keys.all(|parent_key| {
+            parent_key.parent == key.parent || !graph.leads_to_subjects(parent_key.parent)
+        })
         && columns.any(|column| is_owner_column(column, graph.table_name(key.parent)))
 }
 
@@ -192,7 +196,11 @@ fn finalize_rules(graph: &RuleGraph<'_>, drafts: &[(u32, DraftRule<'_>)]) -> Vec
         joins: RuleJoins {
             joins: draft.followed.iter().map(join).collect(),
             exclusions: Exclusions {
-                null_keys: draft.null_keys.iter().map(|key| key.columns.to_vec()).collect(),
+                null_keys: draft
+                    .null_keys
+                    .iter()
+                    .map(|key| key.columns.to_vec())
+                    .collect(),
                 referrers: Vec::new(),
             },
             clears_reference: false,

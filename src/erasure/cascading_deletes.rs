@@ -41,7 +41,10 @@ where
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let subject_tables: BTreeSet<u32> = self.keys.iter().map(|key| key.parent).collect();
-        let subject_tables: BTreeSet<u32> = subject_tables.into_iter().filter(|t| self.is_subject_table(*t)).collect();
+        let subject_tables: BTreeSet<u32> = subject_tables
+            .into_iter()
+            .filter(|t| self.is_subject_table(*t))
+            .collect();
         let mut reported = BTreeSet::new();
         let mut warnings = Vec::new();
         // A cascade within one table reaches other data subjects' replies. Coverage reports cascades among the data subjects themselves.
@@ -49,7 +52,8 @@ where
             key.child != key.parent || (key.cascades && !subject_tables.contains(&key.child))
         };
         for key in self.keys.iter().filter(is_relevant) {
-            let is_followed = !key.cascades && (self.rules)(key.child).any(|rule| deletes_by_key(rule, key));
+            let is_followed =
+                !key.cascades && (self.rules)(key.child).any(|rule| deletes_by_key(rule, key));
             if !key.cascades && !is_followed {
                 continue;
             }
@@ -67,7 +71,8 @@ where
                     // No rule has decided about this cascade, and equal column names prove nothing: a comment and its post both
                     // have a user_id.
                     let has_owner = || {
-                        other.parent != key.child && !self.owner_columns(other.parent, &subject_tables).is_empty()
+                        other.parent != key.child
+                            && !self.owner_columns(other.parent, &subject_tables).is_empty()
                     };
                     return is_direct || has_owner();
                 }
@@ -97,7 +102,8 @@ where
     /// Returns the columns that identify the owner of a table's rows, in that table or in its
     /// ancestors.
     fn owner_columns(&self, table: u32, subject_tables: &BTreeSet<u32>) -> BTreeSet<&'a str> {
-        let (mut owners, mut visited, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![table]);
+        let (mut owners, mut visited, mut pending) =
+            (BTreeSet::new(), BTreeSet::new(), vec![table]);
         while let Some(table) = pending.pop() {
             if !visited.insert(table) {
                 continue;
@@ -126,11 +132,15 @@ pub fn multi_party_warnings(rules: &[TableErasure]) -> Vec<String> {
         if let Some((column, identifier)) = rule.columns.first_key_value()
             && rule.columns.len() == 1
         {
-            let columns = matched_columns.entry((&rule.table, identifier)).or_default();
+            let columns = matched_columns
+                .entry((&rule.table, identifier))
+                .or_default();
             columns.insert(column);
         }
     }
-    let multi_party = matched_columns.into_iter().filter(|(_, columns)| columns.len() > 1);
+    let multi_party = matched_columns
+        .into_iter()
+        .filter(|(_, columns)| columns.len() > 1);
     let warnings = multi_party.map(|((table, _), columns)| {
         let columns = columns.into_iter().collect::<Vec<_>>().join(" or ");
         format!(
@@ -154,7 +164,11 @@ fn mentions_column(rule: &TableErasure, column: &String) -> bool {
     matches_column(rule, column) || rule.clear_columns.contains(column)
 }
 
-fn format_warning(key: &ForeignKeyEdge<'_>, other: &ForeignKeyEdge<'_>, is_followed: bool) -> String {
+fn format_warning(
+    key: &ForeignKeyEdge<'_>,
+    other: &ForeignKeyEdge<'_>,
+    is_followed: bool,
+) -> String {
     let (child, parent) = (key.child_name, key.parent_name);
     let (key_columns, other_columns) = (key.columns.join(", "), other.columns.join(", "));
     if key.child == key.parent {
@@ -240,7 +254,10 @@ mod tests {
         let sent = (4, rule("sender", Some("users")));
         assert_eq!(warnings_for(&keys, &[users.clone(), sent.clone()]).len(), 1);
         let received = (4, rule("recipient", Some("users")));
-        assert_eq!(warnings_for(&keys, &[users.clone(), sent, received]), [""; 0]);
+        assert_eq!(
+            warnings_for(&keys, &[users.clone(), sent, received]),
+            [""; 0]
+        );
         assert_eq!(warnings_for(&keys, &[users]), [""; 0]);
     }
 
@@ -266,14 +283,20 @@ mod tests {
             ..rule(column, None)
         };
         let warnings = multi_party_warnings(&[mail("sender"), mail("recipient")]);
-        assert!(warnings[0].contains("in recipient or sender"), "{warnings:?}");
+        assert!(
+            warnings[0].contains("in recipient or sender"),
+            "{warnings:?}"
+        );
         assert_eq!(
             multi_party_warnings(&[mail("sender"), rule("recipient", None)]),
             [""; 0]
         );
         let mut clearing_rule = mail("recipient");
         clearing_rule.clear_columns = vec!["recipient".into()];
-        assert_eq!(multi_party_warnings(&[mail("sender"), clearing_rule]), [""; 0]);
+        assert_eq!(
+            multi_party_warnings(&[mail("sender"), clearing_rule]),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -295,6 +318,9 @@ mod tests {
         );
         assert_eq!(warnings.len(), 1);
         // The warning is the same if both columns have the same name.
-        assert_eq!(warnings_for(&team("user_id", "user_id"), &[users]), warnings);
+        assert_eq!(
+            warnings_for(&team("user_id", "user_id"), &[users]),
+            warnings
+        );
     }
 }

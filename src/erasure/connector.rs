@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::export::{ExportWriter, TableColumns};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::Target;
 
@@ -33,7 +33,9 @@ pub fn merge_results<T>(
     let mut results = results.into_iter();
     let merged = failures.into_iter().map(|failure| match failure {
         Some(failure) => Err(failure),
-        None => results.next().unwrap_or_else(|| Err(missing_result_error())),
+        None => results
+            .next()
+            .unwrap_or_else(|| Err(missing_result_error())),
     });
     merged.collect()
 }
@@ -207,6 +209,8 @@ pub fn residue_or_default(
         let message =
             "the default residue period is assumed, because the target does not set residueDays";
         evidence.insert("residue".into(), message.into());
-        Residue { days: DEFAULT_RESIDUE_DAYS }
+        Residue {
+            days: DEFAULT_RESIDUE_DAYS,
+        }
     })
 }

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cascading_deletes::{CascadeCheck, ForeignKeyEdge};
 use crate::cascade_export;
+use crate::cascading_deletes::{CascadeCheck, ForeignKeyEdge};
 use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{
-    ForeignKey, TableRule, OnDelete, RuleGraph, columns_to_clear, matches_column,
+    ForeignKey, OnDelete, RuleGraph, TableRule, columns_to_clear, matches_column,
 };
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name;
@@ -238,7 +238,8 @@ fn uncovered_parent(
     if erased.contains(&key.parent) {
         return None;
     }
-    let indication = personal_data_indicator(parent, columns.get(&key.parent).map_or(&[], Vec::as_slice))?;
+    let indication =
+        personal_data_indicator(parent, columns.get(&key.parent).map_or(&[], Vec::as_slice))?;
     let detail = format!(
         "{reference}. No rule covers {parent}, although {indication} suggests personal data: {remedy}"
     );
@@ -288,13 +289,18 @@ fn personal_data_indicator(table: &str, columns: &[String]) -> Option<String> {
     let is_personal = |column: &&String| {
         let name = normalize_name(column);
         PERSONAL_COLUMN_NAMES.contains(&name.as_str())
-            || (!name.ends_with("id") && PERSONAL_COLUMN_SUBSTRINGS.iter().any(|part| name.contains(part)))
+            || (!name.ends_with("id")
+                && PERSONAL_COLUMN_SUBSTRINGS
+                    .iter()
+                    .any(|part| name.contains(part)))
     };
     if let Some(column) = columns.iter().find(is_personal) {
         return Some(format!("its column {column}"));
     }
     let name = normalize_name(&table_name::split(table).1);
-    let has_personal_name = PERSONAL_TABLE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+    let has_personal_name = PERSONAL_TABLE_SUFFIXES
+        .iter()
+        .any(|suffix| name.ends_with(suffix));
     has_personal_name.then(|| "its name".to_owned())
 }
 
@@ -331,7 +337,9 @@ fn cascade_advice(graph: &RuleGraph<'_>) -> Vec<String> {
             format_key_map(key, parent), columns_to_clear(key.columns, key.referenced)
         )
     }));
-    let unreadable = cascade_export::plan_cascade_export(graph).unreadable.into_iter();
+    let unreadable = cascade_export::plan_cascade_export(graph)
+        .unreadable
+        .into_iter();
     advice.extend(unreadable.map(|table| {
         format!(
             "exports omit {table}, although an erasure deletes its rows through ON DELETE CASCADE. Grant the worker SELECT on {table} \

@@ -72,7 +72,11 @@ fn convert_raw_value(value: &RawValue, remaining_depth: usize) -> Value {
         Some(b'{' | b'[') if remaining_depth == 0 => None,
         Some(b'{') => {
             let members = serde_json::from_str::<BTreeMap<String, &RawValue>>(text);
-            let members = members.map(|entries| entries.into_iter().map(|(name, v)| (name, convert_child(v))));
+            let members = members.map(|entries| {
+                entries
+                    .into_iter()
+                    .map(|(name, v)| (name, convert_child(v)))
+            });
             members.map(|entries| Value::Object(entries.collect())).ok()
         }
         Some(b'[') => {
@@ -103,7 +107,8 @@ fn convert_number(text: &str) -> Value {
 pub fn is_same_number(left: &str, right: &str) -> bool {
     let (left, right) = (left.trim(), right.trim());
     left.starts_with('-') == right.starts_with('-')
-        && significant_digits(left).is_some_and(|left_digits| Some(left_digits) == significant_digits(right))
+        && significant_digits(left)
+            .is_some_and(|left_digits| Some(left_digits) == significant_digits(right))
 }
 
 /// Returns the significant digits of a number and the decimal exponent of the last digit. Ignores
@@ -116,7 +121,10 @@ fn significant_digits(number: &str) -> Option<(String, i64)> {
     let significant = digits.trim_end_matches('0');
     let zeros = i64::try_from(digits.len() - significant.len()).ok()?;
     let fraction_len = i64::try_from(fraction.len()).ok()?;
-    let last_exponent = exponent.parse::<i64>().ok()?.checked_add(zeros - fraction_len)?;
+    let last_exponent = exponent
+        .parse::<i64>()
+        .ok()?
+        .checked_add(zeros - fraction_len)?;
     let significant = significant.trim_start_matches('0').to_owned();
     Some(if significant.is_empty() {
         (significant, 0)
@@ -164,7 +172,11 @@ mod tests {
             ("-1e-7", "-1e-7"),
             ("0.000", "0.0"),
         ] {
-            assert_eq!(parse_json_lossless(text).unwrap().to_string(), encoded, "{text}");
+            assert_eq!(
+                parse_json_lossless(text).unwrap().to_string(),
+                encoded,
+                "{text}"
+            );
             let nested = format!(r#"{{"a": [{text}, "{text}"]}}"#);
             let expected = format!(r#"{{"a":[{encoded},"{text}"]}}"#);
             assert_eq!(parse_json_lossless(&nested).unwrap().to_string(), expected);
@@ -180,7 +192,12 @@ mod tests {
             Some(json!({"a": r#""\ud800""#}))
         );
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
-        assert!(parse_json_lossless(&deep).unwrap().to_string().contains("\"[[["));
+        assert!(
+            parse_json_lossless(&deep)
+                .unwrap()
+                .to_string()
+                .contains("\"[[[")
+        );
     }
 
     #[test]
@@ -201,7 +218,10 @@ mod tests {
     #[test]
     fn preserves_duplicate_and_non_utf8_names() {
         let pairs: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"b", &[0xff])];
-        assert_eq!(encode_pairs(&pairs), json!({"a": "1", "b": {"base64": "/w=="}}));
+        assert_eq!(
+            encode_pairs(&pairs),
+            json!({"a": "1", "b": {"base64": "/w=="}})
+        );
         let duplicates: [(&[u8], &[u8]); 2] = [(b"a", b"1"), (b"a", b"2")];
         let expected = json!([{"name": "a", "value": "1"}, {"name": "a", "value": "2"}]);
         assert_eq!(encode_pairs(&duplicates), expected);

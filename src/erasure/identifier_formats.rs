@@ -4,7 +4,9 @@
 use uuid::Uuid;
 
 use domicile_api::rights_targets::ComparisonMode;
-use domicile_ledger::identifier_variants::{code_variants, phone_variants, text_variants, trimmed_text_variants, international_phone_number};
+use domicile_ledger::identifier_variants::{
+    code_variants, international_phone_number, phone_variants, text_variants, trimmed_text_variants,
+};
 
 /// The maximum length of a numeric identifier. Databases accept longer numbers.
 const MAX_NUMBER_LEN: usize = 1000;
@@ -26,7 +28,9 @@ pub fn search_spellings(
         ComparisonMode::Telephone if is_text => phone_variants(identifier, country_code),
         // Use only the international form, because a numeric column drops leading zeros: 01512
         // 3456789 would become a number in Texas.
-        ComparisonMode::Telephone => international_phone_number(identifier, country_code).into_iter().collect(),
+        ComparisonMode::Telephone => international_phone_number(identifier, country_code)
+            .into_iter()
+            .collect(),
     }
 }
 

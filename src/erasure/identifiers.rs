@@ -4,22 +4,28 @@
 //! searches for.
 
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::failure::{TargetError, FailureReason};
-use domicile_ledger::model::Identifiers;
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::identifier_variants::trim;
+use domicile_ledger::model::Identifiers;
 
 /// Returns the first value of a required identifier.
 ///
 /// Fails if the identifier is missing or any of its values is empty. An empty value would match
 /// every data subject whose identifier is unknown.
-pub fn required_value<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a str, TargetError> {
+pub fn required_value<'a>(
+    identifiers: &'a Identifiers,
+    name: &str,
+) -> Result<&'a str, TargetError> {
     let first = optional_values(identifiers, name)?.first();
     first.map(String::as_str).ok_or_else(|| missing_error(name))
 }
 
 /// Returns the values of an optional identifier, and fails if any of them is empty. A rule matches
 /// nothing without a value.
-pub fn optional_values<'a>(identifiers: &'a Identifiers, name: &str) -> Result<&'a [String], TargetError> {
+pub fn optional_values<'a>(
+    identifiers: &'a Identifiers,
+    name: &str,
+) -> Result<&'a [String], TargetError> {
     let values = identifiers.values(name);
     if values.iter().any(|value| trim(value).is_empty()) {
         return Err(TargetError::new(
@@ -56,7 +62,10 @@ fn missing_error(names: &str) -> TargetError {
 const MAX_COMBINATIONS: usize = 100;
 
 /// Fails if the values of the identifiers in `names` form too many combinations for one rule.
-pub fn check_combination_limit(identifiers: &Identifiers, names: &[String]) -> Result<(), TargetError> {
+pub fn check_combination_limit(
+    identifiers: &Identifiers,
+    names: &[String],
+) -> Result<(), TargetError> {
     let counts = names.iter().map(|name| identifiers.values(name).len());
     let combinations = counts.fold(1_usize, usize::saturating_mul);
     if combinations <= MAX_COMBINATIONS {

@@ -10,9 +10,9 @@ mod shared_rows;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::shared_rows::Referrer;
-use crate::rule_graph::{ForeignKey, TableRule, RuleGraph, clears_only_matched_columns};
+use crate::rule_graph::{ForeignKey, RuleGraph, TableRule, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The evidence key for the tables in which an erasure kept rows that other data subjects share.
 pub const SHARED_ROWS_KEPT_KEY: &str = "sharedRowsKeptIn";
@@ -129,8 +129,9 @@ fn follow_joins(
 /// seller.
 fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<usize>, JoinError> {
     // A rule that clears `reply_to` starts from the subject's messages, not from the replies that it finds itself.
-    let usable =
-        |(rule_index, rule): &(usize, &TableErasure)| *rule_index != index || !clears_only_matched_columns(rule);
+    let usable = |(rule_index, rule): &(usize, &TableErasure)| {
+        *rule_index != index || !clears_only_matched_columns(rule)
+    };
     let own_rules = graph.own_rules_of(table).filter(usable);
     let own_rules: Vec<usize> = own_rules.map(|(rule_index, _)| rule_index).collect();
     if !own_rules.is_empty() {
@@ -162,7 +163,10 @@ fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<u
             contradicting_rules: vec![index],
         });
     }
-    Ok(references.into_iter().map(|(rule_index, _)| rule_index).collect())
+    Ok(references
+        .into_iter()
+        .map(|(rule_index, _)| rule_index)
+        .collect())
 }
 
 /// Returns the column pairs of a `follow`: those of the foreign key that has exactly these columns,
@@ -178,9 +182,14 @@ fn resolve_column_pairs(
 ) -> Result<Vec<(String, String)>, JoinError> {
     let follow_columns: BTreeSet<&String> = columns.iter().copied().collect();
     let overlaps = |key: &&ForeignKey<'_>| key.columns.iter().any(|c| follow_columns.contains(c));
-    let keys: Vec<&ForeignKey<'_>> = graph.outgoing(listed.table).iter().filter(overlaps).collect();
+    let keys: Vec<&ForeignKey<'_>> = graph
+        .outgoing(listed.table)
+        .iter()
+        .filter(overlaps)
+        .collect();
     let keys_to_followed = || keys.iter().filter(|key| key.parent == followed_table);
-    let exact = keys_to_followed().find(|key| key.columns.iter().collect::<BTreeSet<_>>() == follow_columns);
+    let exact = keys_to_followed()
+        .find(|key| key.columns.iter().collect::<BTreeSet<_>>() == follow_columns);
     if let Some(key) = exact {
         return Ok(key.pairs().map(|(a, b)| (a.clone(), b.clone())).collect());
     }
@@ -190,15 +199,21 @@ fn resolve_column_pairs(
             return Ok(pairs);
         }
         if keys.is_empty() {
-            let checked =
-                contradictions::check_undeclared_join(graph, (listed.table, column), (followed_table, id));
+            let checked = contradictions::check_undeclared_join(
+                graph,
+                (listed.table, column),
+                (followed_table, id),
+            );
             return checked.map(|()| pairs).map_err(|message| JoinError {
                 message,
                 contradicting_rules: vec![index],
             });
         }
     }
-    let (table, column) = (&listed.rule.table, columns.first().map_or("", |c| c.as_str()));
+    let (table, column) = (
+        &listed.rule.table,
+        columns.first().map_or("", |c| c.as_str()),
+    );
     let message = match (keys_to_followed().next(), keys.first()) {
         (Some(key), _) => format!(
             "{table}.{column} is only part of the foreign key to {followed}, so the rule would match rows of other data subjects: list \
@@ -230,7 +245,11 @@ pub fn dependency_order<'r>(rules: impl IntoIterator<Item = &'r RuleJoins>) -> V
     loop {
         let previous_len = order.len();
         for (index, rule) in rules.iter().enumerate() {
-            if rule.dependencies().all(|rule_index| visited.contains(&rule_index)) && visited.insert(index) {
+            if rule
+                .dependencies()
+                .all(|rule_index| visited.contains(&rule_index))
+                && visited.insert(index)
+            {
                 order.push(index);
             }
         }

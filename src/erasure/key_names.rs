@@ -10,7 +10,9 @@ const KEY_SUFFIXES: [&str; 8] = ["uuid", "guid", "id", "pk", "key", "number", "n
 /// for `id`. Returns `None` if the name is not that of a surrogate key.
 pub fn entity_name(name: &str) -> Option<String> {
     let name = normalize_name(name);
-    let entity = KEY_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix));
+    let entity = KEY_SUFFIXES
+        .iter()
+        .find_map(|suffix| name.strip_suffix(suffix));
     entity.map(str::to_owned)
 }
 

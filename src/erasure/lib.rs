@@ -14,27 +14,27 @@
 //! The PostgreSQL connector is in this crate because restores use it to replay erasures. All other
 //! connectors are in the `connectors` crate, which also explains how to write one.
 
-pub mod cascading_deletes;
+pub mod bisection;
 pub mod cascade_export;
+pub mod cascading_deletes;
 pub mod connector;
 pub mod coverage;
 pub mod credentials;
 pub mod enums;
 pub mod export;
-pub mod bisection;
+pub mod export_values;
+pub mod identifier_formats;
+pub mod identifiers;
 pub mod joins;
 pub mod polymorphic_columns;
-pub mod identifiers;
-pub mod export_values;
 pub mod rule_graph;
 pub mod tenants;
-pub mod identifier_formats;
 
 mod key_names;
 mod legacy_text;
 mod postgresql;
 
-pub use connector::{SubjectResults, Connector, ConnectorLimits, Presence, Residue, Subject};
+pub use connector::{Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults};
 pub use export::ExportWriter;
 pub use identifiers::check_combination_limit;
 pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};

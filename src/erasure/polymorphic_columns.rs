@@ -24,7 +24,8 @@ const GENERIC_ENTITIES: [&str; 8] = [
 ];
 /// Discriminator columns that accompany a generic ID column without repeating its prefix, as in
 /// Django and in audit tables.
-const GENERIC_DISCRIMINATORS: [&str; 4] = ["contenttype", "contenttypeid", "tablename", "modelname"];
+const GENERIC_DISCRIMINATORS: [&str; 4] =
+    ["contenttype", "contenttypeid", "tablename", "modelname"];
 
 /// Lowercases a name and removes its word separators.
 #[must_use]
@@ -35,16 +36,22 @@ pub fn normalize_name(name: &str) -> String {
 
 /// Returns the discriminator among `table_columns`, if `column` is a polymorphic ID column.
 #[must_use]
-pub fn discriminator_column<'c>(column: &str, table_columns: impl IntoIterator<Item = &'c str>) -> Option<&'c str> {
+pub fn discriminator_column<'c>(
+    column: &str,
+    table_columns: impl IntoIterator<Item = &'c str>,
+) -> Option<&'c str> {
     let column = normalize_name(column);
-    let entity = ID_SUFFIXES.iter().find_map(|suffix| column.strip_suffix(suffix))?;
+    let entity = ID_SUFFIXES
+        .iter()
+        .find_map(|suffix| column.strip_suffix(suffix))?;
     if entity.is_empty() {
         return None;
     }
     let is_discriminator = |other: &&str| {
         let other = normalize_name(other);
         let after_entity = other.strip_prefix(entity);
-        let is_generic = GENERIC_ENTITIES.contains(&entity) && GENERIC_DISCRIMINATORS.contains(&other.as_str());
+        let is_generic =
+            GENERIC_ENTITIES.contains(&entity) && GENERIC_DISCRIMINATORS.contains(&other.as_str());
         is_generic || after_entity.is_some_and(|suffix| DISCRIMINATOR_SUFFIXES.contains(&suffix))
     };
     table_columns.into_iter().find(is_discriminator)
@@ -61,7 +68,11 @@ pub fn missing_filter_finding(table: &str, column: &str, discriminator: &str) ->
     );
     Finding::new(Severity::Omission, detail)
         .with_object(format!("{table}.{column}"))
-        .with_legacy_detail(legacy_text::polymorphic_column(table, column, discriminator))
+        .with_legacy_detail(legacy_text::polymorphic_column(
+            table,
+            column,
+            discriminator,
+        ))
 }
 
 #[cfg(test)]
@@ -78,7 +89,11 @@ mod tests {
             ("entity-uuid", "entity kind"),
         ] {
             let table_columns = ["id", column, "type", other];
-            assert_eq!(discriminator_column(column, table_columns), Some(other), "{column}");
+            assert_eq!(
+                discriminator_column(column, table_columns),
+                Some(other),
+                "{column}"
+            );
         }
         let table_columns = [
             "id",
@@ -90,7 +105,11 @@ mod tests {
             "table_name",
         ];
         for ordinary in ["id", "customer_id", "email", "type"] {
-            assert_eq!(discriminator_column(ordinary, table_columns), None, "{ordinary}");
+            assert_eq!(
+                discriminator_column(ordinary, table_columns),
+                None,
+                "{ordinary}"
+            );
         }
     }
 }

@@ -108,7 +108,11 @@ impl<'a> RuleGraph<'a> {
     /// Builds the graph. `default_schema` is the schema or database of tables that a rule names
     /// without one.
     #[must_use]
-    pub fn new(rules: Vec<TableRule<'a>>, keys: &'a [KeyConstraint], default_schema: &'a str) -> Self {
+    pub fn new(
+        rules: Vec<TableRule<'a>>,
+        keys: &'a [KeyConstraint],
+        default_schema: &'a str,
+    ) -> Self {
         let mut graph = Self {
             rules: Vec::new(),
             default_schema,
@@ -159,8 +163,16 @@ impl<'a> RuleGraph<'a> {
     #[must_use]
     pub fn table_name(&self, table: u32) -> &'a str {
         let listed = self.rules_of(table).next().map(|(_, rule)| &rule.table);
-        let as_child = || self.outgoing(table).first().map(|k| &k.constraint.table_name);
-        let as_parent = || self.incoming(table).first().map(|k| &k.constraint.parent_name);
+        let as_child = || {
+            self.outgoing(table)
+                .first()
+                .map(|k| &k.constraint.table_name)
+        };
+        let as_parent = || {
+            self.incoming(table)
+                .first()
+                .map(|k| &k.constraint.parent_name)
+        };
         let name = listed.or_else(as_child).or_else(as_parent);
         name.map_or("", String::as_str)
     }
@@ -235,7 +247,10 @@ impl<'a> RuleGraph<'a> {
         if !clears_only_matched_columns(rule) {
             return false;
         }
-        let by_foreign_key = rule.columns.keys().all(|c| self.is_foreign_key_column(table, c));
+        let by_foreign_key = rule
+            .columns
+            .keys()
+            .all(|c| self.is_foreign_key_column(table, c));
         let same_identifier = |other: &TableErasure| {
             let mut identifiers = rule.columns.values();
             identifiers.any(|name| other.columns.values().any(|other_name| other_name == name))
@@ -346,7 +361,8 @@ impl<'a> RuleGraph<'a> {
     /// Returns whether a rule's `referencedBy` names this foreign key.
     #[must_use]
     pub fn is_referenced_by(&self, rule: &TableErasure, key: &ForeignKey<'_>) -> bool {
-        let names_child = |(_, table): &(&String, &String)| self.table_by_name(table) == Some(key.child);
+        let names_child =
+            |(_, table): &(&String, &String)| self.table_by_name(table) == Some(key.child);
         let columns = rule.referenced_by.iter().filter(names_child);
         let columns: BTreeSet<&String> = columns.map(|(column, _)| column).collect();
         columns == key.columns.iter().collect()

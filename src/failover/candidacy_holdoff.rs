@@ -5,10 +5,10 @@
 //! hold-off lasts while the successor responds, and at most for the promotion timeout. It ends when
 //! the successor is known to be down, and does not keep this instance from voting.
 
-use super::message::{Message, FailoverMilestone};
-use super::node::Node;
+use super::message::{FailoverMilestone, Message};
 use super::mutations::Mutation;
-use super::types::{VoterId, Millis};
+use super::node::Node;
+use super::types::{Millis, VoterId};
 
 /// The state of a hold-off in favor of the switchover target.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

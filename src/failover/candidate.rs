@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{Effect, Message, FailoverMilestone};
-use super::node::{LocalState, Node};
+use super::message::{Effect, FailoverMilestone, Message};
 use super::mutations::Mutation;
+use super::node::{LocalState, Node};
 use super::role::{Election, ElectionPhase, Role};
-use super::types::{Configuration, VoterId, Millis, Term};
+use super::types::{Configuration, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     // --- Failure detection
@@ -80,7 +80,10 @@ impl<I: VoterId> Node<I> {
         config.voters.contains(&self.me)
             && !self.persistent.rebuilding
             && !self.fenced
-            && matches!(self.local, LocalState::Detached { .. } | LocalState::Following { .. })
+            && matches!(
+                self.local,
+                LocalState::Detached { .. } | LocalState::Following { .. }
+            )
             && !self.detaching
     }
 
@@ -88,7 +91,8 @@ impl<I: VoterId> Node<I> {
     /// instance that is not permitted still sends pre-votes, because its configuration, like that
     /// of any voter, may be out of date.
     pub(super) fn may_be_primary(&self) -> bool {
-        self.latest_configuration().is_some_and(|config| self.may_be_primary_under(config))
+        self.latest_configuration()
+            .is_some_and(|config| self.may_be_primary_under(config))
     }
 
     /// Returns whether `config` permits this instance to be primary. The operator's bar takes
@@ -108,7 +112,8 @@ impl<I: VoterId> Node<I> {
     /// majority knows of the bar, that instance cannot be elected.
     pub(super) fn is_barred(&self, id: &I) -> bool {
         let desired = self.desired.as_ref();
-        desired.is_some_and(|desired| desired.barred.contains(id)) && !self.has_mutation(Mutation::PolicyIgnored)
+        desired.is_some_and(|desired| desired.barred.contains(id))
+            && !self.has_mutation(Mutation::PolicyIgnored)
     }
 
     pub(super) fn tick_candidate(&mut self, now: Millis) {
@@ -145,12 +150,18 @@ impl<I: VoterId> Node<I> {
         self.run_if_pre_vote_won(now);
         match &self.role {
             Role::Voter => {
-                let due = self.suspicion.is_none_or(|(suspected_at, delay)| now >= suspected_at + delay);
+                let due = self
+                    .suspicion
+                    .is_none_or(|(suspected_at, delay)| now >= suspected_at + delay);
                 if due && !self.check_holdoff() {
                     self.start_pre_vote(now);
                 }
             }
-            Role::PreVoting { started_at, requested_at, .. } => {
+            Role::PreVoting {
+                started_at,
+                requested_at,
+                ..
+            } => {
                 if now >= started_at + self.timing.round_timeout {
                     self.report(FailoverMilestone::Blocked(
                         "no majority of voters confirmed that the primary is unreachable",
@@ -158,7 +169,10 @@ impl<I: VoterId> Node<I> {
                     self.retry_later(now);
                     // A sole candidate cannot obstruct another, so it retries immediately and is
                     // elected as soon as the network recovers.
-                    if self.latest_configuration().is_some_and(|config| self.is_sole_candidate(config)) {
+                    if self
+                        .latest_configuration()
+                        .is_some_and(|config| self.is_sole_candidate(config))
+                    {
                         self.suspicion = Some((now, 0));
                     }
                 } else if now >= requested_at + self.timing.retry_interval {
@@ -180,7 +194,8 @@ impl<I: VoterId> Node<I> {
             && matches!(self.local, LocalState::Detached { .. })
             && !self.detaching;
         if can_resume {
-            self.effects.push(Effect::EnforceQuorum(config.sync.clone()));
+            self.effects
+                .push(Effect::EnforceQuorum(config.sync.clone()));
             self.role = Role::Electing(Box::new(Election {
                 term: config.term,
                 votes: BTreeMap::new(),
@@ -216,8 +231,14 @@ impl<I: VoterId> Node<I> {
             requested_at: now,
         };
         // The pre-vote is unnecessary if the primary has announced that it is down.
-        let announced = self.step_down_notice.as_ref().map(|(t, _)| *t) == Some(self.persistent.term_version().0);
-        if self.may_be_primary() && (announced || self.latest_configuration().is_some_and(|config| config.voters.len() == 1)) {
+        let announced = self.step_down_notice.as_ref().map(|(t, _)| *t)
+            == Some(self.persistent.term_version().0);
+        if self.may_be_primary()
+            && (announced
+                || self
+                    .latest_configuration()
+                    .is_some_and(|config| config.voters.len() == 1))
+        {
             return self.run_for_election(now, term);
         }
         self.request_pre_votes(now);
@@ -235,7 +256,10 @@ impl<I: VoterId> Node<I> {
         };
         *requested_at = now;
         let (term, granted) = (*term, granted.clone());
-        let voters = self.latest_configuration().map(|config| config.voters.clone()).unwrap_or_default();
+        let voters = self
+            .latest_configuration()
+            .map(|config| config.voters.clone())
+            .unwrap_or_default();
         for voter in voters.difference(&granted) {
             self.send(voter, Message::PreVote { term });
         }
@@ -275,7 +299,9 @@ impl<I: VoterId> Node<I> {
         if let Role::PreVoting { term, granted, .. } = &self.role
             && self.is_primary_silent(now)
             && self.may_be_primary()
-            && self.latest_configuration().is_some_and(|config| config.is_majority(granted))
+            && self
+                .latest_configuration()
+                .is_some_and(|config| config.is_majority(granted))
         {
             let term = *term;
             self.run_for_election(now, term);

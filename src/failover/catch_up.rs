@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 
 use super::history::{WalRelation, compare_wal};
-use super::message::{WalState, Message};
-use super::node::{DetachReason, Node};
+use super::message::{Message, WalState};
 use super::mutations::Mutation;
+use super::node::{DetachReason, Node};
 use super::role::{ElectionPhase, Role};
-use super::types::{Configuration, VoterId, Lsn, Millis, Term};
+use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     /// Completes the candidate's WAL fetch once it has reached the target. The candidate detaches
@@ -27,7 +27,9 @@ impl<I: VoterId> Node<I> {
         if source != from || received < *end {
             return;
         }
-        election.phase = ElectionPhase::Voting { quorum_reached_at: Some(0) };
+        election.phase = ElectionPhase::Voting {
+            quorum_reached_at: Some(0),
+        };
         let term = election.term;
         let to = self.me.clone();
         self.detach(DetachReason::Vote { term, to });
@@ -64,7 +66,10 @@ impl<I: VoterId> Node<I> {
         let needed = base.required_acks(usize::MAX);
         let needs_catch_up = caught_up.len() < needed && !lagging.is_empty();
         if !needs_catch_up {
-            caught_up.extend(self.carried_over_members(election, &base).unwrap_or_default());
+            caught_up.extend(
+                self.carried_over_members(election, &base)
+                    .unwrap_or_default(),
+            );
         }
         self.enter_phase(now, ElectionPhase::AwaitingCatchUp { caught_up, lagging });
         if !needs_catch_up {
@@ -87,7 +92,9 @@ impl<I: VoterId> Node<I> {
         };
         let base = self.tally_votes(election).ok().flatten().map(|o| o.base);
         // A vote with a newer configuration would change the tally, so it cannot be counted here.
-        let is_countable = base.is_some_and(|b| b.term_version() >= configuration.term_version() && b.data_voters().any(|id| id == from));
+        let is_countable = base.is_some_and(|b| {
+            b.term_version() >= configuration.term_version() && b.data_voters().any(|id| id == from)
+        });
         let planned = self.planned_history(election.term);
         if is_countable && compare_wal(&wal.history, wal.end, &planned) == WalRelation::Prefix {
             self.on_caught_up(now, from, election.term, wal.end);
@@ -95,7 +102,9 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn request_catch_up(&mut self, now: Millis) {
-        let Some(own_wal) = self.own_wal() else { return };
+        let Some(own_wal) = self.own_wal() else {
+            return;
+        };
         let Role::Electing(election) = &mut self.role else {
             return;
         };

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::history::{Era, EraHistory, WalRelation, held_eras, newest_eras, compare_wal};
-use super::message::{WalState, Message, FailoverMilestone};
-use super::node::{DetachReason, Node};
+use super::history::{Era, EraHistory, WalRelation, compare_wal, held_eras, newest_eras};
+use super::message::{FailoverMilestone, Message, WalState};
 use super::mutations::Mutation;
-use super::role::{ReceivedVote, Election, ElectionPhase, Role};
-use super::types::{Configuration, Durability, VoterId, Millis, Term};
+use super::node::{DetachReason, Node};
+use super::role::{Election, ElectionPhase, ReceivedVote, Role};
+use super::types::{Configuration, Durability, Millis, Term, VoterId};
 
 /// The result of counting a sufficient set of votes.
 pub(super) struct VoteTally<I: VoterId> {
@@ -43,7 +43,9 @@ impl<I: VoterId> Node<I> {
         self.role = Role::Electing(Box::new(Election {
             term,
             votes: BTreeMap::new(),
-            phase: ElectionPhase::Voting { quorum_reached_at: None },
+            phase: ElectionPhase::Voting {
+                quorum_reached_at: None,
+            },
             phase_started_at: now,
             requested_at: now,
             step_down_term,
@@ -68,13 +70,9 @@ impl<I: VoterId> Node<I> {
         if election.term != term {
             return;
         }
-        election.votes.insert(
-            self.me.clone(),
-            ReceivedVote {
-                wal,
-                configuration,
-            },
-        );
+        election
+            .votes
+            .insert(self.me.clone(), ReceivedVote { wal, configuration });
         if election.accept_data_loss {
             return self.propose_as_sole_voter(now);
         }
@@ -82,14 +80,19 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn request_votes(&mut self, now: Millis) {
-        let voters = self.latest_configuration().map(|b| b.voters.clone()).unwrap_or_default();
+        let voters = self
+            .latest_configuration()
+            .map(|b| b.voters.clone())
+            .unwrap_or_default();
         let Role::Electing(election) = &mut self.role else {
             return;
         };
         election.requested_at = now;
         let term = election.term;
         let stopping_term = self.stopping_primary.as_ref().map(|(term, ..)| *term);
-        let stopped_term = election.step_down_term.filter(|term| Some(*term) != stopping_term);
+        let stopped_term = election
+            .step_down_term
+            .filter(|term| Some(*term) != stopping_term);
         let missing: Vec<I> = voters
             .into_iter()
             // A voter that sent no WAL position may have one once its PostgreSQL has recovered.
@@ -121,17 +124,16 @@ impl<I: VoterId> Node<I> {
         }
         match &mut self.role {
             Role::Electing(election)
-                if election.term == term && matches!(election.phase, ElectionPhase::Voting { .. }) =>
+                if election.term == term
+                    && matches!(election.phase, ElectionPhase::Voting { .. }) =>
             {
-                let vote = ReceivedVote {
-                    wal,
-                    configuration,
-                };
+                let vote = ReceivedVote { wal, configuration };
                 election.votes.insert(from, vote);
                 self.count_votes(now);
             }
             Role::Electing(election)
-                if election.term == term && matches!(election.phase, ElectionPhase::AwaitingCatchUp { .. }) =>
+                if election.term == term
+                    && matches!(election.phase, ElectionPhase::AwaitingCatchUp { .. }) =>
             {
                 if let (Some(wal), Some(config)) = (wal, configuration) {
                     self.on_late_vote(now, &from, &wal, &config);
@@ -156,7 +158,8 @@ impl<I: VoterId> Node<I> {
     pub(super) fn abort_election_up_to(&mut self, now: Millis, term: Term) {
         match &self.role {
             Role::Electing(election)
-                if election.term <= term && !self.has_mutation(Mutation::PromotedAfterHigherVote) =>
+                if election.term <= term
+                    && !self.has_mutation(Mutation::PromotedAfterHigherVote) =>
             {
                 self.abort_election(now, "another election is in progress");
             }
@@ -185,7 +188,9 @@ impl<I: VoterId> Node<I> {
         };
         let timed_out = now >= election.phase_started_at + self.round_timeout();
         let retry_due = now >= election.requested_at + self.timing.retry_interval;
-        if self.persistent.promised > election.term && !self.has_mutation(Mutation::PromotedAfterHigherVote) {
+        if self.persistent.promised > election.term
+            && !self.has_mutation(Mutation::PromotedAfterHigherVote)
+        {
             return self.abort_election(now, "another election is in progress");
         }
         match &election.phase {
@@ -261,7 +266,8 @@ impl<I: VoterId> Node<I> {
             );
         }
         let voted: BTreeSet<I> = votes.keys().cloned().collect();
-        let half_suffices = self.has_mutation(Mutation::HalfIsEnough) && voted.len() * 2 >= base.voters.len();
+        let half_suffices =
+            self.has_mutation(Mutation::HalfIsEnough) && voted.len() * 2 >= base.voters.len();
         if !base.is_majority(&voted) && !half_suffices {
             return Ok(None);
         }
@@ -287,14 +293,19 @@ impl<I: VoterId> Node<I> {
         // voters' positions are not comparable. The latest era takes precedence over the position:
         // a member that has not voted may have received WAL of that era through the old primary,
         // and attribute it to the previous era.
-        let last_era_term = |wal: &WalState| held_eras(&wal.history, wal.end).last().map(|last_era_term| last_era_term.term);
+        let last_era_term = |wal: &WalState| {
+            held_eras(&wal.history, wal.end)
+                .last()
+                .map(|last_era_term| last_era_term.term)
+        };
         let most_recent = primary_wal
             .map(|wal| (&base.primary, wal))
             .into_iter()
             .chain(members)
             // On a tie, prefer this instance, which then has nothing to fetch.
             .max_by_key(|(id, wal)| (last_era_term(wal), wal.end, **id == self.me));
-        let no_source_required = self.has_mutation(Mutation::NoneNeedsToBeHeard) && most_recent.is_none();
+        let no_source_required =
+            self.has_mutation(Mutation::NoneNeedsToBeHeard) && most_recent.is_none();
         let most_recent = if no_source_required || self.has_mutation(Mutation::NewestTimelineWins) {
             votes
                 .iter()
@@ -343,7 +354,9 @@ impl<I: VoterId> Node<I> {
             match quorum_reached_at {
                 None => {
                     if let Role::Electing(election) = &mut self.role {
-                        election.phase = ElectionPhase::Voting { quorum_reached_at: Some(now) };
+                        election.phase = ElectionPhase::Voting {
+                            quorum_reached_at: Some(now),
+                        };
                     }
                     return;
                 }
@@ -367,11 +380,14 @@ impl<I: VoterId> Node<I> {
             }
             WalRelation::Prefix if own_wal.end >= tally.source_wal.end => self.catch_up_voters(now),
             WalRelation::Prefix => {
-                let VoteTally { source, source_wal, .. } = tally;
+                let VoteTally {
+                    source, source_wal, ..
+                } = tally;
                 let history = self.history_with_planned_era(&source_wal, term);
                 if compare_wal(&own_wal.history, own_wal.end, &history) == WalRelation::Diverged {
                     // Adding the planned era would prune the era in which the local WAL ends.
-                    return self.abort_election(now, "the WAL history of this instance has diverged");
+                    return self
+                        .abort_election(now, "the WAL history of this instance has diverged");
                 }
                 self.enter_phase(
                     now,
@@ -414,7 +430,10 @@ impl<I: VoterId> Node<I> {
             .filter_map(|id| election.votes.get(id)?.wal.as_ref())
             // A voter with the same WAL end but different eras does not become a member, so it
             // cannot compensate for a lagging one.
-            .filter(|config| config.end == own_end && compare_wal(&config.history, config.end, &planned) == WalRelation::Prefix)
+            .filter(|config| {
+                config.end == own_end
+                    && compare_wal(&config.history, config.end, &planned) == WalRelation::Prefix
+            })
             .count();
         let missing: BTreeSet<I> = base
             .data_voters()

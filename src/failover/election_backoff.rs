@@ -7,7 +7,7 @@
 //! election begins.
 
 use super::node::Node;
-use super::types::{VoterId, Millis};
+use super::types::{Millis, VoterId};
 
 /// Further doublings would have no effect, because the promotion timeout caps the round timeout.
 const MAX_DOUBLINGS: u32 = 3;

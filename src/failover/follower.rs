@@ -8,12 +8,12 @@
 
 use std::collections::BTreeSet;
 
-use super::history::{EraHistory, WalRelation, held_eras, compare_wal};
+use super::history::{EraHistory, WalRelation, compare_wal, held_eras};
 use super::message::{Effect, Message};
-use super::node::{DetachReason, LocalState, Node, LastHeartbeat};
 use super::mutations::Mutation;
+use super::node::{DetachReason, LastHeartbeat, LocalState, Node};
 use super::role::Role;
-use super::types::{Configuration, VoterId, Lsn, Millis, Term};
+use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     pub(super) fn on_heartbeat(
@@ -48,7 +48,8 @@ impl<I: VoterId> Node<I> {
         // A higher promise to this same primary is either a renewal in progress (rule 9) or was
         // requested after this heartbeat was sent. In the second case, the primary has stopped
         // since, and following it now would stream WAL of its next era without recording that era.
-        let renewing = self.renewal_term == Some(promised) || self.has_mutation(Mutation::EveryPromiseIsRenewal);
+        let renewing = self.renewal_term == Some(promised)
+            || self.has_mutation(Mutation::EveryPromiseIsRenewal);
         if term < promised && !renewing {
             return;
         }
@@ -142,9 +143,10 @@ impl<I: VoterId> Node<I> {
                 //
                 // The WAL of the last held era may be a partial record that a detach discards, so
                 // the retained history must include one more held era.
-                let has_anchor_era =
-                    history.first().is_some_and(|e| e.start == 0) || held_eras(history, *end).len() > 1;
-                let is_prefix = compare_wal(&self.persistent.history, *end, history) == WalRelation::Prefix;
+                let has_anchor_era = history.first().is_some_and(|e| e.start == 0)
+                    || held_eras(history, *end).len() > 1;
+                let is_prefix =
+                    compare_wal(&self.persistent.history, *end, history) == WalRelation::Prefix;
                 if is_prefix && has_anchor_era {
                     self.persistent.history.clone_from(history);
                     self.persist();
@@ -155,7 +157,9 @@ impl<I: VoterId> Node<I> {
             LocalState::Following { .. } => self.detach(DetachReason::Reset),
             // The data directory is gone. One that exists but is marked as rebuilding is checked
             // once PostgreSQL has started.
-            LocalState::Down { .. } if self.persistent.rebuilding && self.persistent.history.is_empty() => {
+            LocalState::Down { .. }
+                if self.persistent.rebuilding && self.persistent.history.is_empty() =>
+            {
                 self.start_rebuild();
             }
             LocalState::Down { .. } | LocalState::Primary => {}
@@ -186,7 +190,11 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn on_wal_received(&mut self, from: &I, end: Lsn) {
-        let LocalState::Following { upstream, end: received } = &mut self.local else {
+        let LocalState::Following {
+            upstream,
+            end: received,
+        } = &mut self.local
+        else {
             return;
         };
         if upstream != from {
@@ -221,7 +229,10 @@ impl<I: VoterId> Node<I> {
             return;
         };
         if let Some((source, wal)) = election.wal_source() {
-            let (source, history) = (source.clone(), self.history_with_planned_era(wal, election.term));
+            let (source, history) = (
+                source.clone(),
+                self.history_with_planned_era(wal, election.term),
+            );
             self.follow(&source, &history, end);
         }
     }
@@ -244,12 +255,18 @@ impl<I: VoterId> Node<I> {
             }
             LocalState::Detached { end: own_end } => {
                 let own_end = *own_end;
-                if own_end < end && compare_wal(&self.persistent.history, own_end, history) == WalRelation::Prefix {
+                if own_end < end
+                    && compare_wal(&self.persistent.history, own_end, history)
+                        == WalRelation::Prefix
+                {
                     self.follow(&from, history, own_end);
                     self.catch_up_target = Some((from, term, end));
                 }
             }
-            LocalState::Following { upstream, end: own_end } if *upstream == from => {
+            LocalState::Following {
+                upstream,
+                end: own_end,
+            } if *upstream == from => {
                 if *own_end >= end {
                     self.send(&from, Message::CaughtUp { term, end });
                 } else {
@@ -274,8 +291,14 @@ impl<I: VoterId> Node<I> {
             self.persist();
         }
         let from = self.persistent.configuration.as_ref().map(|config| {
-            let last_heartbeat = self.last_heartbeat.as_ref().filter(|s| s.term == config.term);
-            (config.primary.clone(), last_heartbeat.map(|s| s.history.clone()))
+            let last_heartbeat = self
+                .last_heartbeat
+                .as_ref()
+                .filter(|s| s.term == config.term);
+            (
+                config.primary.clone(),
+                last_heartbeat.map(|s| s.history.clone()),
+            )
         });
         if let Some((from, Some(history))) = from
             && from != self.me
@@ -318,7 +341,8 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn try_reclone(&mut self) {
-        let primary_known = self.last_heartbeat.as_ref().map(|s| s.term) == Some(self.persistent.term_version().0);
+        let primary_known =
+            self.last_heartbeat.as_ref().map(|s| s.term) == Some(self.persistent.term_version().0);
         if primary_known && self.dead_primary_term.is_none() {
             self.start_rebuild();
         }
@@ -327,7 +351,8 @@ impl<I: VoterId> Node<I> {
     // --- Direct failure detection
 
     pub(super) fn on_peer_down(&mut self, now: Millis, peer: &I) {
-        self.stopping_primary.take_if(|(_, primary, _)| primary == peer);
+        self.stopping_primary
+            .take_if(|(_, primary, _)| primary == peer);
         self.cancel_holdoff_for(peer);
         let Some(config) = &self.persistent.configuration else {
             return;
@@ -358,7 +383,9 @@ impl<I: VoterId> Node<I> {
             self.final_followers = (term, followers);
         }
         // If the primary sent `Stopping` first, the failover is already in progress.
-        let stopping = self.stopping_primary.take_if(|(stopping_term, _, _)| *stopping_term == term);
+        let stopping = self
+            .stopping_primary
+            .take_if(|(stopping_term, _, _)| *stopping_term == term);
         if stopping.is_none() && from_primary {
             self.record_step_down_notice(now, term, successor);
         }

@@ -81,7 +81,8 @@ pub fn compare_wal(local: &[Era], end: Lsn, upstream: &[Era]) -> WalRelation {
             WalRelation::Diverged
         };
     };
-    let index_of = |eras: &[Era], term: Option<Term>| eras.iter().position(|e| Some(e.term) == term);
+    let index_of =
+        |eras: &[Era], term: Option<Term>| eras.iter().position(|e| Some(e.term) == term);
     let (local_index, upstream_index) = match index_of(upstream, Some(oldest.term)) {
         Some(upstream_index) => (0, upstream_index),
         None => match index_of(held, upstream.first().map(|e| e.term)) {
@@ -89,7 +90,10 @@ pub fn compare_wal(local: &[Era], end: Lsn, upstream: &[Era]) -> WalRelation {
             None => return WalRelation::Diverged,
         },
     };
-    let (mut local, mut upstream) = (held.iter().skip(local_index), upstream.iter().skip(upstream_index));
+    let (mut local, mut upstream) = (
+        held.iter().skip(local_index),
+        upstream.iter().skip(upstream_index),
+    );
     let eras_match = local.all(|a| {
         upstream
             .next()
@@ -146,21 +150,32 @@ mod tests {
     fn pruned_eras_do_not_prove_a_prefix() {
         let all = [era(1, 0), era(3, 100), era(4, 200), era(6, 300)];
         // The WAL ends before the oldest era that the upstream, or the instance itself, retains.
-        assert_eq!(compare_wal(&all[..1], 100, &all[1..]), WalRelation::Diverged);
+        assert_eq!(
+            compare_wal(&all[..1], 100, &all[1..]),
+            WalRelation::Diverged
+        );
         assert_eq!(compare_wal(&all[2..], 200, &all), WalRelation::Diverged);
         assert_eq!(held_eras(&all[2..], 200), &[]);
         // One era in common is enough.
         assert_eq!(compare_wal(&all[..2], 150, &all[1..]), WalRelation::Prefix);
-        assert_eq!(compare_wal(&all[..2], 201, &all[1..]), WalRelation::Diverged);
+        assert_eq!(
+            compare_wal(&all[..2], 201, &all[1..]),
+            WalRelation::Diverged
+        );
         assert_eq!(compare_wal(&all[2..3], 300, &all[1..]), WalRelation::Prefix);
         // The same term with a different start is a different era.
-        assert_eq!(compare_wal(&[era(3, 90)], 95, &all[1..]), WalRelation::Diverged);
+        assert_eq!(
+            compare_wal(&[era(3, 90)], 95, &all[1..]),
+            WalRelation::Diverged
+        );
     }
 
     #[test]
     fn node_prunes_loaded_and_received_histories() {
         use crate::{Durability, Event, LocalState, Message, Node, Timing};
-        let long: EraHistory = (0..MAX_ERAS as u64 + 900).map(|n| era(n + 1, n * 10)).collect();
+        let long: EraHistory = (0..MAX_ERAS as u64 + 900)
+            .map(|n| era(n + 1, n * 10))
+            .collect();
         let end = long.last().unwrap().start + 5;
         let mut persistent = Node::bootstrap_state(&1u8, Durability::Required);
         persistent.history.clone_from(&long);
@@ -169,7 +184,10 @@ mod tests {
         persistent.promised = configuration.term;
         persistent.configuration = Some(configuration.clone());
         let mut node = Node::new(2, persistent, Timing::new(3_000), 0, 1);
-        assert_eq!(node.persistent_state().history, newest_eras(long.clone(), MAX_ERAS));
+        assert_eq!(
+            node.persistent_state().history,
+            newest_eras(long.clone(), MAX_ERAS)
+        );
         let _ = node.step(1, Event::StandbyStarted { end });
         let message = Message::Heartbeat {
             configuration,
@@ -180,7 +198,10 @@ mod tests {
         let _ = node.step(2, Event::Message { from: 1, message });
         assert!(matches!(node.local_state(), LocalState::Following { .. }));
         assert_eq!(node.primary_history(), Some(&newest_eras(long, MAX_ERAS)));
-        assert!(!node.persistent_state().rebuilding, "pruning must not trigger a rebuild");
+        assert!(
+            !node.persistent_state().rebuilding,
+            "pruning must not trigger a rebuild"
+        );
     }
 
     /// A tree of WALs that fork at promotions. Each entry holds the index of its parent and the
@@ -203,20 +224,26 @@ mod tests {
     }
 
     fn arbitrary_fork_tree() -> impl Strategy<Value = ForkTree> {
-        prop::collection::vec((any::<prop::sample::Index>(), 1..30u64), 0..12).prop_map(|branches| {
-            let mut forks = ForkTree(vec![(0, 0)]);
-            for (parent, offset) in branches {
-                let parent = parent.index(forks.0.len());
-                let start = forks.0[parent].1 + offset;
-                forks.0.push((parent, start));
-            }
-            forks
-        })
+        prop::collection::vec((any::<prop::sample::Index>(), 1..30u64), 0..12).prop_map(
+            |branches| {
+                let mut forks = ForkTree(vec![(0, 0)]);
+                for (parent, offset) in branches {
+                    let parent = parent.index(forks.0.len());
+                    let start = forks.0[parent].1 + offset;
+                    forks.0.push((parent, start));
+                }
+                forks
+            },
+        )
     }
 
     /// Returns the term that wrote the byte at `lsn`.
     fn term_at(history: &[Era], lsn: Lsn) -> Option<Term> {
-        history.iter().rev().find(|e| e.start <= lsn).map(|e| e.term)
+        history
+            .iter()
+            .rev()
+            .find(|e| e.start <= lsn)
+            .map(|e| e.term)
     }
 
     proptest! {

@@ -36,23 +36,23 @@
 //!   of the bar.
 //! - An instance that is `rebuilding` counts toward a majority, but its WAL position is ignored.
 
+mod candidacy_holdoff;
 mod candidate;
-mod reconfiguration;
-mod persistent_state;
+mod catch_up;
 mod election;
+mod election_backoff;
 mod follower;
 mod history;
-mod catch_up;
 mod message;
-mod reconfiguration_plan;
-mod node;
-mod election_backoff;
 mod mutations;
+mod node;
+mod persistent_state;
 mod primary;
 mod promotion;
+mod reconfiguration;
+mod reconfiguration_plan;
 mod renewal;
 mod role;
-mod candidacy_holdoff;
 mod step;
 mod step_down;
 mod timing;
@@ -60,14 +60,18 @@ mod types;
 mod voter;
 mod witness;
 
+pub use history::{
+    Era, EraHistory, MAX_ERAS, WalRelation, compare_wal, held_eras, last_common_era, newest_eras,
+};
+pub use message::{
+    DesiredConfiguration, Effect, Event, FailoverMilestone, Message, StandbyProgress, WalState,
+};
+pub use node::{DesiredMode, LocalState, Node};
 pub use persistent_state::PersistentState;
-pub use history::{Era, EraHistory, MAX_ERAS, WalRelation, held_eras, newest_eras, compare_wal, last_common_era};
-pub use message::{WalState, Effect, Event, Message, FailoverMilestone, StandbyProgress, DesiredConfiguration};
-pub use node::{LocalState, Node, DesiredMode};
 pub use role::{ElectionPhase, Role};
 pub use timing::Timing;
-pub use types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
-pub use witness::{WitnessState, HeartbeatMonitor};
+pub use types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
+pub use witness::{HeartbeatMonitor, WitnessState};
 
 #[cfg(test)]
 mod tests;

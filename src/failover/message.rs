@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::persistent_state::PersistentState;
 use super::history::EraHistory;
-use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
+use super::persistent_state::PersistentState;
+use super::types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 /// A message between voters.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -26,7 +26,8 @@ pub enum Message<I: VoterId> {
         position: Lsn,
     },
     /// The response to [`Message::Heartbeat`].
-    #[serde(rename = "Heard")] HeartbeatAck {
+    #[serde(rename = "Heard")]
+    HeartbeatAck {
         /// The sequence number of the heartbeat.
         seq: u64,
         /// The term of the heartbeat.
@@ -42,7 +43,8 @@ pub enum Message<I: VoterId> {
         term: Term,
     },
     /// The response to [`Message::PreVote`].
-    #[serde(rename = "PreVoted")] PreVoteResponse {
+    #[serde(rename = "PreVoted")]
+    PreVoteResponse {
         /// The requested term.
         term: Term,
         /// Whether the sender would grant its vote.
@@ -60,11 +62,13 @@ pub enum Message<I: VoterId> {
         /// raises its term to win back a voter that promised a higher one. Only the term changes.
         renewal: Option<(Term, u64)>,
         /// The term whose primary sent [`Message::SteppedDown`] directly to the candidate.
-        #[serde(rename = "farewell")] stopped_term: Option<Term>,
+        #[serde(rename = "farewell")]
+        stopped_term: Option<Term>,
         /// The term whose primary has so far sent only [`Message::Stopping`]. Older versions ignore
         /// this field and wait for the step-down notice.
         #[serde(default)]
-        #[serde(rename = "ending")] stopping_term: Option<Term>,
+        #[serde(rename = "ending")]
+        stopping_term: Option<Term>,
     },
     /// Grants a vote. The sender has persisted its promise and receives no more WAL from an older
     /// primary.
@@ -72,12 +76,14 @@ pub enum Message<I: VoterId> {
         /// The promised term.
         term: Term,
         /// The sender's WAL, or `None` if its position is unknown or must be ignored.
-        #[serde(rename = "copy")] wal: Option<WalState>,
+        #[serde(rename = "copy")]
+        wal: Option<WalState>,
         /// The latest configuration that the sender has accepted.
         configuration: Option<Configuration<I>>,
     },
     /// Rejects a [`Message::RequestVote`] or a [`Message::Accept`].
-    #[serde(rename = "Refused")] Rejected {
+    #[serde(rename = "Refused")]
+    Rejected {
         /// The requested term.
         term: Term,
         /// The highest term that the sender has promised.
@@ -85,7 +91,8 @@ pub enum Message<I: VoterId> {
     },
     /// Sent by a candidate to a lagging voter, which must stream from the candidate up to `end` and
     /// then respond.
-    #[serde(rename = "Level")] CatchUp {
+    #[serde(rename = "Level")]
+    CatchUp {
         term: Term,
         /// The candidate's eras, including the one that it is about to begin.
         history: EraHistory,
@@ -93,7 +100,8 @@ pub enum Message<I: VoterId> {
         end: Lsn,
     },
     /// The response to [`Message::CatchUp`].
-    #[serde(rename = "Levelled")] CaughtUp {
+    #[serde(rename = "Levelled")]
+    CaughtUp {
         term: Term,
         /// The WAL position that the sender has reached.
         end: Lsn,
@@ -105,19 +113,16 @@ pub enum Message<I: VoterId> {
         history: EraHistory,
     },
     /// The response to [`Message::Accept`], sent after the configuration is on disk.
-    Accepted {
-        term: Term,
-        version: u64,
-    },
+    Accepted { term: Term, version: u64 },
     /// Broadcast by a primary whose PostgreSQL has exited while leftover processes may still be
     /// running. Voters can already detach, but no candidate may be promoted until
     /// [`Message::SteppedDown`] arrives or the lease has expired.
-    #[serde(rename = "Ending")] Stopping {
-        term: Term,
-    },
+    #[serde(rename = "Ending")]
+    Stopping { term: Term },
     /// The step-down notice, broadcast by a primary that has fully stopped. Every commit that it
     /// acknowledged is on the synchronous standbys.
-    #[serde(rename = "Farewell")] SteppedDown {
+    #[serde(rename = "Farewell")]
+    SteppedDown {
         term: Term,
         /// The switchover target.
         successor: Option<I>,
@@ -313,22 +318,13 @@ pub enum FailoverMilestone<I: VoterId> {
         direct: bool,
     },
     /// Enough voters have detached that the old primary cannot acknowledge commits.
-    Fenced {
-        term: Term,
-    },
+    Fenced { term: Term },
     /// A majority has accepted this instance as the primary.
-    Elected {
-        term: Term,
-    },
+    Elected { term: Term },
     /// PostgreSQL accepts writes.
-    Promoted {
-        term: Term,
-    },
+    Promoted { term: Term },
     /// This instance has stopped serving as the primary.
-    SteppedDown {
-        term: Term,
-        reason: &'static str,
-    },
+    SteppedDown { term: Term, reason: &'static str },
     /// An election or switchover failed or cannot proceed, for the given reason.
     Blocked(&'static str),
 }

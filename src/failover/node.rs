@@ -5,14 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::persistent_state::PersistentState;
-use super::history::{Era, EraHistory, MAX_ERAS, newest_eras};
-use super::message::{Effect, Message, FailoverMilestone, DesiredConfiguration};
-use super::mutations::Mutation;
-use super::role::{ElectionPhase, Role};
 use super::candidacy_holdoff::CandidacyHoldoff;
+use super::history::{Era, EraHistory, MAX_ERAS, newest_eras};
+use super::message::{DesiredConfiguration, Effect, FailoverMilestone, Message};
+use super::mutations::Mutation;
+use super::persistent_state::PersistentState;
+use super::role::{ElectionPhase, Role};
 use super::timing::Timing;
-use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
+use super::types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 /// The known state of the local PostgreSQL server.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -152,7 +152,13 @@ impl<I: VoterId> Node<I> {
     /// Creates the node of a newly started instance from the state on its volume. `seed` determines
     /// its random delays.
     #[must_use]
-    pub fn new(me: I, mut persistent: PersistentState<I>, timing: Timing, now: Millis, seed: u64) -> Self {
+    pub fn new(
+        me: I,
+        mut persistent: PersistentState<I>,
+        timing: Timing,
+        now: Millis,
+        seed: u64,
+    ) -> Self {
         // Earlier versions retained all eras.
         persistent.history = newest_eras(persistent.history, MAX_ERAS);
         // An era that was only planned has no timeline yet. The initial era never has one.
@@ -306,8 +312,12 @@ impl<I: VoterId> Node<I> {
                 .persistent
                 .configuration
                 .as_ref()
-                .map_or(DesiredMode::RebuildFromAnyPrimary, |c| DesiredMode::RebuildFrom(c.primary.clone())),
-            _ if self.persistent.rebuilding && self.persistent.history.is_empty() => DesiredMode::RebuildFromAnyPrimary,
+                .map_or(DesiredMode::RebuildFromAnyPrimary, |c| {
+                    DesiredMode::RebuildFrom(c.primary.clone())
+                }),
+            _ if self.persistent.rebuilding && self.persistent.history.is_empty() => {
+                DesiredMode::RebuildFromAnyPrimary
+            }
             _ => DesiredMode::Standby,
         }
     }
@@ -372,7 +382,8 @@ impl<I: VoterId> Node<I> {
                     .predecessor_unknown_since
                     .is_none_or(|since| now >= since + self.timing.detection_timeout);
         }
-        self.dead_primary_term == Some(configuration.term) || now >= self.last_primary_contact + self.timing.detection_timeout
+        self.dead_primary_term == Some(configuration.term)
+            || now >= self.last_primary_contact + self.timing.detection_timeout
     }
 
     /// Returns how much longer the primary can stay silent before this instance must act, first to
@@ -386,7 +397,13 @@ impl<I: VoterId> Node<I> {
         }
         let timeout_at = self.last_primary_contact + self.timing.detection_timeout;
         let pre_vote_at = timeout_at.saturating_sub(self.timing.pre_vote_lead);
-        Some(if now < pre_vote_at { pre_vote_at } else { timeout_at } - now)
+        Some(
+            if now < pre_vote_at {
+                pre_vote_at
+            } else {
+                timeout_at
+            } - now,
+        )
     }
 
     /// Returns the witness once this eligible standby has missed two heartbeats. Reading the
@@ -397,7 +414,8 @@ impl<I: VoterId> Node<I> {
         let configuration = self.persistent.configuration.as_ref()?;
         let is_eligible_standby =
             configuration.primary != self.me && configuration.may_be_primary.contains(&self.me);
-        let missed_heartbeats = now >= self.last_primary_contact + self.timing.heartbeat_interval * 2;
+        let missed_heartbeats =
+            now >= self.last_primary_contact + self.timing.heartbeat_interval * 2;
         (is_eligible_standby && missed_heartbeats).then_some(configuration.witness.as_ref())?
     }
 
@@ -500,7 +518,7 @@ impl<I: VoterId> Node<I> {
     /// Always returns false, because mutations exist only in tests.
     #[cfg(not(test))]
     #[allow(clippy::unused_self)]
-    pub(super) const fn errs(&self, _: Mutation) -> bool {
+    pub(super) const fn has_mutation(&self, _: Mutation) -> bool {
         false
     }
 }

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::history::EraHistory;
-use super::types::{Configuration, VoterId, Term};
+use super::types::{Configuration, Term, VoterId};
 
 /// The state that a voter writes to disk before it responds.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Effect, Message};
-use super::node::Node;
 use super::mutations::Mutation;
+use super::node::Node;
 use super::role::{ElectionPhase, PrimaryState, Role};
-use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
+use super::types::{Configuration, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 /// The number of recent heartbeats whose send times are retained.
 const MAX_TRACKED_HEARTBEATS: usize = 64;
@@ -65,7 +65,9 @@ impl<I: VoterId> PrimaryState<I> {
     /// alone are not renewing the lease, or if the witness lacks the current configuration, which
     /// it needs to recognize the primary's step-down.
     fn needs_witness(&self, me: &I, now: Millis, lease: Millis) -> bool {
-        let acked_without_witness = |config: &Configuration<I>| self.majority_ack_time(me, now, config, config.witness.as_ref());
+        let acked_without_witness = |config: &Configuration<I>| {
+            self.majority_ack_time(me, now, config, config.witness.as_ref())
+        };
         let mut acked_at = acked_without_witness(&self.committed);
         if let Some(proposed) = self.proposed() {
             acked_at = acked_at.min(acked_without_witness(proposed));
@@ -75,7 +77,13 @@ impl<I: VoterId> PrimaryState<I> {
 
     /// Returns the latest time since which a majority of `config` has acknowledged this primary.
     /// The lease starts at that time. Acknowledgments from `excluded` are ignored.
-    fn majority_ack_time(&self, me: &I, now: Millis, config: &Configuration<I>, excluded: Option<&I>) -> Millis {
+    fn majority_ack_time(
+        &self,
+        me: &I,
+        now: Millis,
+        config: &Configuration<I>,
+        excluded: Option<&I>,
+    ) -> Millis {
         let mut times: Vec<Millis> = config
             .voters
             .iter()
@@ -200,7 +208,8 @@ impl<I: VoterId> Node<I> {
             .filter_map(|c| c.witness.clone())
             .collect::<BTreeSet<I>>();
         for peer in peers {
-            let is_witness = desired_witness.as_ref() == Some(&peer) || voting_witnesses.contains(&peer);
+            let is_witness =
+                desired_witness.as_ref() == Some(&peer) || voting_witnesses.contains(&peer);
             if !is_witness || (needs_witness && voting_witnesses.contains(&peer)) {
                 self.send(&peer, message.clone());
             }
@@ -220,7 +229,10 @@ impl<I: VoterId> Node<I> {
         let me = self.me.clone();
         // A joining voter's higher promise also triggers a renewal. Otherwise, it could never
         // accept a configuration.
-        let joining = self.desired.as_ref().is_some_and(|w| w.voters.contains(&from));
+        let joining = self
+            .desired
+            .as_ref()
+            .is_some_and(|w| w.voters.contains(&from));
         let Some(primary) = self.primary_or_promoting_mut() else {
             return;
         };
@@ -273,10 +285,16 @@ mod tests {
         let mut primary = PrimaryState::new(configuration.clone(), &BTreeSet::from([1]), 0, 0);
         primary.last_acked.insert(2, 10_000);
         let needs_witness = |p: &PrimaryState<u8>, now| p.needs_witness(&1, now, 2_000);
-        assert!(needs_witness(&primary, 10_001), "the witness lacks the configuration");
+        assert!(
+            needs_witness(&primary, 10_001),
+            "the witness lacks the configuration"
+        );
         primary.witness_ack.0 = true;
         assert!(!needs_witness(&primary, 10_999));
-        assert!(needs_witness(&primary, 11_000), "half of the lease has elapsed");
+        assert!(
+            needs_witness(&primary, 11_000),
+            "half of the lease has elapsed"
+        );
         // The witness stays necessary while only its acknowledgments renew the lease.
         primary.last_acked.insert(9, 11_900);
         assert!(needs_witness(&primary, 12_000));
@@ -286,6 +304,9 @@ mod tests {
             version: 3,
             ..configuration
         });
-        assert!(needs_witness(&primary, 12_000), "the witness lacks the new configuration");
+        assert!(
+            needs_witness(&primary, 12_000),
+            "the witness lacks the new configuration"
+        );
     }
 }

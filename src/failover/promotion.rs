@@ -7,18 +7,20 @@
 use std::collections::BTreeSet;
 
 use super::history::EraHistory;
-use super::message::{Effect, Message, FailoverMilestone};
-use super::node::{LocalState, Node};
+use super::message::{Effect, FailoverMilestone, Message};
 use super::mutations::Mutation;
+use super::node::{LocalState, Node};
 use super::role::{ElectionPhase, PrimaryState, Role};
-use super::types::{Configuration, Durability, VoterId, Lsn, Millis, SyncQuorum, Term};
+use super::types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     pub(super) fn propose_configuration(&mut self, now: Millis) {
         let Role::Electing(election) = &self.role else {
             return;
         };
-        let (ElectionPhase::AwaitingCatchUp { caught_up, lagging }, term) = (&election.phase, election.term) else {
+        let (ElectionPhase::AwaitingCatchUp { caught_up, lagging }, term) =
+            (&election.phase, election.term)
+        else {
             return;
         };
         let Some(base) = self.tally_votes(election).ok().flatten().map(|o| o.base) else {
@@ -30,7 +32,10 @@ impl<I: VoterId> Node<I> {
         let acks = base.required_acks(caught_up.len());
         let mut members = caught_up.clone();
         let (notice_term, followers) = &self.final_followers;
-        if base.durability == Durability::Required && *notice_term == base.term && caught_up.len() >= acks {
+        if base.durability == Durability::Required
+            && *notice_term == base.term
+            && caught_up.len() >= acks
+        {
             // As in `carried_over_members`, any later election includes a member that has caught
             // up. Lagging followers are added because the old primary waited only for its
             // successor, and cannot confirm commits until it has restarted. Other lagging voters
@@ -75,8 +80,9 @@ impl<I: VoterId> Node<I> {
 
     pub(super) fn planned_history(&self, term: Term) -> EraHistory {
         // Omits recorded eras of which no WAL was received.
-        self.own_wal()
-            .map_or_else(EraHistory::new, |own_wal| self.history_with_planned_era(&own_wal, term))
+        self.own_wal().map_or_else(EraHistory::new, |own_wal| {
+            self.history_with_planned_era(&own_wal, term)
+        })
     }
 
     pub(super) fn request_acceptance(&mut self, now: Millis) {
@@ -152,14 +158,15 @@ impl<I: VoterId> Node<I> {
             return;
         };
         let quorum_enforced = *enforced || self.has_mutation(Mutation::PromotedUnruled);
-        let half_suffices =
-            self.has_mutation(Mutation::HalfIsEnough) && accepted.len() * 2 >= configuration.voters.len();
+        let half_suffices = self.has_mutation(Mutation::HalfIsEnough)
+            && accepted.len() * 2 >= configuration.voters.len();
         if !quorum_enforced || !(configuration.is_majority(accepted) || half_suffices) {
             return;
         }
         // Leftover processes of the old primary may still serve clients. Wait for its step-down
         // notice, or until its lease has certainly expired.
-        if self.is_old_primary_stopping(now) && !self.has_mutation(Mutation::PromotedBesideRemains) {
+        if self.is_old_primary_stopping(now) && !self.has_mutation(Mutation::PromotedBesideRemains)
+        {
             return;
         }
         let holds_term = self.persistent.promised == configuration.term
@@ -236,8 +243,14 @@ impl<I: VoterId> Node<I> {
     /// Promotes this instance at an administrator's request, regardless of the WAL on other
     /// instances (rule 11). It becomes the only voter, and the other instances rejoin.
     pub(super) fn force_promotion(&mut self, now: Millis) {
-        let is_standby = matches!(self.local, LocalState::Detached { .. } | LocalState::Following { .. });
-        if matches!(self.role, Role::Primary(_)) || self.persistent.configuration.is_none() || !is_standby {
+        let is_standby = matches!(
+            self.local,
+            LocalState::Detached { .. } | LocalState::Following { .. }
+        );
+        if matches!(self.role, Role::Primary(_))
+            || self.persistent.configuration.is_none()
+            || !is_standby
+        {
             return;
         }
         // Even a data directory that is marked as rebuilding is used, because no other is left.

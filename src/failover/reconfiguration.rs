@@ -14,10 +14,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::{Message, StandbyProgress};
-use super::node::Node;
 use super::mutations::Mutation;
-use super::role::{Reconfiguration, Role, ReconfigurationStage};
-use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
+use super::node::Node;
+use super::role::{Reconfiguration, ReconfigurationStage, Role};
+use super::types::{Configuration, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     pub(super) fn on_replication_status(
@@ -33,7 +33,12 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    pub(super) fn on_quorum_enforced(&mut self, now: Millis, quorum: &SyncQuorum<I>, position: Lsn) {
+    pub(super) fn on_quorum_enforced(
+        &mut self,
+        now: Millis,
+        quorum: &SyncQuorum<I>,
+        position: Lsn,
+    ) {
         if let Role::Primary(primary) = &mut self.role {
             primary.position = primary.position.max(position);
             if let Some(change) = &mut primary.reconfiguration
@@ -76,7 +81,9 @@ impl<I: VoterId> Node<I> {
                         .get(member)
                         .is_some_and(|s| s.flush_lsn >= *position)
                 };
-                if change.target.sync.members.iter().all(has_flushed) || self.has_mutation(Mutation::NotFlushed) {
+                if change.target.sync.members.iter().all(has_flushed)
+                    || self.has_mutation(Mutation::NotFlushed)
+                {
                     self.propose_reconfiguration(now);
                 } else if now >= change.started_at + self.timing.round_timeout {
                     // The change has not been proposed yet, and an unavailable member must not
@@ -85,7 +92,9 @@ impl<I: VoterId> Node<I> {
                 }
             }
             ReconfigurationStage::Accepting { requested_at, .. } => {
-                if self.has_mutation(Mutation::ChangeWithdrawn) && now >= change.started_at + self.timing.round_timeout {
+                if self.has_mutation(Mutation::ChangeWithdrawn)
+                    && now >= change.started_at + self.timing.round_timeout
+                {
                     self.withdraw_reconfiguration();
                 } else if now >= requested_at + self.timing.retry_interval {
                     self.request_reconfiguration(now);
@@ -183,7 +192,11 @@ impl<I: VoterId> Node<I> {
         let Some(change) = &mut primary.reconfiguration else {
             return;
         };
-        let ReconfigurationStage::Accepting { accepted, requested_at } = &mut change.stage else {
+        let ReconfigurationStage::Accepting {
+            accepted,
+            requested_at,
+        } = &mut change.stage
+        else {
             return;
         };
         *requested_at = now;
@@ -201,7 +214,13 @@ impl<I: VoterId> Node<I> {
         }
     }
 
-    pub(super) fn on_reconfiguration_accepted(&mut self, now: Millis, from: I, term: Term, version: u64) {
+    pub(super) fn on_reconfiguration_accepted(
+        &mut self,
+        now: Millis,
+        from: I,
+        term: Term,
+        version: u64,
+    ) {
         if self.on_renewal_accepted(now, &from, (term, version)) {
             return;
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::message::DesiredConfiguration;
 use super::role::PrimaryState;
 use super::timing::Timing;
-use super::types::{Configuration, Durability, VoterId, Millis, SyncQuorum};
+use super::types::{Configuration, Durability, Millis, SyncQuorum, VoterId};
 
 impl<I: VoterId> PrimaryState<I> {
     /// Returns the configuration to change to next, if a change is needed and possible.
@@ -27,7 +27,9 @@ impl<I: VoterId> PrimaryState<I> {
             .data_voters()
             // A standby that streams without having recorded this era cannot report the era in
             // which its WAL ends.
-            .filter(|id| *id != me && is_desired(id) && (self.era_acked_by.contains(*id) || skip_era_check))
+            .filter(|id| {
+                *id != me && is_desired(id) && (self.era_acked_by.contains(*id) || skip_era_check)
+            })
             .filter(|id| {
                 self.streaming.get(id).is_some_and(|s| {
                     durability == Durability::Required
@@ -52,7 +54,9 @@ impl<I: VoterId> PrimaryState<I> {
         });
         // Never commit an empty list, because only a primary could fill it again. A barred instance
         // is not elected in any case.
-        if let Some(eligible) = eligible.filter(|eligible| !eligible.is_empty() && *eligible != old.may_be_primary) {
+        if let Some(eligible) =
+            eligible.filter(|eligible| !eligible.is_empty() && *eligible != old.may_be_primary)
+        {
             return Some(Configuration {
                 may_be_primary: eligible,
                 durability: old.durability,
@@ -83,10 +87,9 @@ impl<I: VoterId> PrimaryState<I> {
             }
             new
         });
-        let leaving = old
-            .voters
-            .difference(&desired.voters)
-            .filter(|id| *id != me && !old.sync.members.contains(*id) && !desired.voters.is_empty());
+        let leaving = old.voters.difference(&desired.voters).filter(|id| {
+            *id != me && !old.sync.members.contains(*id) && !desired.voters.is_empty()
+        });
         let removals = leaving.map(|id| {
             let mut new = new.clone();
             new.voters.remove(id);
@@ -106,12 +109,18 @@ impl<I: VoterId> PrimaryState<I> {
             .map(|(id, _)| id.clone())
             .collect();
         reachable.insert(me.clone());
-        additions.chain(removals).find(|new| new.is_majority(&reachable))
+        additions
+            .chain(removals)
+            .find(|new| new.is_majority(&reachable))
     }
 }
 
 /// Returns the quorum for the `live` standbys, which are currently streaming.
-fn next_quorum<I: VoterId>(new: &Configuration<I>, live: &BTreeSet<I>, has_obsolete_member: bool) -> SyncQuorum<I> {
+fn next_quorum<I: VoterId>(
+    new: &Configuration<I>,
+    live: &BTreeSet<I>,
+    has_obsolete_member: bool,
+) -> SyncQuorum<I> {
     let old = &new.sync;
     if new.durability == Durability::Preferred {
         return SyncQuorum {
@@ -123,8 +132,10 @@ fn next_quorum<I: VoterId>(new: &Configuration<I>, live: &BTreeSet<I>, has_obsol
     // A quorum that shrank to the live standbys would acknowledge commits that one more failure
     // could lose. With `Required` durability, the members therefore change only so that more live
     // standbys can confirm commits, or to drop an obsolete member.
-    let improves_availability = !live.is_subset(&old.members) || old.members.intersection(live).count() < acks;
-    if live.len() >= acks && live != &old.members && (improves_availability || has_obsolete_member) {
+    let improves_availability =
+        !live.is_subset(&old.members) || old.members.intersection(live).count() < acks;
+    if live.len() >= acks && live != &old.members && (improves_availability || has_obsolete_member)
+    {
         return SyncQuorum {
             acks,
             members: live.clone(),
@@ -200,7 +211,10 @@ mod tests {
             target.voters.iter().copied().find(|v| *v >= WITNESS),
             "{target:?}"
         );
-        assert!(target.voters.iter().filter(|v| **v >= WITNESS).count() < 2, "{target:?}");
+        assert!(
+            target.voters.iter().filter(|v| **v >= WITNESS).count() < 2,
+            "{target:?}"
+        );
         Some(target.voters)
     }
 
@@ -225,15 +239,16 @@ mod tests {
         let mut desired = desired_with(&[1, 3], None);
         desired.may_be_primary = set(&[1, 3]);
         let timing = Timing::new(3_000);
-        let next_configuration = |committed: &Configuration<u8>, desired: &DesiredConfiguration<u8>| {
-            let mut primary = PrimaryState::new(committed.clone(), &set(&[2, 3]), 10_000, 0);
-            let streaming = StandbyProgress {
-                flush_lsn: 0,
-                streaming_for: 0,
+        let next_configuration =
+            |committed: &Configuration<u8>, desired: &DesiredConfiguration<u8>| {
+                let mut primary = PrimaryState::new(committed.clone(), &set(&[2, 3]), 10_000, 0);
+                let streaming = StandbyProgress {
+                    flush_lsn: 0,
+                    streaming_for: 0,
+                };
+                primary.streaming = [(2, streaming), (3, streaming)].into();
+                primary.next_configuration(10_100, &1, Some(desired), &timing, true)
             };
-            primary.streaming = [(2, streaming), (3, streaming)].into();
-            primary.next_configuration(10_100, &1, Some(desired), &timing, true)
-        };
         let first = next_configuration(&committed, &desired).unwrap();
         assert_eq!(first.may_be_primary, set(&[1, 3]));
         assert_eq!(
@@ -257,32 +272,56 @@ mod tests {
         let two = desired_with(&[1, 2, WITNESS], Some(WITNESS));
         assert_eq!(next_voters(&[1], &[], &two), None);
         assert_eq!(next_voters(&[1], &[2], &two), Some(set(&[1, 2])));
-        assert_eq!(next_voters(&[1, 2], &[2], &two), Some(set(&[1, 2, WITNESS])));
+        assert_eq!(
+            next_voters(&[1, 2], &[2], &two),
+            Some(set(&[1, 2, WITNESS]))
+        );
         assert_eq!(next_voters(&[1, 2, WITNESS], &[2], &two), None);
     }
 
     #[test]
     fn replaces_witness_one_change_at_a_time() {
         let other = desired_with(&[1, 2, OTHER_WITNESS], Some(OTHER_WITNESS));
-        assert_eq!(next_voters(&[1, 2, WITNESS], &[2], &other), Some(set(&[1, 2])));
-        assert_eq!(next_voters(&[1, 2], &[2], &other), Some(set(&[1, 2, OTHER_WITNESS])));
+        assert_eq!(
+            next_voters(&[1, 2, WITNESS], &[2], &other),
+            Some(set(&[1, 2]))
+        );
+        assert_eq!(
+            next_voters(&[1, 2], &[2], &other),
+            Some(set(&[1, 2, OTHER_WITNESS]))
+        );
     }
 
     #[test]
     fn third_instance_replaces_witness() {
         let three = desired_with(&[1, 2, 3], None);
-        assert_eq!(next_voters(&[1, 2, WITNESS], &[2, 3], &three), Some(set(&[1, 2, 3, WITNESS])));
-        assert_eq!(next_voters(&[1, 2, 3, WITNESS], &[2, 3], &three), Some(set(&[1, 2, 3])));
+        assert_eq!(
+            next_voters(&[1, 2, WITNESS], &[2, 3], &three),
+            Some(set(&[1, 2, 3, WITNESS]))
+        );
+        assert_eq!(
+            next_voters(&[1, 2, 3, WITNESS], &[2, 3], &three),
+            Some(set(&[1, 2, 3]))
+        );
     }
 
     #[test]
     fn requires_reachable_majority_in_new_configuration() {
         let one = desired_with(&[1], None);
         // The witness has not responded recently, and the departing instance is still reachable.
-        assert_eq!(next_voters(&[1, 2, WITNESS], &[2], &one), Some(set(&[1, 2])));
+        assert_eq!(
+            next_voters(&[1, 2, WITNESS], &[2], &one),
+            Some(set(&[1, 2]))
+        );
         assert_eq!(next_voters(&[1, 2], &[2], &one), Some(set(&[1])));
         // The departing instance is gone, and the witness renews the lease.
-        assert_eq!(next_voters(&[1, 2, WITNESS], &[WITNESS], &one), Some(set(&[1, WITNESS])));
-        assert_eq!(next_voters(&[1, WITNESS], &[WITNESS], &one), Some(set(&[1])));
+        assert_eq!(
+            next_voters(&[1, 2, WITNESS], &[WITNESS], &one),
+            Some(set(&[1, WITNESS]))
+        );
+        assert_eq!(
+            next_voters(&[1, WITNESS], &[WITNESS], &one),
+            Some(set(&[1]))
+        );
     }
 }

@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 
 use super::message::Message;
-use super::node::Node;
 use super::mutations::Mutation;
-use super::role::{TermRenewal, Role};
-use super::types::{Configuration, VoterId, Millis, Term};
+use super::node::Node;
+use super::role::{Role, TermRenewal};
+use super::types::{Configuration, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     pub(super) fn tick_renewal(&mut self, now: Millis) {
@@ -36,7 +36,10 @@ impl<I: VoterId> Node<I> {
             return;
         }
         self.cancel_unproposed_reconfiguration();
-        let term = competing_term.max(self.highest_term).max(self.persistent.promised) + 1;
+        let term = competing_term
+            .max(self.highest_term)
+            .max(self.persistent.promised)
+            + 1;
         self.observe_term(term);
         self.persistent.promised = term;
         self.persistent.coordinator = Some(self.me.clone());
@@ -160,7 +163,12 @@ impl<I: VoterId> Node<I> {
 
     /// Records that `from` accepted the renewal. Returns false if `term_version` does not identify
     /// a proposed renewal.
-    pub(super) fn on_renewal_accepted(&mut self, now: Millis, from: &I, term_version: (Term, u64)) -> bool {
+    pub(super) fn on_renewal_accepted(
+        &mut self,
+        now: Millis,
+        from: &I,
+        term_version: (Term, u64),
+    ) -> bool {
         let Some(primary) = self.primary_mut() else {
             return false;
         };
@@ -168,7 +176,11 @@ impl<I: VoterId> Node<I> {
         let Some(renewal) = primary.renewal.as_mut() else {
             return false;
         };
-        let Some(new) = renewal.proposed.clone().filter(|p| p.term_version() == term_version) else {
+        let Some(new) = renewal
+            .proposed
+            .clone()
+            .filter(|p| p.term_version() == term_version)
+        else {
             return false;
         };
         renewal.accepted.insert(from.clone());

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{WalState, StandbyProgress};
-use super::types::{Configuration, VoterId, Lsn, Millis, SyncQuorum, Term};
+use super::message::{StandbyProgress, WalState};
+use super::types::{Configuration, Lsn, Millis, SyncQuorum, Term, VoterId};
 
 /// The current role of an instance in the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -5,7 +5,7 @@ use super::history::newest_eras;
 use super::message::{Effect, Event, Message};
 use super::node::Node;
 use super::role::Role;
-use super::types::{VoterId, Millis};
+use super::types::{Millis, VoterId};
 
 impl<I: VoterId> Node<I> {
     /// Processes one event and returns the effects to execute, in order.
@@ -18,7 +18,9 @@ impl<I: VoterId> Node<I> {
             Event::StandbyStarted { end } => self.on_standby_started(end),
             Event::WalReceived { from, end } => self.on_wal_received(&from, end),
             Event::Detached { end } => self.on_detached(now, end),
-            Event::QuorumEnforced { quorum, position } => self.on_quorum_enforced(now, &quorum, position),
+            Event::QuorumEnforced { quorum, position } => {
+                self.on_quorum_enforced(now, &quorum, position)
+            }
             Event::Promoted { timeline, start } => self.on_promoted(now, timeline, start),
             Event::ReplicationStatus {
                 position,
@@ -67,7 +69,14 @@ impl<I: VoterId> Node<I> {
                 granted,
                 promised,
                 configuration,
-            } => self.on_pre_vote_response(now, from, term, granted, promised, configuration.as_ref()),
+            } => self.on_pre_vote_response(
+                now,
+                from,
+                term,
+                granted,
+                promised,
+                configuration.as_ref(),
+            ),
             Message::RequestVote {
                 term,
                 renewal,

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use super::message::{Effect, Message, FailoverMilestone};
+use super::message::{Effect, FailoverMilestone, Message};
 use super::node::{DetachReason, LocalState, Node};
 use super::role::Role;
-use super::types::{VoterId, Lsn, Millis, Term};
+use super::types::{Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     /// Stops serving as the primary. With `announce`, the peers need not wait for the detection

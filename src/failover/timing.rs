@@ -68,7 +68,10 @@ mod tests {
     fn lease_follows_shortest_detection_timeout() {
         let (short, long) = (Timing::new(3_000), Timing::new(30_000));
         let combined = long.with_shortest_detection(3_000);
-        assert_eq!((combined.lease_duration, combined.detection_timeout), (short.lease_duration, long.detection_timeout));
+        assert_eq!(
+            (combined.lease_duration, combined.detection_timeout),
+            (short.lease_duration, long.detection_timeout)
+        );
         assert!(combined.heartbeat_interval * 2 < combined.lease_duration);
         assert_eq!(short.with_shortest_detection(30_000), short);
     }

@@ -171,7 +171,10 @@ mod tests {
         let (strict, lenient) = (quorum(&[2], 1), quorum(&[1, 2], 1));
         assert_eq!(strict.joint_with(&lenient), strict);
         assert_eq!(lenient.joint_with(&strict), strict);
-        assert_eq!(quorum(&[1], 1).joint_with(&quorum(&[2], 1)), quorum(&[1, 2], 2));
+        assert_eq!(
+            quorum(&[1], 1).joint_with(&quorum(&[2], 1)),
+            quorum(&[1, 2], 2)
+        );
         assert_eq!(quorum(&[], 0).joint_with(&lenient), lenient);
     }
 

@@ -7,18 +7,20 @@
 use std::collections::BTreeSet;
 
 use super::history::{EraHistory, held_eras};
-use super::message::{WalState, Message, FailoverMilestone};
-use super::node::{DetachReason, LocalState, Node};
+use super::message::{FailoverMilestone, Message, WalState};
 use super::mutations::Mutation;
+use super::node::{DetachReason, LocalState, Node};
 use super::role::Role;
-use super::types::{Configuration, VoterId, Lsn, Millis, Term};
+use super::types::{Configuration, Lsn, Millis, Term, VoterId};
 
 impl<I: VoterId> Node<I> {
     // --- Vote requests
 
     pub(super) fn on_pre_vote(&mut self, now: Millis, from: &I, term: Term) {
         self.observe_candidacy(from, term);
-        let would_grant = term > self.persistent.promised && !self.is_barred(from) && !self.is_primary_or_promoting();
+        let would_grant = term > self.persistent.promised
+            && !self.is_barred(from)
+            && !self.is_primary_or_promoting();
         // The first candidate sends its pre-vote before the timeout, and its last contact with the
         // primary can be earlier or later than this voter's.
         let granted = would_grant && self.is_primary_silent(now + self.timing.pre_vote_lead * 2);
@@ -90,8 +92,12 @@ impl<I: VoterId> Node<I> {
             let (term, primary) = (c.term, c.primary.clone());
             if stopped_term == Some(term) {
                 self.dead_primary_term = stopped_term;
-                self.stopping_primary.take_if(|(stopping_term, ..)| *stopping_term == term);
-            } else if stopping_term == Some(term) && self.dead_primary_term != stopping_term && primary != self.me {
+                self.stopping_primary
+                    .take_if(|(stopping_term, ..)| *stopping_term == term);
+            } else if stopping_term == Some(term)
+                && self.dead_primary_term != stopping_term
+                && primary != self.me
+            {
                 self.dead_primary_term = stopping_term;
                 self.stopping_primary = Some((term, primary, now));
             }
@@ -100,8 +106,11 @@ impl<I: VoterId> Node<I> {
         // primary knows that there is one. A candidate that is unaware of a stopping primary is
         // also rejected, because it would not wait for the leftover processes to exit.
         let known_stopping_term = self.stopping_primary.as_ref().map(|(term, ..)| *term);
-        let candidate_unaware = self.is_old_primary_stopping(now) && known_stopping_term != stopped_term && known_stopping_term != stopping_term;
-        let primary_may_be_alive = !already_promised && (!self.is_primary_silent(now) || candidate_unaware);
+        let candidate_unaware = self.is_old_primary_stopping(now)
+            && known_stopping_term != stopped_term
+            && known_stopping_term != stopping_term;
+        let primary_may_be_alive =
+            !already_promised && (!self.is_primary_silent(now) || candidate_unaware);
         // A barred candidate is rejected even if the configuration does not reflect the bar yet.
         let barred = !already_promised && self.is_barred(&from);
         if primary_may_be_alive || barred || self.is_primary_or_promoting() {
@@ -199,7 +208,9 @@ impl<I: VoterId> Node<I> {
             // the full detection timeout.
             self.broadcast_step_down(self.peers(), term, None, &BTreeSet::new());
         }
-        self.local = end.map_or(LocalState::Down { end: None }, |end| LocalState::Detached { end });
+        self.local = end.map_or(LocalState::Down { end: None }, |end| LocalState::Detached {
+            end,
+        });
         self.catch_up_target = None;
         self.invalidate_unknown_wal(end);
         match self.detach_reason.take() {
@@ -234,8 +245,11 @@ impl<I: VoterId> Node<I> {
     }
 
     pub(super) fn vote(&mut self, now: Millis, term: Term, to: &I) {
-        let already_promised = term == self.persistent.promised && self.persistent.coordinator.as_ref() == Some(to);
-        if term < self.persistent.promised || (term == self.persistent.promised && !already_promised) {
+        let already_promised =
+            term == self.persistent.promised && self.persistent.coordinator.as_ref() == Some(to);
+        if term < self.persistent.promised
+            || (term == self.persistent.promised && !already_promised)
+        {
             return;
         }
         if !already_promised {
@@ -274,14 +288,16 @@ impl<I: VoterId> Node<I> {
     /// that term's promises, so no other candidate can propose in it.
     pub(super) fn is_acceptable(&self, new: &Configuration<I>) -> bool {
         let newer = new.term_version() > self.persistent.term_version()
-            || (self.has_mutation(Mutation::OlderVersionAccepted) && new.term == self.persistent.term_version().0);
+            || (self.has_mutation(Mutation::OlderVersionAccepted)
+                && new.term == self.persistent.term_version().0);
         newer && new.term >= self.persistent.promised
     }
 
     /// Returns whether this voter has promised the configuration's term to its primary. If so, it
     /// has already detached and follows no other instance.
     pub(super) fn has_promised(&self, configuration: &Configuration<I>) -> bool {
-        configuration.term == self.persistent.promised && self.persistent.coordinator.as_ref() == Some(&configuration.primary)
+        configuration.term == self.persistent.promised
+            && self.persistent.coordinator.as_ref() == Some(&configuration.primary)
     }
 
     pub(super) fn on_accept(

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;
-use super::types::{Configuration, VoterId, Millis, Term};
+use super::types::{Configuration, Millis, Term, VoterId};
 
 /// The voter state that is stored in the witness object.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -23,7 +23,8 @@ pub struct WitnessState<I: VoterId> {
     pub configuration: Option<Configuration<I>>,
     /// The term and sequence number of the latest heartbeat. Accepting a new term counts as
     /// heartbeat 0.
-    #[serde(rename = "beat")] pub last_heartbeat: (Term, u64),
+    #[serde(rename = "beat")]
+    pub last_heartbeat: (Term, u64),
 }
 
 impl<I: VoterId> WitnessState<I> {
@@ -51,14 +52,20 @@ impl<I: VoterId> WitnessState<I> {
     ///
     /// `primary_silent` means that the calling instance has seen no new heartbeat in the object for
     /// the detection timeout, or knows that the primary of the stored configuration is down.
-    pub fn handle_message(&mut self, primary_silent: bool, from: &I, message: &Message<I>) -> Option<Message<I>> {
+    pub fn handle_message(
+        &mut self,
+        primary_silent: bool,
+        from: &I,
+        message: &Message<I>,
+    ) -> Option<Message<I>> {
         match message {
             Message::Heartbeat {
                 configuration, seq, ..
             } => self.on_heartbeat(from, configuration, *seq),
             Message::PreVote { term } => Some(Message::PreVoteResponse {
                 term: *term,
-                granted: *term > self.promised && (primary_silent || self.is_primary_candidacy(from, *term)),
+                granted: *term > self.promised
+                    && (primary_silent || self.is_primary_candidacy(from, *term)),
                 promised: self.promised,
                 configuration: self.configuration.clone(),
             }),
@@ -116,8 +123,12 @@ impl<I: VoterId> WitnessState<I> {
             // accepted.
             Some(term_version) => self.term_version() <= term_version,
             None => {
-                let announced = step_down_term.is_some() && step_down_term == Some(self.term_version().0);
-                already_promised || primary_silent || announced || self.is_primary_candidacy(from, term)
+                let announced =
+                    step_down_term.is_some() && step_down_term == Some(self.term_version().0);
+                already_promised
+                    || primary_silent
+                    || announced
+                    || self.is_primary_candidacy(from, term)
             }
         };
         if !granted {

@@ -64,7 +64,10 @@ const LIST_DRILL_DATABASES_SQL: &str = "SELECT DISTINCT m.rolname::text, EXISTS 
 /// Returns the drills that have a role or a database in PostgreSQL.
 pub async fn list_databases(session: &Session) -> anyhow::Result<Vec<DrillDatabase>> {
     let mut databases = Vec::new();
-    for row in session.query(LIST_DRILL_DATABASES_SQL, &[GROUP_ROLE]).await? {
+    for row in session
+        .query(LIST_DRILL_DATABASES_SQL, &[GROUP_ROLE])
+        .await?
+    {
         let run: String = row.try_get(0)?;
         if is_run(&run) {
             let complete = row.try_get(1)?;
@@ -109,7 +112,11 @@ struct PendingChanges {
     remove: Vec<String>,
 }
 
-fn pending_changes(existing: &[DrillDatabase], desired: &[String], shadows: &[RightsAccess]) -> PendingChanges {
+fn pending_changes(
+    existing: &[DrillDatabase],
+    desired: &[String],
+    shadows: &[RightsAccess],
+) -> PendingChanges {
     let has_shadow = |run: &String| existing.iter().any(|d| d.shadow_ready && d.run == *run);
     let complete = |run: &String| existing.iter().any(|d| d.complete && d.run == *run);
     PendingChanges {
@@ -184,15 +191,22 @@ impl DrillReconciler {
 
 /// Applies all changes and returns the first error. One failure does not block the other changes.
 async fn apply_changes(changes: PendingChanges, socket: PostgresSocket) -> anyhow::Result<()> {
-    let connection = LocalConnection::connect(&socket.run_dir, socket.port, "postgres", SESSION_OPTIONS, CONNECT_TIMEOUT);
+    let connection = LocalConnection::connect(
+        &socket.run_dir,
+        socket.port,
+        "postgres",
+        SESSION_OPTIONS,
+        CONNECT_TIMEOUT,
+    );
     let connection = connection
         .await
         .context("failed to connect to PostgreSQL to manage failover drill databases")?;
     let mut result = Ok(());
     for run in &changes.create {
         let created = ensure_database(&connection.client, run).await;
-        result = result
-            .and(created.with_context(|| format!("failed to create failover drill database {run}")));
+        result = result.and(
+            created.with_context(|| format!("failed to create failover drill database {run}")),
+        );
     }
     for shadow in &changes.shadows {
         let created = shadow_workflow::ensure(&connection.client, &socket, shadow).await;
@@ -322,7 +336,10 @@ mod tests {
             reported_runs(&existing, &desired),
             ["drill-0000000a", "drill-0000000d", "drill-0000000e"]
         );
-        assert_eq!(pending_changes(&existing[..1], &desired[..1], &[]), PendingChanges::default());
+        assert_eq!(
+            pending_changes(&existing[..1], &desired[..1], &[]),
+            PendingChanges::default()
+        );
     }
 
     #[test]

@@ -25,13 +25,13 @@
 pub mod agent;
 pub mod apiserver;
 pub mod archiving;
-pub mod multi_cluster;
 pub mod config;
 pub mod declared;
 pub mod drills;
 mod install;
 pub mod manager;
 pub mod metrics;
+pub mod multi_cluster;
 pub mod peers;
 pub mod poolers;
 pub mod postgres;

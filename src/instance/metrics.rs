@@ -240,7 +240,9 @@ impl Metrics {
             (InstanceRole::Failed, "Failed"),
         ] {
             let is_current = i64::from(status.role == role);
-            self.role.get_or_create(&RoleLabels { role: name }).set(is_current);
+            self.role
+                .get_or_create(&RoleLabels { role: name })
+                .set(is_current);
         }
         self.ready.set(i64::from(status.ready));
         self.durable.set(i64::from(status.durable));
@@ -331,7 +333,8 @@ impl Metrics {
     /// parameters that are not applied.
     pub fn record_usage(&self, usage: Option<&ResourceUsage>, parameters_not_applied: usize) {
         self.usage.set_usage(usage);
-        self.parameters_not_applied.set(saturating_i64(parameters_not_applied as u64));
+        self.parameters_not_applied
+            .set(saturating_i64(parameters_not_applied as u64));
     }
 
     /// Sets the certificate's expiry time, in seconds since the Unix epoch.

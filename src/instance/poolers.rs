@@ -47,7 +47,8 @@ struct PoolersState {
 
 impl PoolersState {
     fn remove_expired(&mut self) {
-        self.last_polls.retain(|_, (at, _)| at.elapsed() < POOLER_EXPIRY);
+        self.last_polls
+            .retain(|_, (at, _)| at.elapsed() < POOLER_EXPIRY);
     }
 
     fn have_all_paused(&self) -> bool {
@@ -79,7 +80,9 @@ impl Poolers {
         }
         if state.last_polls.len() < MAX_POOLERS || state.last_polls.contains_key(&poll.pooler) {
             let paused = poll.paused && state.switchover_pending;
-            state.last_polls.insert(poll.pooler, (Instant::now(), paused));
+            state
+                .last_polls
+                .insert(poll.pooler, (Instant::now(), paused));
         }
         state.switchover_pending
     }
@@ -104,7 +107,10 @@ impl Poolers {
         }
         while started_at.elapsed() < DRAIN_TIMEOUT
             && let Some(session) = session
-            && session.query_exists(BUSY_SESSIONS_SQL, &[]).await.unwrap_or(false)
+            && session
+                .query_exists(BUSY_SESSIONS_SQL, &[])
+                .await
+                .unwrap_or(false)
         {
             sleep(DRAIN_POLL_INTERVAL).await;
         }

@@ -153,7 +153,12 @@ mod tests {
         };
         assert_eq!(http_get(stale.clone(), "/livez").await.0, 503);
         assert_eq!(http_get(stale, "/readyz").await.0, 503);
-        assert!(http_get(unready_snapshot(), "/metrics").await.1.contains("# EOF"));
+        assert!(
+            http_get(unready_snapshot(), "/metrics")
+                .await
+                .1
+                .contains("# EOF")
+        );
         assert!(
             http_get(unready_snapshot(), "/status")
                 .await

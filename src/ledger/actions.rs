@@ -14,8 +14,8 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::requests::{decode_error, decode_json, variant_name};
 use super::pool::Query;
+use super::requests::{decode_error, decode_json, variant_name};
 use super::types::ActionOutcome;
 use crate::model::RequestState;
 
@@ -81,9 +81,7 @@ pub enum RequestAction {
     /// Records a download of the export. Must be applied before any export data is sent.
     Fetch,
     /// Records that a letter was sent to the data subject. Also allowed on closed requests.
-    Letter {
-        letter: Letter,
-    },
+    Letter { letter: Letter },
 }
 
 /// The type of a letter to the data subject.
@@ -141,7 +139,8 @@ pub struct AuditEvent {
     #[serde(default)]
     pub by: Option<String>,
     /// The serialized name of a [`RequestAction`], or of an action that this release does not know.
-    #[serde(rename = "act")] pub action: String,
+    #[serde(rename = "act")]
+    pub action: String,
     /// The action's parameters.
     #[serde(default)]
     pub details: Value,
@@ -173,18 +172,27 @@ pub struct BulkOutcome {
     /// The number of requests that the acting user submitted, and that another user must therefore
     /// approve.
     #[serde(default)]
-    #[serde(rename = "own")] pub needs_other_approver: u32,
+    #[serde(rename = "own")]
+    pub needs_other_approver: u32,
     /// The number of remaining requests, which were left unchanged, for example because their state
     /// had changed.
-    #[serde(rename = "others")] pub skipped: u32,
+    #[serde(rename = "others")]
+    pub skipped: u32,
 }
 
 impl Ledger {
     /// Applies an action on behalf of `actor`, whom the caller has authorized. On return, the
     /// change and its audit entry are replicated to the quorum. See [`RequestAction`] for
     /// action-specific errors.
-    pub async fn apply_action(&self, id: Uuid, actor: &str, action: &RequestAction) -> Result<ActionOutcome, LedgerError> {
-        let response = self.query_json(&ACTION_QUERY, &[&id, &actor, &encode_action(action)?]).await?;
+    pub async fn apply_action(
+        &self,
+        id: Uuid,
+        actor: &str,
+        action: &RequestAction,
+    ) -> Result<ActionOutcome, LedgerError> {
+        let response = self
+            .query_json(&ACTION_QUERY, &[&id, &actor, &encode_action(action)?])
+            .await?;
         parse_outcome(response.as_str())
     }
 
@@ -196,7 +204,12 @@ impl Ledger {
         actor: &str,
         action: &RequestAction,
     ) -> Result<ActionOutcome, LedgerError> {
-        let response = self.query_json(&TRACKED_ACTION_QUERY, &[&id, &actor, &encode_action(action)?]).await?;
+        let response = self
+            .query_json(
+                &TRACKED_ACTION_QUERY,
+                &[&id, &actor, &encode_action(action)?],
+            )
+            .await?;
         parse_outcome(response.as_str())
     }
 
@@ -209,13 +222,20 @@ impl Ledger {
         action: &RequestAction,
         expected: RequestVersion,
     ) -> Result<ConditionalOutcome, LedgerError> {
-        let params: [&(dyn ToSql + Sync); 5] =
-            [&id, &actor, &encode_action(action)?, &variant_name(&expected.state), &expected.last_entry_id];
+        let params: [&(dyn ToSql + Sync); 5] = [
+            &id,
+            &actor,
+            &encode_action(action)?,
+            &variant_name(&expected.state),
+            &expected.last_entry_id,
+        ];
         let response = self.query_json(&CONDITIONAL_ACTION_QUERY, &params).await?;
         match response.get("answer").and_then(Value::as_str) {
             Some("moved") => {
                 let event = response.get("deed").cloned();
-                Ok(ConditionalOutcome::Conflict(event.map(decode_json).transpose()?))
+                Ok(ConditionalOutcome::Conflict(
+                    event.map(decode_json).transpose()?,
+                ))
             }
             other => parse_outcome(other).map(ConditionalOutcome::Attempted),
         }
@@ -230,11 +250,20 @@ impl Ledger {
         action: &RequestAction,
         expected_state: RequestState,
     ) -> Result<BulkOutcome, LedgerError> {
-        let params: [&(dyn ToSql + Sync); 4] = [&ids, &actor, &encode_action(action)?, &variant_name(&expected_state)];
+        let params: [&(dyn ToSql + Sync); 4] = [
+            &ids,
+            &actor,
+            &encode_action(action)?,
+            &variant_name(&expected_state),
+        ];
         decode_json(self.query_json(&BULK_ACTION_QUERY, &params).await?)
     }
 
-    async fn query_json(&self, query: &Query, params: &[&(dyn ToSql + Sync)]) -> Result<Value, LedgerError> {
+    async fn query_json(
+        &self,
+        query: &Query,
+        params: &[&(dyn ToSql + Sync)],
+    ) -> Result<Value, LedgerError> {
         let rows = self.pool.query(query, params).await?;
         let row = rows.first().ok_or_else(decode_error)?;
         Ok(row.try_get(0)?)

@@ -10,14 +10,14 @@ use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
 use domicile_rules::audit_log::AuditLogHead;
-use domicile_rules::audit_log::export::{ExportEntry, CheckpointSignature};
+use domicile_rules::audit_log::export::{CheckpointSignature, ExportEntry};
 use domicile_shared::postgres::{Session, sqlstate};
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::requests::{decode_error, decode_json};
 use super::migrate::redact_error;
 use super::pool::Query;
+use super::requests::{decode_error, decode_json};
 
 /// The number of entries that one query returns at most.
 const PAGE_SIZE: i32 = 1_000;
@@ -40,11 +40,18 @@ impl Ledger {
     }
 
     /// Like [`Self::read_audit_log`], for the desk's role.
-    pub async fn read_audit_log_for_desk(&self, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
+    pub async fn read_audit_log_for_desk(
+        &self,
+        after: u64,
+    ) -> Result<Vec<ExportEntry>, LedgerError> {
         self.query_audit_log(&DESK_READ_QUERY, after).await
     }
 
-    async fn query_audit_log(&self, query: &Query, after: u64) -> Result<Vec<ExportEntry>, LedgerError> {
+    async fn query_audit_log(
+        &self,
+        query: &Query,
+        after: u64,
+    ) -> Result<Vec<ExportEntry>, LedgerError> {
         let after = i64::try_from(after).unwrap_or(i64::MAX);
         let rows = self.pool.query(query, &[&after, &PAGE_SIZE]).await?;
         decode_json(rows.first().ok_or_else(decode_error)?.try_get(0)?)
@@ -53,11 +60,16 @@ impl Ledger {
 
 /// Returns the head of the chain, and the hash and signature of the entry `last_signed` (0 if
 /// nothing was signed yet). Requires an observer session.
-pub async fn read_chain_head(session: &Session, last_signed: u64) -> Result<AuditLogHead, &'static str> {
+pub async fn read_chain_head(
+    session: &Session,
+    last_signed: u64,
+) -> Result<AuditLogHead, &'static str> {
     let last_signed = i64::try_from(last_signed).unwrap_or(i64::MAX);
     let _ = session.take_unreplicated();
     let params: [&(dyn ToSql + Sync); 1] = [&last_signed];
-    let query = session.client.query_one("SELECT observer.head($1)", &params);
+    let query = session
+        .client
+        .query_one("SELECT observer.head($1)", &params);
     let row = query.await.map_err(|e| describe_error(&e))?;
     ensure_replicated(session)?;
     let response: Value = row.try_get(0).map_err(|_| UNEXPECTED_FORMAT)?;
@@ -74,7 +86,9 @@ pub async fn store_signature(
     let number = i64::try_from(number).unwrap_or(i64::MAX);
     let signature = serde_json::to_value(signature).map_err(|_| UNEXPECTED_FORMAT)?;
     let params: [&(dyn ToSql + Sync); 2] = [&number, &signature];
-    let statement = session.client.execute("SELECT observer.sign($1, $2)", &params);
+    let statement = session
+        .client
+        .execute("SELECT observer.sign($1, $2)", &params);
     statement.await.map_err(|e| describe_error(&e))?;
     ensure_replicated(session)
 }
@@ -97,7 +111,10 @@ fn describe_error(error: &tokio_postgres::Error) -> &'static str {
 pub async fn log_restore(client: &Client) -> anyhow::Result<()> {
     let sql = "DO $$ BEGIN IF to_regprocedure('ledger.write_down(uuid, text, jsonb)') IS NOT NULL \
          THEN PERFORM ledger.write_down(NULL, NULL, '{\"act\": \"restored\"}'); END IF; END $$";
-    client.batch_execute(sql).await.map_err(|e| redact_error(&e))
+    client
+        .batch_execute(sql)
+        .await
+        .map_err(|e| redact_error(&e))
 }
 
 /// Fails if the synchronous standbys did not confirm the session's last commit.

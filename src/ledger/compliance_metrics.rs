@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use domicile_api::rights_workflow::Regime;
 use domicile_rules::deadlines::regimes::ALL_REGIMES;
-use domicile_rules::deadlines::{RegimeRules, compute_deadlines, rules, calendar_year, year_at};
+use domicile_rules::deadlines::{RegimeRules, calendar_year, compute_deadlines, rules, year_at};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
@@ -18,8 +18,8 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::requests::{decode_error, decode_json};
 use super::pool::Query;
+use super::requests::{decode_error, decode_json};
 use crate::model::{Channel, PrivacyRequestKind};
 
 /// Has a long timeout because it reads every request of the year.
@@ -58,7 +58,9 @@ impl ReportingYear {
     #[must_use]
     pub fn new(number: i16, regimes: &[Regime]) -> Option<Self> {
         let default_law = first_law(regimes);
-        let by_law = ALL_REGIMES.iter().map(|law| Some((law.id, calendar_year(law, number)?)));
+        let by_law = ALL_REGIMES
+            .iter()
+            .map(|law| Some((law.id, calendar_year(law, number)?)));
         Some(Self {
             overall: calendar_year(default_law, number)?,
             by_law: by_law.collect::<Option<_>>()?,
@@ -73,7 +75,9 @@ pub fn current_year(regimes: &[Regime], now: Timestamp) -> i16 {
 }
 
 fn first_law(regimes: &[Regime]) -> &'static RegimeRules {
-    regimes.first().map_or(ALL_REGIMES[0], |regime| rules(*regime))
+    regimes
+        .first()
+        .map_or(ALL_REGIMES[0], |regime| rules(*regime))
 }
 
 /// The outcome of a request, as yearly reports count it.
@@ -81,18 +85,22 @@ fn first_law(regimes: &[Regime]) -> &'static RegimeRules {
 #[serde(rename_all = "kebab-case")]
 pub enum Disposition {
     /// The request was complied with in full.
-    #[serde(rename = "whole")] Complied,
+    #[serde(rename = "whole")]
+    Complied,
     /// Some data was retained, because a law requires it or the workflow deliberately keeps it.
-    #[serde(rename = "part")] PartlyComplied,
+    #[serde(rename = "part")]
+    PartlyComplied,
     /// No target had data for the data subject.
-    #[serde(rename = "nothing")] NoMatch,
+    #[serde(rename = "nothing")]
+    NoMatch,
     Refused,
     Withdrawn,
     /// The request closed without a response, because its key was lost or the export was not
     /// downloaded.
     Lapsed,
     /// The request was resubmitted, and the new request counts instead.
-    #[serde(rename = "again")] Resubmitted,
+    #[serde(rename = "again")]
+    Resubmitted,
     /// The request is open, or its final response is pending.
     Open,
 }
@@ -103,7 +111,8 @@ pub struct RequestTally {
     /// The ID of the law, or empty for the totals across all laws.
     pub law: String,
     pub kind: PrivacyRequestKind,
-    #[serde(rename = "answer")] pub disposition: Disposition,
+    #[serde(rename = "answer")]
+    pub disposition: Disposition,
     /// For refused requests, the serialized [`RefusalReason`](crate::actions::RefusalReason).
     #[serde(default)]
     pub reason: Option<String>,
@@ -143,10 +152,11 @@ impl TallyRow {
         let law = ALL_REGIMES.iter().find(|law| law.id == tally.law);
         if let (Some(law), Some(timing)) = (law, self.timing) {
             // A law that does not grant this right sets no deadline.
-            tally.late = compute_deadlines(&[law.regime], tally.kind, timing.received).is_ok_and(|clocks| {
-                let extension = clocks.extension.filter(|_| timing.extended);
-                timing.answered > extension.map_or(clocks.answer_by, |e| e.to)
-            });
+            tally.late =
+                compute_deadlines(&[law.regime], tally.kind, timing.received).is_ok_and(|clocks| {
+                    let extension = clocks.extension.filter(|_| timing.extended);
+                    timing.answered > extension.map_or(clocks.answer_by, |e| e.to)
+                });
         }
         tally
     }
@@ -171,7 +181,8 @@ pub struct RegisterEntry {
     /// When the final letter was recorded or the export was delivered.
     #[serde(default)]
     pub responded_at: Option<Timestamp>,
-    #[serde(rename = "answer")] pub disposition: Disposition,
+    #[serde(rename = "answer")]
+    pub disposition: Disposition,
     /// See [`RequestTally::reason`].
     #[serde(default)]
     pub reason: Option<String>,
@@ -199,8 +210,12 @@ pub struct RegisterPage {
 
 impl Ledger {
     /// Returns the request counts of a year, including requests that have since been purged.
-    pub async fn compliance_metrics(&self, year: &ReportingYear) -> Result<Vec<RequestTally>, LedgerError> {
-        let (mut laws, mut starts, mut ends) = (vec![""], vec![year.overall.start], vec![year.overall.end]);
+    pub async fn compliance_metrics(
+        &self,
+        year: &ReportingYear,
+    ) -> Result<Vec<RequestTally>, LedgerError> {
+        let (mut laws, mut starts, mut ends) =
+            (vec![""], vec![year.overall.start], vec![year.overall.end]);
         for (law, span) in &year.by_law {
             laws.push(*law);
             starts.push(span.start);

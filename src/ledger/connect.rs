@@ -175,21 +175,39 @@ impl PrimaryConnector {
             primary: self.primary.clone(),
         };
         if let Some((host, connected)) = self.try_cached_primary(&tls).await {
-            return Ok(LedgerConnection::new(connected, host_handle(host), generation, permit));
+            return Ok(LedgerConnection::new(
+                connected,
+                host_handle(host),
+                generation,
+                permit,
+            ));
         }
         // Only one caller searches at a time. The others wait, and then reuse its result.
         let search_guard = self.search_lock.lock().await;
         if let Some((host, connected)) = self.try_cached_primary(&tls).await {
-            return Ok(LedgerConnection::new(connected, host_handle(host), generation, permit));
+            return Ok(LedgerConnection::new(
+                connected,
+                host_handle(host),
+                generation,
+                permit,
+            ));
         }
         let (host, connected) = Box::pin(self.search_primary(&tls)).await?;
         *self.cached_primary() = Some(host);
         drop(search_guard);
-        Ok(LedgerConnection::new(connected, host_handle(host), generation, permit))
+        Ok(LedgerConnection::new(
+            connected,
+            host_handle(host),
+            generation,
+            permit,
+        ))
     }
 
     /// Connects to the last known primary. Clears the cached host if that fails.
-    async fn try_cached_primary(&self, tls: &MakeRustlsConnect) -> Option<(usize, ClientAndConnection)> {
+    async fn try_cached_primary(
+        &self,
+        tls: &MakeRustlsConnect,
+    ) -> Option<(usize, ClientAndConnection)> {
         let host = (*self.cached_primary())?;
         let connected = Box::pin(self.connect_host(host, tls)).await.ok();
         if connected.is_none() {
@@ -210,7 +228,10 @@ impl PrimaryConnector {
 
     /// Tries all hosts concurrently and retries each one independently, so that an unresponsive
     /// host does not delay the retries on the others.
-    async fn search_primary(&self, tls: &MakeRustlsConnect) -> Result<(usize, ClientAndConnection), LedgerError> {
+    async fn search_primary(
+        &self,
+        tls: &MakeRustlsConnect,
+    ) -> Result<(usize, ClientAndConnection), LedgerError> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let try_host = |host, delay| async move {
             sleep(delay).await;
@@ -218,7 +239,8 @@ impl PrimaryConnector {
         };
         let hosts = 0..self.hosts.len();
         let mut pending: BTreeSet<usize> = hosts.clone().collect();
-        let mut attempts: FuturesUnordered<_> = hosts.map(|host| try_host(host, Duration::ZERO)).collect();
+        let mut attempts: FuturesUnordered<_> =
+            hosts.map(|host| try_host(host, Duration::ZERO)).collect();
         let mut error = LedgerError::Unavailable("no primary was found");
         while let Some((host, delay, attempt)) = attempts.next().await {
             pending.remove(&host);
@@ -226,7 +248,9 @@ impl PrimaryConnector {
                 Ok(connected) => return Ok((host, connected)),
                 // An error from the primary is more informative than a standby's refusal of a
                 // read-write session.
-                Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => error = e,
+                Err(e @ (LedgerError::ResourceExhausted(_) | LedgerError::Rejected(_))) => {
+                    error = e
+                }
                 Err(LedgerError::Unavailable(cause)) => {
                     if matches!(error, LedgerError::Unavailable(_)) && cause != CONNECTION_FAILED {
                         error = LedgerError::Unavailable(cause);

@@ -50,13 +50,21 @@ impl Ledger {
     /// Deletes expired contacts and re-encrypts one batch of those that are due. Returns the number
     /// of contacts claimed, including unreadable ones. Call it again until that is 0.
     pub async fn rotate_contacts(&self, keyring: &Keyring) -> Result<usize, LedgerError> {
-        let rows = self.pool.query(&CLAIM_CONTACTS_QUERY, &[&BATCH_SIZE]).await?;
+        let rows = self
+            .pool
+            .query(&CLAIM_CONTACTS_QUERY, &[&BATCH_SIZE])
+            .await?;
         let (mut requests, mut epochs) = (Vec::new(), Vec::new());
         let (mut wrapped_keys, mut ciphertexts) = (Vec::new(), Vec::new());
         let mut last_error = None;
         for row in &rows {
             let (request, today): (Uuid, Date) = (row.try_get(0)?, row.try_get(4)?);
-            let stored = keyring.decrypt_identifiers(request, row.try_get(1)?, row.try_get(2)?, row.try_get(3)?);
+            let stored = keyring.decrypt_identifiers(
+                request,
+                row.try_get(1)?,
+                row.try_get(2)?,
+                row.try_get(3)?,
+            );
             match stored.and_then(|stored| keyring.encrypt_contact(request, &stored, today)) {
                 Ok(contact) => {
                     requests.push(request);

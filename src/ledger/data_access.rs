@@ -14,8 +14,8 @@ use uuid::Uuid;
 use super::Ledger;
 use super::desk::RequestRow;
 use super::error::LedgerError;
-use super::requests::{decode_error, decode_json};
 use super::pool::Query;
+use super::requests::{decode_error, decode_json};
 use super::types::{ExportArchive, KeyedHash};
 
 const LOG_ACCESS_QUERY: Query = Query {
@@ -98,7 +98,11 @@ pub enum SubjectAccess {
 impl Ledger {
     /// Logs the access by `actor`, and then returns the request's encrypted personal data. After an
     /// error, the access may have been logged although no data was returned.
-    pub async fn access_subject(&self, id: Uuid, actor: &str) -> Result<SubjectAccess, LedgerError> {
+    pub async fn access_subject(
+        &self,
+        id: Uuid,
+        actor: &str,
+    ) -> Result<SubjectAccess, LedgerError> {
         let ticket = match self.log_access(&LOG_ACCESS_QUERY, id, actor).await? {
             None => return Ok(SubjectAccess::NotFound),
             Some(-1) => return Ok(SubjectAccess::RateLimited),
@@ -123,7 +127,11 @@ impl Ledger {
     ///
     /// The search is logged as a data access. Returns a ticket for [`Self::search_results`], or
     /// `None` if `actor` has reached the hourly limit.
-    pub async fn search_subject(&self, hashes: &[KeyedHash], actor: &str) -> Result<Option<i64>, LedgerError> {
+    pub async fn search_subject(
+        &self,
+        hashes: &[KeyedHash],
+        actor: &str,
+    ) -> Result<Option<i64>, LedgerError> {
         let hashes: Vec<&[u8]> = hashes.iter().map(<[u8; 32]>::as_slice).collect();
         let rows = self.pool.query(&SEARCH_QUERY, &[&hashes, &actor]).await?;
         Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
@@ -131,8 +139,15 @@ impl Ledger {
 
     /// Returns the current state of the requests that a search found (at most the latest 100).
     /// Returns `None` if the ticket is more than an hour old or belongs to another user.
-    pub async fn search_results(&self, ticket: i64, actor: &str) -> Result<Option<Vec<RequestRow>>, LedgerError> {
-        let rows = self.pool.query(&SEARCH_RESULTS_QUERY, &[&ticket, &actor]).await?;
+    pub async fn search_results(
+        &self,
+        ticket: i64,
+        actor: &str,
+    ) -> Result<Option<Vec<RequestRow>>, LedgerError> {
+        let rows = self
+            .pool
+            .query(&SEARCH_RESULTS_QUERY, &[&ticket, &actor])
+            .await?;
         let results: Option<Value> = rows.first().ok_or_else(decode_error)?.try_get(0)?;
         results.map(decode_json).transpose()
     }
@@ -147,14 +162,21 @@ impl Ledger {
     /// Resets the hourly limit of `user` on behalf of `actor`. Returns false if `user` is not
     /// rate-limited or is `actor`.
     pub async fn reset_access_limit(&self, user: &str, actor: &str) -> Result<bool, LedgerError> {
-        let rows = self.pool.query(&RESET_LIMIT_QUERY, &[&user, &actor]).await?;
+        let rows = self
+            .pool
+            .query(&RESET_LIMIT_QUERY, &[&user, &actor])
+            .await?;
         Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }
 
     /// Logs a download by `actor`, and then returns the metadata that is needed to read the export.
     /// Returns `None` if the export is not ready. After an error, the download may have been
     /// logged.
-    pub async fn access_archive(&self, id: Uuid, actor: &str) -> Result<Option<ExportArchive>, LedgerError> {
+    pub async fn access_archive(
+        &self,
+        id: Uuid,
+        actor: &str,
+    ) -> Result<Option<ExportArchive>, LedgerError> {
         match self.log_access(&LOG_DOWNLOAD_QUERY, id, actor).await? {
             Some(ticket) => self.query_archive(&ARCHIVE_QUERY, &ticket).await,
             None => Ok(None),
@@ -168,11 +190,17 @@ impl Ledger {
         queue: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index).await
+        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index)
+            .await
     }
 
     /// Writes an audit entry and returns its ID, which is the ticket for the subsequent read.
-    async fn log_access(&self, query: &Query, id: Uuid, actor: &str) -> Result<Option<i64>, LedgerError> {
+    async fn log_access(
+        &self,
+        query: &Query,
+        id: Uuid,
+        actor: &str,
+    ) -> Result<Option<i64>, LedgerError> {
         let rows = self.pool.query(query, &[&id, &actor]).await?;
         Ok(rows.first().ok_or_else(decode_error)?.try_get(0)?)
     }

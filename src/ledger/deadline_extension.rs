@@ -26,7 +26,8 @@ pub fn extended_deadline(
         })
     });
     let regimes: Vec<Regime> = regimes.collect::<Result<_, _>>()?;
-    let computed = compute_deadlines(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
+    let computed =
+        compute_deadlines(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
     let as_submitted = RequestDeadlines {
         // The deadline that was promised to the data subject applies, even if this release would
         // compute another one.

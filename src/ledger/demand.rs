@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use domicile_rules::scaling::{BacklogError, DueSteps, TargetQueue, StepDuration, BacklogSample};
+use domicile_rules::scaling::{BacklogError, BacklogSample, DueSteps, StepDuration, TargetQueue};
 use domicile_shared::postgres::{Session, sqlstate};
 
 const DEMAND_SQL: &str = "SELECT observer.demand()";
@@ -75,9 +75,12 @@ impl DemandClient {
             })
         })?;
         let response = row.try_get::<_, Option<serde_json::Value>>(0);
-        let response =
-            response.map_err(|_| BacklogError::Inconsistent("the result of the backlog query is not JSON"))?;
-        parse_demand(response.ok_or(BacklogError::Inconsistent("the backlog query returned NULL"))?)
+        let response = response.map_err(|_| {
+            BacklogError::Inconsistent("the result of the backlog query is not JSON")
+        })?;
+        parse_demand(response.ok_or(BacklogError::Inconsistent(
+            "the backlog query returned NULL",
+        ))?)
     }
 
     /// Waits until a request has been submitted since the last call, or the connection closes.
@@ -101,7 +104,8 @@ struct DemandResponse {
     ledger: String,
     timeline: u32,
     steps: u64,
-    #[serde(rename = "lanes")] queues: Vec<QueueResponse>,
+    #[serde(rename = "lanes")]
+    queues: Vec<QueueResponse>,
     /// The workers that hold a lease.
     busy: BTreeSet<String>,
     /// The number of connections that are available to workers.
@@ -122,7 +126,8 @@ struct QueueResponse {
     held_up: bool,
     /// Present only after a worker has reported batch durations for the target.
     #[serde(default)]
-    #[serde(rename = "pace")] service_time: Option<ServiceTimeResponse>,
+    #[serde(rename = "pace")]
+    service_time: Option<ServiceTimeResponse>,
 }
 
 #[derive(Deserialize)]
@@ -156,7 +161,10 @@ pub fn parse_demand(response: serde_json::Value) -> Result<BacklogSample, Backlo
 }
 
 fn convert_queue(queue: QueueResponse) -> TargetQueue {
-    let due = queue.due.into_iter().map(|(by, steps)| DueSteps { deadline: by, steps });
+    let due = queue.due.into_iter().map(|(by, steps)| DueSteps {
+        deadline: by,
+        steps,
+    });
     TargetQueue {
         target: queue.target,
         regions: queue.regions,

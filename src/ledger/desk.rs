@@ -16,9 +16,9 @@ use uuid::Uuid;
 use super::Ledger;
 use super::actions::{AuditEvent, RequestVersion};
 use super::error::LedgerError;
-use super::requests::{decode_error, decode_json, variant_name};
-use super::standby_reads::{ReadResult, LedgerReader, select_with_lsn};
 use super::pool::Query;
+use super::requests::{decode_error, decode_json, variant_name};
+use super::standby_reads::{LedgerReader, ReadResult, select_with_lsn};
 use super::types::{Cursor, RequestView};
 use crate::model::{Channel, PrivacyRequestKind, RequestState};
 
@@ -89,13 +89,17 @@ pub enum TaskKind {
     /// Verify the data subject's identity.
     Approve,
     /// Check why no target had data for the data subject.
-    #[serde(rename = "nobody-found")] ReviewNoMatch,
+    #[serde(rename = "nobody-found")]
+    ReviewNoMatch,
     /// Execute a correction or an opt-out.
-    #[serde(rename = "carry-out")] ExecuteManually,
+    #[serde(rename = "carry-out")]
+    ExecuteManually,
     /// Deliver the export to the data subject.
-    #[serde(rename = "hand-over")] DeliverExport,
+    #[serde(rename = "hand-over")]
+    DeliverExport,
     /// Resubmit the request with an identifier that a target needs.
-    #[serde(rename = "file-again")] Resubmit,
+    #[serde(rename = "file-again")]
+    Resubmit,
     /// Send the acknowledgment that a law requires. A request can have another task at the same
     /// time.
     Acknowledge,
@@ -135,10 +139,12 @@ pub struct RequestRow {
     pub extended: bool,
     /// The pending manual task. Set only in the task list.
     #[serde(default)]
-    #[serde(rename = "work")] pub task: Option<TaskKind>,
+    #[serde(rename = "work")]
+    pub task: Option<TaskKind>,
     /// When the task is due. Can be earlier than the response deadline.
     #[serde(default)]
-    #[serde(rename = "work_due")] pub task_due: Option<Timestamp>,
+    #[serde(rename = "work_due")]
+    pub task_due: Option<Timestamp>,
     /// Targets that need another identifier.
     #[serde(default)]
     pub targets: Vec<String>,
@@ -187,7 +193,8 @@ pub struct RequestBlocker {
     pub waiting: u32,
     /// The earliest deadline of the blocked requests. `None` if the count reached the cap.
     #[serde(default)]
-    #[serde(rename = "nearest")] pub nearest_deadline: Option<Timestamp>,
+    #[serde(rename = "nearest")]
+    pub nearest_deadline: Option<Timestamp>,
 }
 
 /// One page of manual tasks, earliest deadline first.
@@ -197,7 +204,8 @@ pub struct TaskList {
     /// The number of tasks of each kind, capped at [`TASK_COUNT_LIMIT`].
     pub counts: BTreeMap<TaskKind, u32>,
     /// Problems that need an administrator.
-    #[serde(rename = "troubles")] pub blockers: Vec<RequestBlocker>,
+    #[serde(rename = "troubles")]
+    pub blockers: Vec<RequestBlocker>,
 }
 
 /// A request with its audit history.
@@ -206,7 +214,8 @@ pub struct RequestDetails {
     #[serde(flatten)]
     pub view: RequestView,
     /// User actions on the request, newest first.
-    #[serde(rename = "deeds")] pub history: Vec<AuditEvent>,
+    #[serde(rename = "deeds")]
+    pub history: Vec<AuditEvent>,
     /// The state of the final response. Set only for a closed request that requires one.
     #[serde(default)]
     pub response: Option<FinalResponse>,
@@ -303,7 +312,9 @@ impl LedgerReader {
     pub async fn overview(&self, weeks: u8) -> Result<ReadResult<Overview>, LedgerError> {
         let limit = i32::try_from(OVERVIEW_LIMIT).unwrap_or(i32::MAX);
         let params = vec![boxed(i32::from(weeks)), boxed(limit)];
-        self.query(&OVERVIEW_QUERY, params).await?.try_map(decode_json)
+        self.query(&OVERVIEW_QUERY, params)
+            .await?
+            .try_map(decode_json)
     }
 
     /// Returns up to `limit` tasks of the given kinds, starting after the cursor.
@@ -323,7 +334,9 @@ impl LedgerReader {
             boxed(i32::from(limit)),
             boxed(count_limit),
         ];
-        self.query(&LIST_TASKS_QUERY, params).await?.try_map(decode_json)
+        self.query(&LIST_TASKS_QUERY, params)
+            .await?
+            .try_map(decode_json)
     }
 
     /// Returns up to `limit` open requests in deadline order, starting after the cursor.
@@ -343,7 +356,9 @@ impl LedgerReader {
             boxed(id),
             boxed(i32::from(limit)),
         ];
-        self.query(&LIST_OPEN_QUERY, params).await?.try_map(decode_json)
+        self.query(&LIST_OPEN_QUERY, params)
+            .await?
+            .try_map(decode_json)
     }
 
     /// Returns up to `limit` closed requests in the given states, most recently closed first,
@@ -364,16 +379,23 @@ impl LedgerReader {
             boxed(id),
             boxed(i32::from(limit)),
         ];
-        self.query(&LIST_CLOSED_QUERY, params).await?.try_map(decode_json)
+        self.query(&LIST_CLOSED_QUERY, params)
+            .await?
+            .try_map(decode_json)
     }
 
     /// Returns the details of a request, or `None` if it does not exist.
-    pub async fn get_request(&self, id: Uuid) -> Result<ReadResult<Option<RequestDetails>>, LedgerError> {
+    pub async fn get_request(
+        &self,
+        id: Uuid,
+    ) -> Result<ReadResult<Option<RequestDetails>>, LedgerError> {
         let decode = |value: Value| {
             let value = (!value.is_null()).then(|| decode_json(value));
             value.transpose()
         };
-        self.query(&REQUEST_DETAILS_QUERY, vec![boxed(id)]).await?.try_map(decode)
+        self.query(&REQUEST_DETAILS_QUERY, vec![boxed(id)])
+            .await?
+            .try_map(decode)
     }
 }
 

@@ -27,9 +27,9 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::model::{Submission, Identifiers, SubjectMessage};
 use super::identifier_variants::normalize;
-use super::types::{KeyedHash, EncryptedSubmission};
+use super::model::{Identifiers, SubjectMessage, Submission};
+use super::types::{EncryptedSubmission, KeyedHash};
 pub use chunks::ChunkKey;
 
 /// The length of every key, in bytes.
@@ -176,12 +176,17 @@ impl Keyring {
             keys.encrypt_identifiers(submission.id, &submission.identifiers, today)?;
         let message = submission.message.as_ref().map(|message| {
             let plaintext = pad(message.0.clone().into_bytes());
-            encrypt(&request_key, &plaintext, &associated_data("message", submission.id, None))
+            encrypt(
+                &request_key,
+                &plaintext,
+                &associated_data("message", submission.id, None),
+            )
         });
 
         let identifiers = || submission.identifiers.iter();
         let hash = |(name, value): (&str, &str)| (name.to_owned(), keys.hash(name, value));
-        let search_hash = |(name, value): (&str, &str)| truncate_hash(keys.hash(name, &normalize(value)));
+        let search_hash =
+            |(name, value): (&str, &str)| truncate_hash(keys.hash(name, &normalize(value)));
         Ok(EncryptedSubmission {
             id: submission.id,
             kind: submission.kind,
@@ -230,7 +235,11 @@ impl Keyring {
         ciphertext: &[u8],
     ) -> Result<Identifiers, CryptoError> {
         let request_key = self.unwrap_request_key(request, key_epoch, wrapped_key)?;
-        let plaintext = decrypt(&request_key, ciphertext, &associated_data("identifiers", request, None))?;
+        let plaintext = decrypt(
+            &request_key,
+            ciphertext,
+            &associated_data("identifiers", request, None),
+        )?;
         // Discard the parser's error, which could quote the plaintext.
         serde_json::from_slice(&plaintext).map_err(|_| CryptoError::Decrypt)
     }
@@ -244,7 +253,11 @@ impl Keyring {
         ciphertext: &[u8],
     ) -> Result<SubjectMessage, CryptoError> {
         let request_key = self.unwrap_request_key(request, key_epoch, wrapped_key)?;
-        let plaintext = decrypt(&request_key, ciphertext, &associated_data("message", request, None))?;
+        let plaintext = decrypt(
+            &request_key,
+            ciphertext,
+            &associated_data("message", request, None),
+        )?;
         let plaintext = std::str::from_utf8(&plaintext).map_err(|_| CryptoError::Decrypt)?;
         Ok(SubjectMessage(plaintext.trim_end().to_owned()))
     }
@@ -291,7 +304,10 @@ impl KeySet {
             let name = entry
                 .with_context(|| format!("failed to read {}", dir.display()))?
                 .file_name();
-            let Some(day) = name.to_str().and_then(|n| n.strip_prefix(EPOCH_FILE_PREFIX)) else {
+            let Some(day) = name
+                .to_str()
+                .and_then(|n| n.strip_prefix(EPOCH_FILE_PREFIX))
+            else {
                 continue;
             };
             let path = dir.join(&name);
@@ -339,7 +355,9 @@ impl KeySet {
         identifiers: &Identifiers,
         today: Date,
     ) -> Result<(EncryptedIdentifiers, LessSafeKey), CryptoError> {
-        let (key_epoch, epoch_key) = self.current_epoch_key(today).ok_or(CryptoError::NoCurrentKey(today))?;
+        let (key_epoch, epoch_key) = self
+            .current_epoch_key(today)
+            .ok_or(CryptoError::NoCurrentKey(today))?;
         let mut key_bytes = Zeroizing::new([0_u8; KEY_LEN]);
         SystemRandom::new()
             .fill(&mut key_bytes[..])
@@ -348,7 +366,11 @@ impl KeySet {
         let plaintext = serde_json::to_vec(identifiers).map_err(|_| CryptoError::Encrypt)?;
         let encrypted = EncryptedIdentifiers {
             key_epoch,
-            wrapped_key: encrypt(epoch_key, &key_bytes[..], &associated_data("key", request, Some(key_epoch)))?,
+            wrapped_key: encrypt(
+                epoch_key,
+                &key_bytes[..],
+                &associated_data("key", request, Some(key_epoch)),
+            )?,
             ciphertext: encrypt(
                 &request_key,
                 &pad(plaintext),

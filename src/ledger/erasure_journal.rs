@@ -16,7 +16,8 @@ use std::io::Read as _;
 #[serde(rename_all = "camelCase")]
 pub struct ErasureJournalEntry {
     /// Includes data subjects without a match, because an older backup may contain their data.
-    #[serde(rename = "people")] pub subjects: Vec<Identifiers>,
+    #[serde(rename = "people")]
+    pub subjects: Vec<Identifiers>,
     /// The rules that select the data subjects' rows.
     pub rules: Vec<TableErasure>,
 }
@@ -62,7 +63,9 @@ mod tests {
         }];
         let entry = ErasureJournalEntry { subjects, rules };
         let ciphertext = entry.encrypt(&key.public).unwrap();
-        let decrypt = |key: &KeyPair| ErasureJournalEntry::decrypt(&Keyring::new([key.private()]).unwrap(), &ciphertext);
+        let decrypt = |key: &KeyPair| {
+            ErasureJournalEntry::decrypt(&Keyring::new([key.private()]).unwrap(), &ciphertext)
+        };
         assert_eq!(decrypt(&key), Ok(entry));
         assert!(decrypt(&other).is_err());
     }

@@ -63,7 +63,9 @@ fn classify_sqlstate(code: &SqlState, is_fatal: bool) -> LedgerError {
         "53300" => LedgerError::ResourceExhausted("its connection limit is reached"),
         "53000" | "53400" => LedgerError::ResourceExhausted("its resource limits are exceeded"),
         // The server is shutting down, starting up, or no longer the primary.
-        "57P01" | "57P02" | "57P03" | "57P04" | "57P05" => LedgerError::Unavailable(SERVER_RESTARTING),
+        "57P01" | "57P02" | "57P03" | "57P04" | "57P05" => {
+            LedgerError::Unavailable(SERVER_RESTARTING)
+        }
         "25006" => LedgerError::Unavailable(NOT_PRIMARY),
         "57014" | "55P03" | "25P03" | "25P04" => {
             LedgerError::Unavailable("a statement, lock or transaction timeout expired")
@@ -81,7 +83,9 @@ fn classify_sqlstate(code: &SqlState, is_fatal: bool) -> LedgerError {
         // A fatal internal error is a problem of the server, not of the statement. For example, a
         // session that starts while the disk is full fails with "could not write init file".
         // Treating that as a rejection would tell clients that their request is invalid.
-        other if is_fatal && other.starts_with("XX") => LedgerError::Unavailable(SESSION_TERMINATED),
+        other if is_fatal && other.starts_with("XX") => {
+            LedgerError::Unavailable(SESSION_TERMINATED)
+        }
         other => LedgerError::Rejected(other.to_owned()),
     }
 }
@@ -93,10 +97,19 @@ mod tests {
     #[test]
     fn classifies_sqlstates() {
         let classify = |code: &str| classify_sqlstate(&SqlState::from_code(code), false);
-        assert!(matches!(classify("53100"), LedgerError::ResourceExhausted(_)));
-        assert!(matches!(classify("53300"), LedgerError::ResourceExhausted(_)));
+        assert!(matches!(
+            classify("53100"),
+            LedgerError::ResourceExhausted(_)
+        ));
+        assert!(matches!(
+            classify("53300"),
+            LedgerError::ResourceExhausted(_)
+        ));
         for code in ["57P01", "25006", "08006", "40P01", "57014", "42883"] {
-            assert!(matches!(classify(code), LedgerError::Unavailable(_)), "{code}");
+            assert!(
+                matches!(classify(code), LedgerError::Unavailable(_)),
+                "{code}"
+            );
         }
         assert_eq!(classify("23514"), LedgerError::Rejected("23514".to_owned()));
         assert_eq!(classify("DR001"), LedgerError::Rejected("DR001".to_owned()));

@@ -8,7 +8,7 @@ use std::fmt;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::model::{Evidence, PrivacyRequestKind, FinalOutcome};
+use crate::model::{Evidence, FinalOutcome, PrivacyRequestKind};
 use crate::types::{RequestView, StepView};
 
 /// The `withhold` entry that covers all data of a target.
@@ -56,9 +56,7 @@ pub enum OmissionCause {
         reason: Option<String>,
     },
     /// The export may contain only part of the data.
-    Partial {
-        reason: String,
-    },
+    Partial { reason: String },
 }
 
 impl fmt::Display for ExportOmission {
@@ -116,7 +114,11 @@ impl RequestView {
     pub fn export_omissions(&self) -> Vec<ExportOmission> {
         // A target can have several steps, for example after it moved to another region.
         let mut omissions = BTreeSet::new();
-        for step in self.steps.iter().filter(|_| self.kind == PrivacyRequestKind::Access) {
+        for step in self
+            .steps
+            .iter()
+            .filter(|_| self.kind == PrivacyRequestKind::Access)
+        {
             let mut add = |name: Option<&str>, cause| {
                 let (target, name) = (step.target.clone(), name.map(str::to_owned));
                 omissions.insert(ExportOmission {

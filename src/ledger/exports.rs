@@ -13,10 +13,10 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::requests::{decode_error, decode_json};
 use super::pool::Query;
-use super::types::{ExportArchive, ClaimedStep, StoreChunkResult, Lease, StepId};
-use super::worker::{update_batch_size, parse_claimed_step};
+use super::requests::{decode_error, decode_json};
+use super::types::{ClaimedStep, ExportArchive, Lease, StepId, StoreChunkResult};
+use super::worker::{parse_claimed_step, update_batch_size};
 use crate::model::Evidence;
 
 /// The maximum number of chunks that one query returns.
@@ -92,7 +92,8 @@ impl Ledger {
         worker: &str,
         lease_duration: Duration,
     ) -> Result<Option<ClaimedStep>, LedgerError> {
-        let params: [&(dyn ToSql + Sync); 4] = [&target, &region, &worker, &lease_duration.as_secs_f64()];
+        let params: [&(dyn ToSql + Sync); 4] =
+            [&target, &region, &worker, &lease_duration.as_secs_f64()];
         let rows = self.pool.query(&CLAIM_EXPORT_QUERY, &params).await?;
         rows.first().map(parse_claimed_step).transpose()
     }
@@ -107,7 +108,8 @@ impl Ledger {
         ciphertext: &[u8],
     ) -> Result<StoreChunkResult, LedgerError> {
         let ciphertext = RedactedBytes(ciphertext);
-        let params: [&(dyn ToSql + Sync); 5] = [&step.request, &step.queue, &lease.0, &index, &ciphertext];
+        let params: [&(dyn ToSql + Sync); 5] =
+            [&step.request, &step.queue, &lease.0, &index, &ciphertext];
         let rows = self.pool.query(&STORE_CHUNK_QUERY, &params).await?;
         let code: &str = rows.first().ok_or_else(decode_error)?.try_get(0)?;
         match code {
@@ -147,7 +149,8 @@ impl Ledger {
     /// Closes one batch of requests whose export was not downloaded in time, and returns their
     /// number. Call it again until that is 0.
     pub async fn expire_exports(&self) -> Result<u64, LedgerError> {
-        self.query_count(&EXPIRE_EXPORTS_QUERY, &[&update_batch_size()]).await
+        self.query_count(&EXPIRE_EXPORTS_QUERY, &[&update_batch_size()])
+            .await
     }
 
     /// Returns the metadata that is needed to read an export, or `None` if the request is not
@@ -181,7 +184,8 @@ impl Ledger {
         queue: i32,
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
-        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index).await
+        self.query_chunks(&READ_CHUNKS_QUERY, id, queue, first_index)
+            .await
     }
 
     pub(super) async fn query_chunks(
@@ -192,7 +196,10 @@ impl Ledger {
         first_index: i32,
     ) -> Result<Vec<(i32, Vec<u8>)>, LedgerError> {
         let limit = i32::try_from(CHUNKS_PER_READ).unwrap_or(1);
-        let rows = self.pool.query(query, &[&id, &queue, &first_index, &limit]).await?;
+        let rows = self
+            .pool
+            .query(query, &[&id, &queue, &first_index, &limit])
+            .await?;
         let chunks = rows
             .iter()
             .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)));

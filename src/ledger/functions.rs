@@ -48,11 +48,15 @@ pub(super) async fn replace_all(transaction: &mut Transaction<'_>) -> Result<(),
     // changed. To find them, recreate all functions in a savepoint, compare the signatures and roll
     // back.
     let trial = transaction.savepoint("trial").await?;
-    trial.batch_execute(&(drop_statements(&installed) + &definitions)).await?;
+    trial
+        .batch_execute(&(drop_statements(&installed) + &definitions))
+        .await?;
     let desired = list_signatures(&trial).await?;
     trial.rollback().await?;
     let outdated = installed.difference(&desired);
-    transaction.batch_execute(&(drop_statements(outdated) + &definitions)).await
+    transaction
+        .batch_execute(&(drop_statements(outdated) + &definitions))
+        .await
 }
 
 async fn list_signatures(transaction: &Transaction<'_>) -> Result<Signatures, Error> {
@@ -77,7 +81,7 @@ mod tests {
     use crate::migrate::SCHEMA_VERSION;
 
     /// The current schema version and the digest of its functions.
-    const VERSION_AND_DIGEST: (i32, &str) = (26, "9fc1e9c2d0ca7e5d");
+    const VERSION_AND_DIGEST: (i32, &str) = (26, "ae9ff5844bd386cc");
 
     fn lines() -> impl Iterator<Item = &'static str> {
         let files = std::iter::once(TABLE_FUNCTIONS_SQL).chain(FUNCTION_FILES);
@@ -100,7 +104,7 @@ mod tests {
     #[test]
     fn changed_functions_require_new_schema_version() {
         let mut digest = Sha256::new();
-        for line in lines().filter(|line| !line.starts_with("--")) {
+        for line in lines().filter(|line| !line.trim_start().starts_with("--")) {
             digest.update(line);
         }
         let digest = digest.finalize();

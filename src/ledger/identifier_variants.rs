@@ -113,10 +113,14 @@ fn parse_phone_number(identifier: &str, country: Option<&str>) -> (Vec<String>, 
     let max_national_len = country.and_then(max_national_digits);
     let number = international.map(str::to_owned).or_else(|| {
         let (code, trunks) = default_country?;
-        if max_national_len.is_some_and(|max_national_len| given.len() > max_national_len) && given.starts_with(code) {
+        if max_national_len.is_some_and(|max_national_len| given.len() > max_national_len)
+            && given.starts_with(code)
+        {
             return Some(given.clone());
         }
-        let mut trunks = trunks.iter().filter(|trunk| is_unambiguously_national(&given, trunk));
+        let mut trunks = trunks
+            .iter()
+            .filter(|trunk| is_unambiguously_national(&given, trunk));
         let national_number = trunks.find_map(|trunk| given.strip_prefix(trunk))?;
         Some(format!("{code}{national_number}"))
     });
@@ -153,10 +157,14 @@ fn parse_phone_number(identifier: &str, country: Option<&str>) -> (Vec<String>, 
     let trunk = |trunk: &str| !trunk.is_empty() && number.starts_with(trunk);
     let has_country = match max_national_len {
         Some(max_national_len) => {
-            number.len() > max_national_len && !trunk_prefixes(country.unwrap_or_default()).iter().any(|t| trunk(t))
+            number.len() > max_national_len
+                && !trunk_prefixes(country.unwrap_or_default())
+                    .iter()
+                    .any(|t| trunk(t))
         }
         None => {
-            default_country.is_some_and(|(_, trunks)| trunks == ["0"]) && number.len() >= MIN_INTERNATIONAL_DIGITS
+            default_country.is_some_and(|(_, trunks)| trunks == ["0"])
+                && number.len() >= MIN_INTERNATIONAL_DIGITS
         }
     };
     if has_country {
@@ -256,7 +264,10 @@ mod tests {
     #[test]
     fn text_variants_cover_trimming_and_unicode_forms() {
         assert_eq!(text_variants("ada@example.com"), ["ada@example.com"]);
-        assert_eq!(text_variants(" 012\u{a0}\u{feff}"), [" 012\u{a0}\u{feff}", "012"]);
+        assert_eq!(
+            text_variants(" 012\u{a0}\u{feff}"),
+            [" 012\u{a0}\u{feff}", "012"]
+        );
         assert_eq!(text_variants("zoe\u{308}"), ["zoe\u{308}", "zo\u{eb}"]);
         assert_eq!(text_variants("zo\u{eb}"), ["zo\u{eb}", "zoe\u{308}"]);
         assert_eq!(text_variants(""), [""; 0]);
@@ -270,7 +281,10 @@ mod tests {
     #[test]
     fn code_variants_strip_spaces_and_hyphens() {
         assert_eq!(code_variants(" AB-1234 5 "), ["AB12345"]);
-        assert_eq!(code_variants(" AB-12\u{2011}34"), ["AB1234", "AB12\u{2011}34"]);
+        assert_eq!(
+            code_variants(" AB-12\u{2011}34"),
+            ["AB1234", "AB12\u{2011}34"]
+        );
         assert_eq!(code_variants("- -"), [""; 0]);
         assert_eq!(code_variants("AB.12/3"), ["AB.12/3"]);
     }
@@ -327,10 +341,20 @@ mod tests {
             ("79123456789", "8 912 345-67-89", "7"),
             ("49 (0)151 2345678", "0151 2345678", "49"),
         ] {
-            assert!(phone_matches(number, other, Some(country)), "{number} {other}");
-            assert!(phone_matches(other, number, Some(country)), "{other} {number}");
+            assert!(
+                phone_matches(number, other, Some(country)),
+                "{number} {other}"
+            );
+            assert!(
+                phone_matches(other, number, Some(country)),
+                "{other} {number}"
+            );
         }
-        assert!(phone_matches("+49 151 2345678", "0049 (0)151 2345678", None));
+        assert!(phone_matches(
+            "+49 151 2345678",
+            "0049 (0)151 2345678",
+            None
+        ));
         assert!(phone_matches("0151 2345678", "0151-2345678", None));
         let wide = "\u{ff10}\u{ff19}\u{ff10}\u{ff0d}1234\u{ff0d}5678";
         assert!(phone_matches(wide, "+81 90 1234 5678", Some("81")));
@@ -340,7 +364,10 @@ mod tests {
     fn phone_number_always_matches_itself() {
         for number in ["49 (0)151 2345678", "12 (0) 345678", "0049 (0)151 2345678"] {
             for country in [None, Some("49"), Some("55"), Some("7")] {
-                assert!(phone_matches(number, number, country), "{number} {country:?}");
+                assert!(
+                    phone_matches(number, number, country),
+                    "{number} {country:?}"
+                );
             }
         }
     }
@@ -377,7 +404,11 @@ mod tests {
             assert!(!phone_matches(number, other, country), "{number} {other}");
             assert!(!phone_matches(other, number, country), "{other} {number}");
         }
-        assert!(!phone_matches("(0)1512 3456789", "1 512 345 6789", Some("49")));
+        assert!(!phone_matches(
+            "(0)1512 3456789",
+            "1 512 345 6789",
+            Some("49")
+        ));
         for invalid in ["", "n/a", "+", "1234", "(0)"] {
             assert_eq!(phone_variants(invalid, Some("49")), [""; 0]);
         }

@@ -41,34 +41,34 @@
 //!   manager
 
 pub mod actions;
+pub mod audit_log;
+pub mod compliance_metrics;
+pub mod data_access;
+pub mod deadline_extension;
 pub mod demand;
 pub mod desk;
+pub mod encryption;
 pub mod erasure_journal;
 pub mod error;
 pub mod evidence_labels;
 pub mod export_omissions;
-pub mod deadline_extension;
 pub mod failure;
-pub mod compliance_metrics;
-pub mod standby_reads;
-pub mod data_access;
+pub mod identifier_variants;
 pub mod migrate;
 pub mod model;
-pub mod audit_log;
-pub mod roles;
-pub mod encryption;
-pub mod identifier_variants;
-pub mod types;
 pub mod notify;
+pub mod roles;
+pub mod standby_reads;
+pub mod types;
 pub mod workflow_file;
 
 mod connect;
 mod contacts;
 mod exports;
-mod requests;
 mod functions;
-mod retry;
 mod pool;
+mod requests;
+mod retry;
 mod submission;
 mod worker;
 
@@ -80,12 +80,12 @@ use std::sync::Arc;
 pub use actions::RequestAction;
 pub use error::LedgerError;
 pub use exports::CHUNKS_PER_READ;
-pub use requests::MAX_PAGE_SIZE;
 pub use migrate::{MigrationOutcome, migrate};
+pub use notify::{WorkListener, WorkNotifier};
+pub use requests::MAX_PAGE_SIZE;
 pub use retry::retry_while_unavailable;
 pub use submission::MAX_SUBMISSIONS_PER_BATCH;
 pub use types::*;
-pub use notify::{WorkListener, WorkNotifier};
 pub use worker::UPDATE_BATCH_SIZE;
 
 use domicile_shared::postgres::StoreDatabase;
@@ -110,7 +110,12 @@ impl Ledger {
         max_connections: usize,
         application_name: &str,
     ) -> anyhow::Result<Self> {
-        let connector = Arc::new(connect::PrimaryConnector::new(database, user, tls_dir, application_name)?);
+        let connector = Arc::new(connect::PrimaryConnector::new(
+            database,
+            user,
+            tls_dir,
+            application_name,
+        )?);
         Ok(Self {
             pool: pool::Pool::new(connector.clone(), max_connections)?,
             connector,

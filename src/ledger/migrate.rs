@@ -281,7 +281,10 @@ async fn apply(transaction: &Transaction<'_>, migration: &Migration) -> anyhow::
 }
 
 async fn execute(transaction: &Transaction<'_>, sql: &str) -> anyhow::Result<()> {
-    transaction.batch_execute(sql).await.map_err(|e| redact_error(&e))
+    transaction
+        .batch_execute(sql)
+        .await
+        .map_err(|e| redact_error(&e))
 }
 
 /// Returns idempotent SQL that grants each role the functions of its own schema and of `shared`.
@@ -336,7 +339,10 @@ async fn read_version(client: &impl GenericClient) -> anyhow::Result<Option<(i32
 
 /// Returns the outcome if a release with version `supported` has nothing to migrate, or `None` if
 /// it must migrate. Fails if the schema is too new.
-fn outcome_without_migration(installed: Option<(i32, i32)>, supported: i32) -> anyhow::Result<Option<MigrationOutcome>> {
+fn outcome_without_migration(
+    installed: Option<(i32, i32)>,
+    supported: i32,
+) -> anyhow::Result<Option<MigrationOutcome>> {
     match installed {
         Some((version, _)) if version == supported => Ok(Some(MigrationOutcome::UpToDate)),
         Some((version, compatible_since)) if version > supported => {
@@ -361,15 +367,18 @@ pub(super) async fn check_compatibility(client: &Client) -> Result<(), LedgerErr
     let row = tokio::time::timeout(std::time::Duration::from_secs(3), query)
         .await
         .map_err(|_| LedgerError::Unavailable(RESPONSE_TIMED_OUT))??;
-    let (version, compatible_since): (Option<i32>, Option<i32>) = (row.try_get(0)?, row.try_get(1)?);
+    let (version, compatible_since): (Option<i32>, Option<i32>) =
+        (row.try_get(0)?, row.try_get(1)?);
     match (version, compatible_since) {
         (Some(version), _) if version < SCHEMA_VERSION => Err(LedgerError::Unavailable(
             "its schema is older than this release of Domicile requires; the schema is migrated when the primary's instance manager is \
              upgraded",
         )),
-        (Some(_), Some(compatible_since)) if compatible_since > SCHEMA_VERSION => Err(LedgerError::Unavailable(
-            "its schema is newer than this release supports; upgrade Domicile",
-        )),
+        (Some(_), Some(compatible_since)) if compatible_since > SCHEMA_VERSION => {
+            Err(LedgerError::Unavailable(
+                "its schema is newer than this release supports; upgrade Domicile",
+            ))
+        }
         (Some(_), Some(_)) => Ok(()),
         _ => Err(LedgerError::Unavailable(
             "its schema has not been created yet",
@@ -399,7 +408,11 @@ mod tests {
     fn migrations_do_not_define_functions() {
         for migration in MIGRATIONS {
             for statement in ["CREATE FUNCTION", "REPLACE FUNCTION", "DROP FUNCTION"] {
-                assert!(!migration.sql.contains(statement), "{}: {statement}", migration.name);
+                assert!(
+                    !migration.sql.contains(statement),
+                    "{}: {statement}",
+                    migration.name
+                );
             }
         }
     }
@@ -408,9 +421,17 @@ mod tests {
     fn rejects_incompatible_newer_schema() {
         assert_eq!(outcome_without_migration(None, 4).unwrap(), None);
         assert_eq!(outcome_without_migration(Some((3, 3)), 4).unwrap(), None);
-        assert_eq!(outcome_without_migration(Some((4, 4)), 4).unwrap(), Some(MigrationOutcome::UpToDate));
-        assert_eq!(outcome_without_migration(Some((6, 4)), 4).unwrap(), Some(MigrationOutcome::Newer(6)));
-        let e = outcome_without_migration(Some((6, 5)), 4).unwrap_err().to_string();
+        assert_eq!(
+            outcome_without_migration(Some((4, 4)), 4).unwrap(),
+            Some(MigrationOutcome::UpToDate)
+        );
+        assert_eq!(
+            outcome_without_migration(Some((6, 4)), 4).unwrap(),
+            Some(MigrationOutcome::Newer(6))
+        );
+        let e = outcome_without_migration(Some((6, 5)), 4)
+            .unwrap_err()
+            .to_string();
         assert!(
             e.contains("schema version 5 or later") && e.contains("supports only version 4"),
             "{e}"

@@ -264,7 +264,8 @@ impl Evidence {
 /// A problem with a target's rules, found by inspecting the target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Finding {
-    #[serde(rename = "weight")] pub severity: Severity,
+    #[serde(rename = "weight")]
+    pub severity: Severity,
     /// The name of the object that the rules omit. Users accept the omission by this name, which
     /// stays the same when `detail` is reworded. Earlier releases did not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -392,9 +393,11 @@ impl Acceptance {
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
     /// Some or all requests cannot complete at the target.
-    #[serde(rename = "fails")] Blocking,
+    #[serde(rename = "fails")]
+    Blocking,
     /// The target may hold personal data that no rule covers.
-    #[serde(rename = "leaves-out")] Omission,
+    #[serde(rename = "leaves-out")]
+    Omission,
     /// The rules work, but could be improved, for example with an index.
     Advice,
 }
@@ -427,7 +430,10 @@ mod tests {
         identifiers.add("b", "3");
         let text = serde_json::to_string(&identifiers).unwrap();
         assert_eq!(text, r#"{"a":["1","2"],"b":"3"}"#);
-        assert_eq!(serde_json::from_str::<Identifiers>(&text).unwrap(), identifiers);
+        assert_eq!(
+            serde_json::from_str::<Identifiers>(&text).unwrap(),
+            identifiers
+        );
         let pairs: Vec<_> = identifiers.iter().collect();
         assert_eq!(pairs, [("a", "1"), ("a", "2"), ("b", "3")]);
         assert_eq!(identifiers.values("c"), [] as [&str; 0]);

@@ -63,7 +63,8 @@ async fn notify_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
         if let Some(connected) = &connection {
             // A notification does not need to be durable.
             let sql = "SET synchronous_commit = off; NOTIFY rights_work";
-            let result = tokio::time::timeout(STATEMENT_TIMEOUT, connected.client.batch_execute(sql)).await;
+            let result =
+                tokio::time::timeout(STATEMENT_TIMEOUT, connected.client.batch_execute(sql)).await;
             if !matches!(result, Ok(Ok(()))) {
                 connection = None;
                 connector.forget_primary();
@@ -107,7 +108,10 @@ async fn listen_loop(connector: Arc<PrimaryConnector>, signal: Arc<Notify>) {
     loop {
         if let Ok(connection) = connector.connect(0, None).await {
             let listen = connection.client.batch_execute("LISTEN rights_work");
-            if matches!(tokio::time::timeout(STATEMENT_TIMEOUT, listen).await, Ok(Ok(()))) {
+            if matches!(
+                tokio::time::timeout(STATEMENT_TIMEOUT, listen).await,
+                Ok(Ok(()))
+            ) {
                 signal.notify_one();
                 while !connection.client.is_closed() {
                     connection.notified.notified().await;

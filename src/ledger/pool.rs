@@ -16,7 +16,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, Statement};
 
 use super::connect::{LedgerConnection, PrimaryConnector};
-use super::error::{LedgerError, RESPONSE_TIMED_OUT, COMMIT_UNCONFIRMED};
+use super::error::{COMMIT_UNCONFIRMED, LedgerError, RESPONSE_TIMED_OUT};
 
 /// How long a query may wait for a connection. Covers a failover with some margin.
 const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -85,11 +85,17 @@ impl managed::Manager for ConnectionManager {
         })
     }
 
-    async fn recycle(&self, pooled: &mut PooledConnection, _: &Metrics) -> RecycleResult<LedgerError> {
+    async fn recycle(
+        &self,
+        pooled: &mut PooledConnection,
+        _: &Metrics,
+    ) -> RecycleResult<LedgerError> {
         if pooled.connection.client.is_closed() {
             self.retire_generation(pooled.connection.generation);
         }
-        if pooled.poisoned || pooled.connection.generation != self.generation.load(Ordering::Acquire) {
+        if pooled.poisoned
+            || pooled.connection.generation != self.generation.load(Ordering::Acquire)
+        {
             return Err(RecycleError::message("the connection is stale"));
         }
         Ok(())
@@ -100,7 +106,10 @@ impl managed::Manager for ConnectionManager {
 pub(super) struct Pool(managed::Pool<ConnectionManager>);
 
 impl Pool {
-    pub(super) fn new(connector: Arc<PrimaryConnector>, max_connections: usize) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        connector: Arc<PrimaryConnector>,
+        max_connections: usize,
+    ) -> anyhow::Result<Self> {
         let max_connections = max_connections.max(1);
         let manager = ConnectionManager {
             connector,
@@ -141,14 +150,18 @@ impl Pool {
         let result = match result {
             // A warning means that the wait for the quorum was interrupted. The commit is visible
             // locally, but may not be durable.
-            Ok(_) if pooled.connection.warning_count() != warnings_before => Err(LedgerError::Unavailable(COMMIT_UNCONFIRMED)),
+            Ok(_) if pooled.connection.warning_count() != warnings_before => {
+                Err(LedgerError::Unavailable(COMMIT_UNCONFIRMED))
+            }
             other => other,
         };
         match &result {
             Err(e) if e.invalidates_connection() => {
                 // The other connections may lead to the same dead host, and each would cost its
                 // next user a timeout.
-                self.0.manager().retire_generation(pooled.connection.generation);
+                self.0
+                    .manager()
+                    .retire_generation(pooled.connection.generation);
             }
             _ => pooled.poisoned = false,
         }
@@ -179,8 +192,8 @@ impl Pool {
                     return Err(LedgerError::Unavailable("this process is shutting down"));
                 }
             };
-            let should_retry =
-                matches!(error, LedgerError::Unavailable(_)) && Instant::now() + RECONNECT_DELAY < deadline;
+            let should_retry = matches!(error, LedgerError::Unavailable(_))
+                && Instant::now() + RECONNECT_DELAY < deadline;
             if !should_retry {
                 return Err(error);
             }
@@ -199,7 +212,11 @@ impl PooledConnection {
         let statement = match cached {
             Some(statement) => statement,
             None => {
-                let statement = self.connection.client.prepare_typed(query.sql, query.types).await?;
+                let statement = self
+                    .connection
+                    .client
+                    .prepare_typed(query.sql, query.types)
+                    .await?;
                 if let Ok(mut prepared) = self.prepared.lock() {
                     prepared.insert(query.sql, statement.clone());
                 }

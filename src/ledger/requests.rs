@@ -96,7 +96,10 @@ impl Ledger {
         match filter.state {
             Some(state) if state.is_terminal() => self
                 .pool
-                .query(&LIST_CLOSED_QUERY, &[&variant_name(&state), &after_time, &after_id, &page_size])
+                .query(
+                    &LIST_CLOSED_QUERY,
+                    &[&variant_name(&state), &after_time, &after_id, &page_size],
+                )
                 .await?
                 .iter()
                 .map(|row| parse_summary(row, true))
@@ -117,7 +120,13 @@ impl Ledger {
                 self.pool
                     .query(
                         &LIST_OPEN_QUERY,
-                        &[&states, &filter.due_before, &after_time, &after_id, &page_size],
+                        &[
+                            &states,
+                            &filter.due_before,
+                            &after_time,
+                            &after_id,
+                            &page_size,
+                        ],
                     )
                     .await?
                     .iter()
@@ -170,7 +179,11 @@ fn parse_summary(row: &Row, is_closed: bool) -> Result<RequestSummary, LedgerErr
             RequestState::Withdrawn | RequestState::Unreadable => 0,
             _ => count("steps_done")?,
         },
-        steps_failing: if is_closed { 0 } else { count("steps_failing")? },
+        steps_failing: if is_closed {
+            0
+        } else {
+            count("steps_failing")?
+        },
     })
 }
 

@@ -18,7 +18,10 @@ const MAX_BACKOFF: Duration = Duration::from_millis(250);
 /// also times out after `max_wait`.
 ///
 /// The operation must be idempotent, because a failed attempt may have taken effect.
-pub async fn retry_while_unavailable<T, F>(max_wait: Duration, operation: impl Fn() -> F) -> Result<T, LedgerError>
+pub async fn retry_while_unavailable<T, F>(
+    max_wait: Duration,
+    operation: impl Fn() -> F,
+) -> Result<T, LedgerError>
 where
     F: Future<Output = Result<T, LedgerError>>,
 {

@@ -125,7 +125,12 @@ pub fn connect_privileges_sql(workflow: &str) -> String {
 /// database other than the ledger's. Afterward, run [`migrate`](super::migrate()) in the ledger's
 /// database.
 pub async fn ensure_roles_and_database(client: &Client, workflow: &str) -> anyhow::Result<()> {
-    let run = async |sql: &str| client.batch_execute(sql).await.map_err(|e| redact_error(&e));
+    let run = async |sql: &str| {
+        client
+            .batch_execute(sql)
+            .await
+            .map_err(|e| redact_error(&e))
+    };
     run(&ensure_roles_sql(workflow)).await?;
     let existing = client
         .query_opt(&database_exists_sql(workflow), &[])
@@ -145,6 +150,9 @@ mod tests {
     fn names_are_quoted() {
         assert!(ensure_roles_sql("a-b").contains("\"rights-a-b-gateway\""));
         assert!(create_database_sql("a-b").starts_with("CREATE DATABASE \"rights-a-b\" OWNER"));
-        assert!(connect_privileges_sql("a-b").contains("REVOKE ALL ON DATABASE \"rights-a-b\" FROM PUBLIC;"));
+        assert!(
+            connect_privileges_sql("a-b")
+                .contains("REVOKE ALL ON DATABASE \"rights-a-b\" FROM PUBLIC;")
+        );
     }
 }

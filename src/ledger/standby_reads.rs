@@ -22,7 +22,7 @@ use tokio_postgres::types::ToSql;
 
 use super::connect::PrimaryConnector;
 use super::error::LedgerError;
-use super::pool::{Query, Pool};
+use super::pool::{Pool, Query};
 use domicile_shared::postgres::StoreDatabase;
 
 /// The maximum age at which a result counts as current.
@@ -79,7 +79,10 @@ impl<T> ReadResult<T> {
     }
 
     /// Converts the value and keeps `as_of`.
-    pub fn try_map<R, E>(self, convert: impl FnOnce(T) -> Result<R, E>) -> Result<ReadResult<R>, E> {
+    pub fn try_map<R, E>(
+        self,
+        convert: impl FnOnce(T) -> Result<R, E>,
+    ) -> Result<ReadResult<R>, E> {
         Ok(ReadResult {
             value: convert(self.value)?,
             as_of: self.as_of,
@@ -126,7 +129,11 @@ impl LsnHistory {
 
     /// Returns the time up to which an instance that has replayed to `lsn` is complete.
     fn as_of(&self, lsn: i64) -> Option<Instant> {
-        let reached = self.0.iter().rev().find(|(sampled_lsn, _)| *sampled_lsn <= lsn);
+        let reached = self
+            .0
+            .iter()
+            .rev()
+            .find(|(sampled_lsn, _)| *sampled_lsn <= lsn);
         reached.map(|(_, at)| *at)
     }
 }
@@ -152,7 +159,8 @@ impl LedgerReader {
                 hosts: vec![host.clone()],
                 ..database.clone()
             };
-            let connector = PrimaryConnector::new(&single_host, user, tls_dir, application_name)?.allow_standby();
+            let connector = PrimaryConnector::new(&single_host, user, tls_dir, application_name)?
+                .allow_standby();
             Pool::new(Arc::new(connector), max_connections)
         };
         Ok(Self(Arc::new(ReaderInner {
@@ -227,10 +235,8 @@ impl LedgerReader {
         let pool = self.0.pools.get(host)?.clone();
         Some(tokio::spawn(async move {
             let sent_at = Instant::now();
-            let param_refs: Vec<&(dyn ToSql + Sync)> = params
-                .iter()
-                .map(|p| &**p as &(dyn ToSql + Sync))
-                .collect();
+            let param_refs: Vec<&(dyn ToSql + Sync)> =
+                params.iter().map(|p| &**p as &(dyn ToSql + Sync)).collect();
             let rows = pool.query(query, &param_refs).await;
             let response = rows.and_then(|rows| {
                 let row = rows
@@ -283,7 +289,11 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut history = LsnHistory::default();
-        assert_eq!(history.as_of(i64::MAX), None, "the age is unknown without samples");
+        assert_eq!(
+            history.as_of(i64::MAX),
+            None,
+            "the age is unknown without samples"
+        );
         for (lsn, seconds) in [(100, 0), (200, 1), (200, 2), (300, 3)] {
             history.record(lsn, at(seconds));
         }

@@ -12,9 +12,9 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::requests::{target_params, variant_name};
 use super::pool::Query;
-use super::types::{SubmitResult, EncryptedSubmission};
+use super::requests::{target_params, variant_name};
+use super::types::{EncryptedSubmission, SubmitResult};
 use crate::workflow_file::Target;
 
 /// The maximum number of submissions in one call.
@@ -81,7 +81,8 @@ impl Ledger {
         submissions: &[EncryptedSubmission],
         targets: &[Target],
     ) -> Result<Vec<SubmitResult>, LedgerError> {
-        self.submit_batch(&GATEWAY_SUBMIT_QUERY, submissions, targets, &[]).await
+        self.submit_batch(&GATEWAY_SUBMIT_QUERY, submissions, targets, &[])
+            .await
     }
 
     /// Like [`Self::submit`], with an audit entry in the name of `actor` for each new request.
@@ -110,7 +111,8 @@ impl Ledger {
         targets: &[Target],
         actor: &str,
     ) -> Result<Vec<SubmitResult>, LedgerError> {
-        self.submit_batch(&DESK_SUBMIT_QUERY, submissions, targets, &[&actor]).await
+        self.submit_batch(&DESK_SUBMIT_QUERY, submissions, targets, &[&actor])
+            .await
     }
 
     async fn submit_batch(
@@ -187,7 +189,13 @@ impl<'a> SubmissionColumns<'a> {
             kinds: iter.clone().map(|f| variant_name(&f.kind)).collect(),
             regimes: iter
                 .clone()
-                .map(|f| f.regimes.iter().map(variant_name).collect::<Vec<_>>().join(","))
+                .map(|f| {
+                    f.regimes
+                        .iter()
+                        .map(variant_name)
+                        .collect::<Vec<_>>()
+                        .join(",")
+                })
                 .collect(),
             channels: iter.clone().map(|f| variant_name(&f.channel)).collect(),
             needs_approval: iter.clone().map(|f| f.needs_approval).collect(),
@@ -215,7 +223,9 @@ impl<'a> SubmissionColumns<'a> {
             hashes: iter
                 .map(|f| {
                     let hashes = f.hashes.iter().flat_map(|(_, hash)| *hash);
-                    hashes.chain(f.search_hashes.iter().flatten().copied()).collect()
+                    hashes
+                        .chain(f.search_hashes.iter().flatten().copied())
+                        .collect()
                 })
                 .collect(),
         }

@@ -9,7 +9,10 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use crate::model::{Acceptance, Channel, Evidence, Finding, PrivacyRequestKind, Omission, FinalOutcome, RequestState};
+use crate::model::{
+    Acceptance, Channel, Evidence, FinalOutcome, Finding, Omission, PrivacyRequestKind,
+    RequestState,
+};
 use domicile_api::rights_workflow::Regime;
 
 /// An HMAC-SHA256 under the workflow's hash key.
@@ -136,7 +139,8 @@ pub struct StepView {
     pub retired: bool,
     /// Set if a failure of the whole target blocks the step.
     #[serde(default)]
-    #[serde(rename = "held_up")] pub target_failure: Option<FailureSummary>,
+    #[serde(rename = "held_up")]
+    pub target_failure: Option<FailureSummary>,
     /// When the lease expires or the wait ends.
     #[serde(default)]
     pub due_at: Option<Timestamp>,
@@ -194,8 +198,10 @@ impl fmt::Debug for ExportArchive {
 pub struct ArchivePart {
     pub target: String,
     /// The [queue](StepId::queue) of the export step.
-    #[serde(rename = "lane")] pub queue: i32,
-    #[serde(rename = "pieces")] pub chunk_count: i32,
+    #[serde(rename = "lane")]
+    pub queue: i32,
+    #[serde(rename = "pieces")]
+    pub chunk_count: i32,
     pub exported_at: Timestamp,
     /// The evidence that the connector reported for the export.
     pub evidence: Evidence,
@@ -474,7 +480,8 @@ pub struct StepCount {
     pub failing: u64,
     /// Failing steps with less than a fifth of their time to the deadline left. These need
     /// attention.
-    #[serde(rename = "raised")] pub at_risk: u64,
+    #[serde(rename = "raised")]
+    pub at_risk: u64,
     /// Unfinished steps that are past their deadline.
     pub overdue: u64,
     /// The earliest deadline of an unfinished step.
@@ -485,7 +492,8 @@ pub struct StepCount {
     pub oldest_received: Option<Timestamp>,
     /// Set if a failure of the whole target blocks the steps.
     #[serde(default)]
-    #[serde(rename = "held_up")] pub target_failure: Option<FailureSummary>,
+    #[serde(rename = "held_up")]
+    pub target_failure: Option<FailureSummary>,
     /// An example of an individual step's failure.
     #[serde(default)]
     pub last_failure: Option<FailureSummary>,
@@ -523,10 +531,12 @@ pub struct LedgerCounts {
     pub requests: Vec<RequestCount>,
     /// Open requests other than erasures, by kind and state.
     #[serde(default)]
-    #[serde(rename = "others")] pub non_erasures: Vec<KindCount>,
+    #[serde(rename = "others")]
+    pub non_erasures: Vec<KindCount>,
     /// Requests that closed within the last day, by state.
     #[serde(default)]
-    #[serde(rename = "ended")] pub recently_closed: Vec<ClosedCount>,
+    #[serde(rename = "ended")]
+    pub recently_closed: Vec<ClosedCount>,
     /// Steps by target.
     pub steps: Vec<StepCount>,
     /// The findings that workers reported about the targets' rules.

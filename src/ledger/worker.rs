@@ -13,10 +13,12 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
-use super::requests::{decode_error, target_params, decode_json};
 use super::pool::Query;
-use super::types::{ClaimedStep, LedgerCounts, FinishedStep, AttemptResult, Lease, BatchStats, StepId};
-use crate::model::{Evidence, Finding, FinalOutcome};
+use super::requests::{decode_error, decode_json, target_params};
+use super::types::{
+    AttemptResult, BatchStats, ClaimedStep, FinishedStep, Lease, LedgerCounts, StepId,
+};
+use crate::model::{Evidence, FinalOutcome, Finding};
 use crate::workflow_file::{LostKeys, Target};
 use domicile_api::rights_workflow::AcceptedOmission;
 
@@ -143,7 +145,13 @@ impl Ledger {
         self.pool
             .query(
                 &CLAIM_QUERY,
-                &[&target, &region, &worker, &limit, &lease_duration.as_secs_f64()],
+                &[
+                    &target,
+                    &region,
+                    &worker,
+                    &limit,
+                    &lease_duration.as_secs_f64(),
+                ],
             )
             .await?
             .iter()
@@ -166,7 +174,10 @@ impl Ledger {
         let leases: Vec<Uuid> = held.iter().map(|(_, lease)| lease.0).collect();
         let rows = self
             .pool
-            .query(&RENEW_LEASES_QUERY, &[&requests, &queues, &leases, &lease.as_secs_f64()])
+            .query(
+                &RENEW_LEASES_QUERY,
+                &[&requests, &queues, &leases, &lease.as_secs_f64()],
+            )
             .await?;
         parse_flags(held.len(), &rows)
     }
@@ -189,7 +200,8 @@ impl Ledger {
         let requests: Vec<Uuid> = finished().map(|r| r.step.request).collect();
         let queues: Vec<i32> = finished().map(|r| r.step.queue).collect();
         let leases: Vec<Uuid> = finished().map(|r| r.lease.0).collect();
-        let encoded: Vec<StepResultParams<'_>> = finished().map(StepResultParams::from_step).collect();
+        let encoded: Vec<StepResultParams<'_>> =
+            finished().map(StepResultParams::from_step).collect();
         let result_codes: Vec<&str> = encoded.iter().map(|s| s.code).collect();
         let seconds: Vec<f64> = encoded.iter().map(|s| s.seconds).collect();
         let reasons: Vec<Option<&str>> = encoded.iter().map(|s| s.reason).collect();
@@ -199,14 +211,25 @@ impl Ledger {
         let sections: Vec<Option<&str>> = encoded.iter().map(|s| s.section).collect();
         let evidences: Vec<Option<Json<&Evidence>>> =
             encoded.iter().map(|s| s.evidence.map(Json)).collect();
-        let rules_digests: Vec<Option<&str>> = finished().map(|r| r.rules_digest.as_deref()).collect();
+        let rules_digests: Vec<Option<&str>> =
+            finished().map(|r| r.rules_digest.as_deref()).collect();
         let rows = self
             .pool
             .query(
                 &FINISH_STEPS_QUERY,
                 &[
-                    &requests, &queues, &leases, &result_codes, &seconds, &reasons, &details, &outcomes,
-                    &untils, &sections, &evidences, &rules_digests,
+                    &requests,
+                    &queues,
+                    &leases,
+                    &result_codes,
+                    &seconds,
+                    &reasons,
+                    &details,
+                    &outcomes,
+                    &untils,
+                    &sections,
+                    &evidences,
+                    &rules_digests,
                 ],
             )
             .await?;
@@ -232,7 +255,12 @@ impl Ledger {
     }
 
     /// Reports the timing of a target's batches in `region` since the last report.
-    pub async fn report_batch_stats(&self, target: &str, region: &str, stats: BatchStats) -> Result<(), LedgerError> {
+    pub async fn report_batch_stats(
+        &self,
+        target: &str,
+        region: &str,
+        stats: BatchStats,
+    ) -> Result<(), LedgerError> {
         let params: [&(dyn ToSql + Sync); 6] = [
             &target,
             &region,
@@ -250,11 +278,18 @@ impl Ledger {
     ///
     /// Open requests get steps for new targets, and for targets with changed rules, when they are
     /// approved or are about to close.
-    pub async fn publish_targets(&self, revision: i64, targets: &[Target]) -> Result<(), LedgerError> {
+    pub async fn publish_targets(
+        &self,
+        revision: i64,
+        targets: &[Target],
+    ) -> Result<(), LedgerError> {
         let (names, regions) = target_params(targets);
         let rules_digests: Vec<String> = targets.iter().map(Target::rules_digest).collect();
         self.pool
-            .query(&PUBLISH_TARGETS_QUERY, &[&revision, &names, &regions, &rules_digests])
+            .query(
+                &PUBLISH_TARGETS_QUERY,
+                &[&revision, &names, &regions, &rules_digests],
+            )
             .await?;
         Ok(())
     }
@@ -292,13 +327,15 @@ impl Ledger {
     /// Resumes up to [`UPDATE_BATCH_SIZE`] held requests, once all omissions are covered or
     /// accepted. Returns their number. Call it again until that is 0.
     pub async fn resume_held_requests(&self) -> Result<u64, LedgerError> {
-        self.query_count(&RESUME_HELD_QUERY, &[&update_batch_size()]).await
+        self.query_count(&RESUME_HELD_QUERY, &[&update_batch_size()])
+            .await
     }
 
     /// Makes up to [`UPDATE_BATCH_SIZE`] failed steps of a target due immediately, because the
     /// cause may have been fixed. Returns their number. Call it again if the batch was full.
     pub async fn retry_failed_steps(&self, target: &str) -> Result<u64, LedgerError> {
-        self.query_count(&RETRY_FAILED_QUERY, &[&target, &update_batch_size()]).await
+        self.query_count(&RETRY_FAILED_QUERY, &[&target, &update_batch_size()])
+            .await
     }
 
     /// Closes one batch of open requests that were submitted before an administrator accepted the
@@ -314,7 +351,8 @@ impl Ledger {
     /// Fails with `DR003` if `months` is 0.
     pub async fn purge_closed_requests(&self, months: u32) -> Result<u64, LedgerError> {
         let months = i32::try_from(months).unwrap_or(i32::MAX);
-        self.query_count(&PURGE_QUERY, &[&months, &PURGE_BATCH_SIZE]).await
+        self.query_count(&PURGE_QUERY, &[&months, &PURGE_BATCH_SIZE])
+            .await
     }
 
     pub(super) async fn query_count(
@@ -513,7 +551,10 @@ mod tests {
         assert_eq!(result_code(without_evidence), "retry");
         let mut evidence = Evidence::default();
         evidence.0.insert("rows".to_owned(), 1.into());
-        assert_eq!(result_code(AttemptResult::Done(FinalOutcome::Absent, evidence.clone())), "done");
+        assert_eq!(
+            result_code(AttemptResult::Done(FinalOutcome::Absent, evidence.clone())),
+            "done"
+        );
         let without_section = AttemptResult::Done(
             FinalOutcome::Excepted {
                 section: String::new(),

@@ -102,7 +102,11 @@ impl Workflow {
     /// Returns whether another user must approve such a request when a staff member submits it.
     /// Empty `regimes` means all of the workflow's.
     #[must_use]
-    pub fn requires_two_person_approval(&self, kind: PrivacyRequestKind, regimes: &[Regime]) -> bool {
+    pub fn requires_two_person_approval(
+        &self,
+        kind: PrivacyRequestKind,
+        regimes: &[Regime],
+    ) -> bool {
         let listed = self.second_person.contains(&match kind {
             PrivacyRequestKind::Deletion => RequestKind::Deletion,
             PrivacyRequestKind::Access => RequestKind::Access,
@@ -152,7 +156,8 @@ impl Workflow {
     pub fn lost_keys(&self) -> impl Iterator<Item = LostKeys> {
         let all_days = self.keys_lost_at.map(|at| (None, at));
         let days = self.lost_days.iter().map(|(day, at)| (Some(*day), *at));
-        all_days.into_iter()
+        all_days
+            .into_iter()
             .chain(days)
             .map(|(day, accepted_at)| LostKeys { day, accepted_at })
     }
@@ -229,7 +234,9 @@ mod tests {
 
     fn digest_of(system: &serde_json::Value) -> String {
         let target = json!({"name": "a", "regions": ["r"], "settleSeconds": 7, "residueDays": 3, "system": system});
-        serde_json::from_value::<Target>(target).unwrap().rules_digest()
+        serde_json::from_value::<Target>(target)
+            .unwrap()
+            .rules_digest()
     }
 
     fn postgres_digest(hosts: &[&str], table: &str) -> String {
@@ -241,7 +248,10 @@ mod tests {
     #[test]
     fn digest_depends_only_on_rules_and_system() {
         let baseline = postgres_digest(&["shop-1.x.svc"], "orders");
-        assert_eq!(baseline, postgres_digest(&["shop-1.x.svc", "shop-12.x.svc"], "orders"));
+        assert_eq!(
+            baseline,
+            postgres_digest(&["shop-1.x.svc", "shop-12.x.svc"], "orders")
+        );
         assert_ne!(baseline, postgres_digest(&["shop-1.x.svc"], "parcel"));
         assert_ne!(baseline, postgres_digest(&["other-1.x.svc"], "orders"));
         let cache = |key: &str| digest_of(&json!({"type": "Redis", "keys": [key]}));

@@ -13,10 +13,10 @@
 pub mod backup;
 pub mod common;
 pub mod drills;
-pub mod topology;
 mod health;
 pub mod metrics;
 pub mod store;
+pub mod topology;
 pub mod workflow;
 
 use anyhow::Context as _;
@@ -37,12 +37,12 @@ use common::settings::{EnforcementLimits, Settings};
 use domicile_api::secrets::SecretRef;
 use drills::metrics::DrillMetrics;
 use store::attest::Attestor;
-use store::metrics::StoreMetrics;
 use store::controller_state::StoreControllerState;
+use store::metrics::StoreMetrics;
 use workflow::backlog::BacklogCache;
+use workflow::controller_state::WorkflowControllerState;
 use workflow::metrics::WorkerMetrics;
 use workflow::scaling::state::ScalingCache;
-use workflow::controller_state::WorkflowControllerState;
 
 /// Command-line options of the operator.
 #[derive(Clone, Debug, clap::Args)]
@@ -120,7 +120,8 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     let health = health::HealthState::new(metrics.clone());
     let server = health::serve(args.http, health.clone()).await?;
 
-    let (placement_changed, references_changed) = (ReconcileTrigger::default(), ReconcileTrigger::default());
+    let (placement_changed, references_changed) =
+        (ReconcileTrigger::default(), ReconcileTrigger::default());
     let identity = args
         .identity
         .clone()
@@ -128,7 +129,13 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         .context("failed to determine the leader election identity: set --identity or the HOSTNAME environment variable")?;
     let service_host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
     let work = async {
-        let caches = topology::start_watches(&client, &args.cluster, &placement_changed, &references_changed).await?;
+        let caches = topology::start_watches(
+            &client,
+            &args.cluster,
+            &placement_changed,
+            &references_changed,
+        )
+        .await?;
         let references = Arc::new(topology::ReferenceCaches {
             stores: caches.stores,
             workflows: caches.workflows,
@@ -197,8 +204,16 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
             store_cache.get_or_init(|| references.stores.clone());
             tokio::join!(
                 topology::run(ctx.clone(), references.clone(), references_changed.clone()),
-                store::run(stores.clone(), references.clone(), placement_changed.clone()),
-                workflow::run(workflows.clone(), references.clone(), placement_changed.clone()),
+                store::run(
+                    stores.clone(),
+                    references.clone(),
+                    placement_changed.clone()
+                ),
+                workflow::run(
+                    workflows.clone(),
+                    references.clone(),
+                    placement_changed.clone()
+                ),
                 backup::location::run(locations.clone(), placement_changed.clone()),
                 backup::store::run(backups.clone()),
                 drills::run(ctx.clone(), references.clone(), drill_cache.clone()),

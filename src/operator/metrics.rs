@@ -200,7 +200,9 @@ impl Metrics {
     /// Counts a successful reconciliation and resets the store's consecutive failures.
     pub fn count_success(&self, namespace: &str, name: &str) {
         let outcome = "succeeded";
-        self.reconciliations.get_or_create(&ReconcileLabels { outcome }).inc();
+        self.reconciliations
+            .get_or_create(&ReconcileLabels { outcome })
+            .inc();
         let key = (namespace.to_owned(), name.to_owned());
         self.lock_stores().failures.remove(&key);
     }
@@ -208,7 +210,9 @@ impl Metrics {
     /// Counts a failed reconciliation and returns the store's number of consecutive failures.
     pub fn count_failure(&self, namespace: &str, name: &str) -> u32 {
         let outcome = "failed";
-        self.reconciliations.get_or_create(&ReconcileLabels { outcome }).inc();
+        self.reconciliations
+            .get_or_create(&ReconcileLabels { outcome })
+            .inc();
         let key = (namespace.to_owned(), name.to_owned());
         let mut stores = self.lock_stores();
         let count = stores.failures.entry(key).or_default();
@@ -253,7 +257,10 @@ impl Metrics {
         self.drift.clear();
         self.residency_checked.clear();
         for ((namespace, name), summary) in &stores.residency {
-            let checked = self.residency_checked.get_or_create(&store_labels(namespace, name)).clone();
+            let checked = self
+                .residency_checked
+                .get_or_create(&store_labels(namespace, name))
+                .clone();
             checked.set(i64::from(summary.is_some()));
             let Some(residency) = summary else {
                 continue;
@@ -272,7 +279,9 @@ impl Metrics {
                     basis: basis_label(residency.basis),
                     kind,
                 };
-                self.violations.get_or_create(&labels).set(gauge_value(count));
+                self.violations
+                    .get_or_create(&labels)
+                    .set(gauge_value(count));
             }
             let labels = DriftLabels {
                 namespace: namespace.clone(),
@@ -281,7 +290,9 @@ impl Metrics {
                 basis: basis_label(residency.basis),
             };
             // Clamp to zero in case the clock was set back.
-            let seconds = residency.violating_since.map_or(0, |s| now.duration_since(s).as_secs());
+            let seconds = residency
+                .violating_since
+                .map_or(0, |s| now.duration_since(s).as_secs());
             self.drift.get_or_create(&labels).set(seconds.max(0));
         }
         let mut out = String::new();

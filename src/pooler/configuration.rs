@@ -65,7 +65,8 @@ impl PgBouncerVersion {
                 "it keeps prepared statements when it resets a session, and they can fail after a schema migration",
             ),
         ];
-        defects.into_iter()
+        defects
+            .into_iter()
             .filter_map(|(applies, defect)| applies.then_some(defect))
             .collect()
     }
@@ -122,7 +123,11 @@ impl PoolSettings<'_> {
             connections,
             ..
         } = self;
-        let (run_dir, tls_dir, proxy_dir) = (self.run_dir.display(), self.tls_dir.display(), self.proxy_dir.display());
+        let (run_dir, tls_dir, proxy_dir) = (
+            self.run_dir.display(),
+            self.tls_dir.display(),
+            self.proxy_dir.display(),
+        );
         let mut text = format!(
             "; Written by Domicile; changes are overwritten.\n\
              [databases]\n\
@@ -208,7 +213,10 @@ mod tests {
             PgBouncerVersion::parse("PgBouncer 1.18.0\nlibevent 2.1.12\n"),
             Some(PgBouncerVersion(1, 18, 0))
         );
-        assert_eq!(PgBouncerVersion::parse("PgBouncer 1.25rc1"), Some(PgBouncerVersion(1, 25, 0)));
+        assert_eq!(
+            PgBouncerVersion::parse("PgBouncer 1.25rc1"),
+            Some(PgBouncerVersion(1, 25, 0))
+        );
         assert_eq!(PgBouncerVersion::parse("pgbouncer"), None);
     }
 

@@ -14,8 +14,8 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
 use tracing::{info, warn};
 
 use crate::configuration::SERVER_LIFETIME;
-use crate::status_poller::PoolerIdentity;
 use crate::routing::Route;
+use crate::status_poller::PoolerIdentity;
 
 /// Name of the console's database and user. PgBouncer admits this user without a password from a
 /// process with the same Unix user.
@@ -98,8 +98,16 @@ impl AdminConsole {
     }
 
     /// Drains the pools during each switchover, and reports to the primary when they are empty.
-    pub async fn drain_for_switchovers(self, identity: PoolerIdentity, mut route: watch::Receiver<Route>) {
-        while route.wait_for(|route| route.switchover_pending).await.is_ok() {
+    pub async fn drain_for_switchovers(
+        self,
+        identity: PoolerIdentity,
+        mut route: watch::Receiver<Route>,
+    ) {
+        while route
+            .wait_for(|route| route.switchover_pending)
+            .await
+            .is_ok()
+        {
             info!(
                 "a switchover is pending; draining PgBouncer's connections to the current primary"
             );

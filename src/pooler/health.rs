@@ -41,7 +41,10 @@ pub fn router(
                 }
             }),
         )
-        .route("/metrics", get(async move || metrics(&console, &route).await))
+        .route(
+            "/metrics",
+            get(async move || metrics(&console, &route).await),
+        )
 }
 
 fn unavailable(reason: &str) -> Response {

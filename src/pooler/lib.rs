@@ -14,14 +14,14 @@
 
 pub mod configuration;
 pub mod console;
-pub mod proxy;
-pub mod termination_filter;
-pub mod status_poller;
+pub mod health;
 pub mod login;
 pub mod peers;
-pub mod health;
 pub mod process;
+pub mod proxy;
 pub mod routing;
+pub mod status_poller;
+pub mod termination_filter;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -35,13 +35,13 @@ use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use configuration::{PoolSettings, PgBouncerVersion};
+use configuration::{PgBouncerVersion, PoolSettings};
 use console::AdminConsole;
 use domicile_api::names::{HTTP_PORT, POSTGRES_PORT, env, paths};
 use domicile_shared::http::serve_routes;
 use domicile_shared::tls::Certificate;
-use status_poller::{PoolerIdentity, InstanceList};
 use process::PgBouncerBinary;
+use status_poller::{InstanceList, PoolerIdentity};
 
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for the Service to stop sending clients to this pod. Kubernetes gives no signal when that
@@ -160,7 +160,11 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
     };
     let (mut services, mut poller) = (
         pin!(services),
-        pin!(status_poller::track_primary(list, identity.clone(), route_tx)),
+        pin!(status_poller::track_primary(
+            list,
+            identity.clone(),
+            route_tx
+        )),
     );
     tokio::select! {
         status = child.wait() => bail!("PgBouncer exited unexpectedly: {}", status?),

@@ -52,12 +52,17 @@ pub enum StartupRequest {
 
 /// Reads PgBouncer's first message, declining any request for encryption. Fails on a protocol
 /// violation.
-pub async fn read_startup_request(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<StartupRequest> {
+pub async fn read_startup_request(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> io::Result<StartupRequest> {
     loop {
         let mut packet = stream.read_u32().await?.to_be_bytes().to_vec();
-        let body_len = u32::from_be_bytes(*packet.first_chunk().unwrap_or(&[0; 4])).saturating_sub(4);
+        let body_len =
+            u32::from_be_bytes(*packet.first_chunk().unwrap_or(&[0; 4])).saturating_sub(4);
         packet.extend(read_body(stream, body_len).await?);
-        let code = packet.get(4..).and_then(|body_len| body_len.first_chunk().copied());
+        let code = packet
+            .get(4..)
+            .and_then(|body_len| body_len.first_chunk().copied());
         match code.map(u32::from_be_bytes) {
             // The connection uses a Unix socket within the pod, so it needs no encryption.
             Some(SSL_REQUEST_CODE | GSSENC_REQUEST_CODE) => stream.write_all(b"N").await?,
@@ -179,7 +184,12 @@ impl Authenticator {
         timeout(LOGIN_TIMEOUT, self.authenticate(stream, packet, role)).await?
     }
 
-    async fn authenticate(&self, stream: TcpStream, packet: &[u8], role: &str) -> Result<ServerSession, LoginError> {
+    async fn authenticate(
+        &self,
+        stream: TcpStream,
+        packet: &[u8],
+        role: &str,
+    ) -> Result<ServerSession, LoginError> {
         let passwords = process::read_passwords(&self.app_secret_dir, &self.roles_dir)?;
         let Some(password) = passwords.get(role) else {
             return Err(LoginError::Rejected(encode_login_rejection(
@@ -211,7 +221,9 @@ impl Authenticator {
                     .into());
                 }
                 b'E' if has_field(&body, b"C53300") => return Err(LoginError::TooManyConnections),
-                b'E' if has_field(&body, b"C28P01") => return Err(LoginError::InvalidPassword(frame())),
+                b'E' if has_field(&body, b"C28P01") => {
+                    return Err(LoginError::InvalidPassword(frame()));
+                }
                 b'E' => return Err(LoginError::Rejected(frame())),
                 // The server is a former primary, or has not been promoted yet.
                 b'S' if body == *b"in_hot_standby\0on\0" => {
@@ -226,7 +238,10 @@ impl Authenticator {
                 .into());
             }
             if kind == b'Z' {
-                return Ok(ServerSession { stream, startup_response });
+                return Ok(ServerSession {
+                    stream,
+                    startup_response,
+                });
             }
         }
     }
@@ -254,7 +269,11 @@ fn scram_step(
                 "the PostgreSQL server does not offer SCRAM-SHA-256 authentication"
             );
             let exchange = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
-            frontend::sasl_initial_response(sasl::SCRAM_SHA_256, exchange.message(), &mut response)?;
+            frontend::sasl_initial_response(
+                sasl::SCRAM_SHA_256,
+                exchange.message(),
+                &mut response,
+            )?;
             *scram = Some(exchange);
         }
         (11, Some(scram)) => {

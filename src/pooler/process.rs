@@ -18,7 +18,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::configuration::{PoolSettings, PgBouncerVersion, render_auth_file};
+use crate::configuration::{PgBouncerVersion, PoolSettings, render_auth_file};
 use domicile_shared::files;
 use domicile_shared::tls::{Credentials, RolePasswords};
 
@@ -82,7 +82,8 @@ impl PgBouncerBinary {
     /// settings.
     pub fn start(&self, settings: &PoolSettings<'_>) -> anyhow::Result<Child> {
         ensure!(
-            settings.tracked_parameters.is_empty() || self.version >= PgBouncerVersion::TRACKED_PARAMETERS,
+            settings.tracked_parameters.is_empty()
+                || self.version >= PgBouncerVersion::TRACKED_PARAMETERS,
             "spec.pooler.trackExtraParameters requires PgBouncer {}, but the image has {}: use a newer spec.pooler.image",
             PgBouncerVersion::TRACKED_PARAMETERS,
             self.version
@@ -126,24 +127,33 @@ async fn forward_logs(stderr: impl AsyncRead + Unpin) {
 }
 
 /// Reads the passwords of the application role and of the store's declared roles, keyed by role.
-pub fn read_passwords(app_secret_dir: &Path, roles: &Path) -> anyhow::Result<BTreeMap<String, String>> {
+pub fn read_passwords(
+    app_secret_dir: &Path,
+    roles: &Path,
+) -> anyhow::Result<BTreeMap<String, String>> {
     let secret_path = app_secret_dir.display();
-    let credentials = Credentials::read(app_secret_dir).with_context(|| format!("failed to read {secret_path}"))?;
+    let credentials = Credentials::read(app_secret_dir)
+        .with_context(|| format!("failed to read {secret_path}"))?;
     let credentials = credentials.with_context(|| {
         format!("the Secret mounted at {secret_path} does not contain a username and password")
     })?;
-    let roles =
-        RolePasswords::read(roles).with_context(|| format!("failed to read {}", roles.display()))?;
+    let roles = RolePasswords::read(roles)
+        .with_context(|| format!("failed to read {}", roles.display()))?;
     let mut passwords = roles.0;
     passwords.insert(credentials.username, credentials.password);
     Ok(passwords)
 }
 
 /// Writes PgBouncer's `auth_file`, and returns whether its content changed.
-pub fn write_auth_file(app_secret_dir: &Path, roles_dir: &Path, run_dir: &Path) -> anyhow::Result<bool> {
+pub fn write_auth_file(
+    app_secret_dir: &Path,
+    roles_dir: &Path,
+    run_dir: &Path,
+) -> anyhow::Result<bool> {
     let passwords = read_passwords(app_secret_dir, roles_dir)?;
     let text = render_auth_file(
-        passwords.iter()
+        passwords
+            .iter()
             .map(|(name, password)| (name.as_str(), password.as_str())),
     );
     let path = run_dir.join("users.txt");

@@ -17,9 +17,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::configuration::RESET_MARKER;
-use crate::termination_filter::TerminationFilter;
-use crate::login::{Authenticator, LoginError, StartupRequest, ServerSession, read_startup_request};
+use crate::login::{
+    Authenticator, LoginError, ServerSession, StartupRequest, read_startup_request,
+};
 use crate::routing::Route;
+use crate::termination_filter::TerminationFilter;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time that PgBouncer needs to forward a response to its client.
@@ -42,11 +44,19 @@ struct PendingRequests {
 }
 
 /// Accepts and proxies connections from PgBouncer. Never returns.
-pub async fn serve(listener: UnixListener, authenticator: Authenticator, route: watch::Receiver<Route>) {
+pub async fn serve(
+    listener: UnixListener,
+    authenticator: Authenticator,
+    route: watch::Receiver<Route>,
+) {
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
-                tokio::spawn(proxy_connection(client, authenticator.clone(), route.clone()));
+                tokio::spawn(proxy_connection(
+                    client,
+                    authenticator.clone(),
+                    route.clone(),
+                ));
             }
             Err(e) => {
                 // Usually caused by running out of file descriptors, so an immediate retry would
@@ -58,7 +68,11 @@ pub async fn serve(listener: UnixListener, authenticator: Authenticator, route: 
     }
 }
 
-async fn proxy_connection(mut client: UnixStream, authenticator: Authenticator, mut route: watch::Receiver<Route>) {
+async fn proxy_connection(
+    mut client: UnixStream,
+    authenticator: Authenticator,
+    mut route: watch::Receiver<Route>,
+) {
     let (packet, role) = match read_startup_request(&mut client).await {
         Ok(StartupRequest::Session { packet, role }) => (packet, role),
         Ok(StartupRequest::Cancel(packet)) => {
@@ -91,7 +105,10 @@ async fn proxy_connection(mut client: UnixStream, authenticator: Authenticator, 
             return;
         }
     };
-    let ServerSession { stream, startup_response } = &mut session;
+    let ServerSession {
+        stream,
+        startup_response,
+    } = &mut session;
     if client.write_all(startup_response).await.is_err() {
         return;
     }
@@ -122,9 +139,15 @@ async fn log_in_with_retries(
         };
         let (error, delay) = match authenticator.log_in(server, packet, role).await {
             // The pools may already have been reported as drained.
-            Ok(_) if route.borrow().switchover_pending => (anyhow!("a switchover began during the login"), RETRY_DELAY),
+            Ok(_) if route.borrow().switchover_pending => {
+                (anyhow!("a switchover began during the login"), RETRY_DELAY)
+            }
             Ok(session) => return Ok(Some((session, address))),
-            Err(LoginError::InvalidPassword(error_response)) if start.elapsed() >= PASSWORD_PROPAGATION_TIMEOUT => return Err(error_response),
+            Err(LoginError::InvalidPassword(error_response))
+                if start.elapsed() >= PASSWORD_PROPAGATION_TIMEOUT =>
+            {
+                return Err(error_response);
+            }
             Err(LoginError::InvalidPassword(_)) => (
                 anyhow!(
                     "the primary rejected the password, possibly because a password change is still \
@@ -219,7 +242,11 @@ async fn forward_responses(
 /// Waits for a primary and connects to it. Returns `None` if the pooler is shutting down.
 async fn connect_to_primary(route: &mut watch::Receiver<Route>) -> Option<(TcpStream, SocketAddr)> {
     loop {
-        let address = route.wait_for(|route| route.accepting).await.ok()?.primary?;
+        let address = route
+            .wait_for(|route| route.accepting)
+            .await
+            .ok()?
+            .primary?;
         if let Some(stream) = connect(address).await {
             return Some((stream, address));
         }
@@ -228,7 +255,10 @@ async fn connect_to_primary(route: &mut watch::Receiver<Route>) -> Option<(TcpSt
 }
 
 async fn connect(address: SocketAddr) -> Option<TcpStream> {
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await.ok()?.ok()?;
+    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(address))
+        .await
+        .ok()?
+        .ok()?;
     // The protocol consists of small messages that each wait for a response.
     let _ = stream.set_nodelay(true);
     Some(stream)
@@ -271,8 +301,16 @@ mod tests {
     async fn closes_idle_session_without_delay() {
         let (postgres, mut server_reader) = tokio::io::duplex(64);
         let (mut client_writer, pending) = (tokio::io::sink(), PendingRequests::default());
-        let mut forwarding = std::pin::pin!(forward_responses(&mut server_reader, &mut client_writer, &pending));
-        assert!(timeout(FORWARD_GRACE_PERIOD * 2, &mut forwarding).await.is_err());
+        let mut forwarding = std::pin::pin!(forward_responses(
+            &mut server_reader,
+            &mut client_writer,
+            &pending
+        ));
+        assert!(
+            timeout(FORWARD_GRACE_PERIOD * 2, &mut forwarding)
+                .await
+                .is_err()
+        );
         drop(postgres);
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(forwarding.poll(&mut context).is_ready());

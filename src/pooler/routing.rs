@@ -34,7 +34,12 @@ pub struct InstanceStatuses {
 
 impl InstanceStatuses {
     /// Records the result of a poll. `status` is `None` if the poll failed.
-    pub fn record(&mut self, instance: &str, address: SocketAddr, status: Option<(PrimaryStatus, Instant)>) {
+    pub fn record(
+        &mut self,
+        instance: &str,
+        address: SocketAddr,
+        status: Option<(PrimaryStatus, Instant)>,
+    ) {
         self.latest.insert(instance.to_owned(), (address, status));
     }
 
@@ -48,7 +53,9 @@ impl InstanceStatuses {
     pub fn route(&self, previous: Route, now: Instant) -> Route {
         let serving = self.latest.values().filter_map(|(address, status)| {
             let (status, received_at) = status.as_ref()?;
-            status.serves.then_some((status.term, *address, status.leaves, *received_at))
+            status
+                .serves
+                .then_some((status.term, *address, status.leaves, *received_at))
         });
         match serving.max_by_key(|(term, ..)| *term) {
             Some((_, address, switchover_pending, received_at)) => Route {
@@ -84,8 +91,16 @@ mod tests {
     fn connections_follow_the_latest_primary() {
         let (mut statuses, now) = (InstanceStatuses::default(), Instant::now());
         assert_eq!(statuses.route(Route::default(), now), Route::default());
-        statuses.record("s-1", instance_address(1), Some((primary_status(true, 3, false), now)));
-        statuses.record("s-2", instance_address(2), Some((primary_status(false, 3, false), now)));
+        statuses.record(
+            "s-1",
+            instance_address(1),
+            Some((primary_status(true, 3, false), now)),
+        );
+        statuses.record(
+            "s-2",
+            instance_address(2),
+            Some((primary_status(false, 3, false), now)),
+        );
         let first = Route {
             primary: Some(instance_address(1)),
             accepting: true,
@@ -103,14 +118,22 @@ mod tests {
             }
         );
         // Another instance serves, while the old primary may still claim to serve too.
-        statuses.record("s-2", instance_address(2), Some((primary_status(true, 4, false), later)));
+        statuses.record(
+            "s-2",
+            instance_address(2),
+            Some((primary_status(true, 4, false), later)),
+        );
         let second = Route {
             primary: Some(instance_address(2)),
             ..first
         };
         assert_eq!(statuses.route(first, later), second);
 
-        statuses.record("s-2", instance_address(2), Some((primary_status(true, 4, true), later)));
+        statuses.record(
+            "s-2",
+            instance_address(2),
+            Some((primary_status(true, 4, true), later)),
+        );
         assert_eq!(
             statuses.route(second, later),
             Route {

@@ -89,7 +89,11 @@ struct PollResult {
 
 /// Polls the instances and keeps `route` up to date. Returns only if the list of instances cannot
 /// be read at startup.
-pub async fn track_primary(list: InstanceList, identity: PoolerIdentity, route: watch::Sender<Route>) -> anyhow::Result<()> {
+pub async fn track_primary(
+    list: InstanceList,
+    identity: PoolerIdentity,
+    route: watch::Sender<Route>,
+) -> anyhow::Result<()> {
     let (results, mut incoming) = mpsc::channel(64);
     let mut pollers: BTreeMap<String, tokio::task::AbortHandle> = BTreeMap::new();
     let mut tasks = JoinSet::new();
@@ -138,7 +142,12 @@ pub async fn track_primary(list: InstanceList, identity: PoolerIdentity, route: 
 }
 
 /// Polls one instance in a loop, and reuses the connection until a poll fails.
-async fn poll_loop(instance: String, http_port: u16, identity: PoolerIdentity, results: mpsc::Sender<PollResult>) {
+async fn poll_loop(
+    instance: String,
+    http_port: u16,
+    identity: PoolerIdentity,
+    results: mpsc::Sender<PollResult>,
+) {
     loop {
         let Ok(Ok(Some(address))) = timeout(POLL_TIMEOUT, resolve(&instance)).await else {
             sleep(POLL_INTERVAL).await;
@@ -148,7 +157,11 @@ async fn poll_loop(instance: String, http_port: u16, identity: PoolerIdentity, r
         loop {
             let status = timeout(
                 POLL_TIMEOUT,
-                fetch_status(&mut connection, SocketAddr::new(address.ip(), http_port), &identity),
+                fetch_status(
+                    &mut connection,
+                    SocketAddr::new(address.ip(), http_port),
+                    &identity,
+                ),
             )
             .await;
             let status = status
@@ -157,7 +170,15 @@ async fn poll_loop(instance: String, http_port: u16, identity: PoolerIdentity, r
                 .map(|status| (status, Instant::now()));
             let failed = status.is_none();
             let instance = instance.clone();
-            if results.send(PollResult { instance, address, status }).await.is_err() {
+            if results
+                .send(PollResult {
+                    instance,
+                    address,
+                    status,
+                })
+                .await
+                .is_err()
+            {
                 return;
             }
             sleep(POLL_INTERVAL).await;

@@ -77,7 +77,8 @@ fn body_len(length: [u8; 4]) -> usize {
 }
 
 fn is_termination(message: &[u8]) -> bool {
-    let Some(([ERROR_RESPONSE, length @ ..], rest)) = message.split_first_chunk::<HEADER_BYTES>() else {
+    let Some(([ERROR_RESPONSE, length @ ..], rest)) = message.split_first_chunk::<HEADER_BYTES>()
+    else {
         return false;
     };
     // Severity ERROR only aborts the statement, and the session continues.
@@ -110,7 +111,10 @@ mod tests {
             ERROR_RESPONSE,
             b"SFATAL\0VFATAL\0C57P01\0Mterminating connection\0\0",
         );
-        let statement_error = message(ERROR_RESPONSE, b"SERROR\0VERROR\0C57P01\0Manother server ends\0\0");
+        let statement_error = message(
+            ERROR_RESPONSE,
+            b"SERROR\0VERROR\0C57P01\0Manother server ends\0\0",
+        );
         let response = [
             message(b'D', b"C57P"),
             message(b'C', b"SELECT 1\0"),
@@ -118,7 +122,10 @@ mod tests {
         ]
         .concat();
         for (bytes, expected_len) in [
-            ([response.clone(), termination.clone()].concat(), response.len()),
+            (
+                [response.clone(), termination.clone()].concat(),
+                response.len(),
+            ),
             (
                 [response.clone(), statement_error.clone()].concat(),
                 response.len() + statement_error.len(),
@@ -129,7 +136,10 @@ mod tests {
                 usize::MAX,
             ),
         ] {
-            assert_eq!(TerminationFilter::default().forwardable_len(&bytes), expected_len.min(bytes.len()));
+            assert_eq!(
+                TerminationFilter::default().forwardable_len(&bytes),
+                expected_len.min(bytes.len())
+            );
             // The result is the same for any split that leaves the termination message intact.
             for split in 1..response.len() {
                 let mut filter = TerminationFilter::default();

@@ -71,7 +71,8 @@ impl FrameDecoder {
     /// input is malformed.
     pub fn next_frame(&mut self) -> io::Result<Option<Frame>> {
         let rest = self.buffer.get(self.position..).unwrap_or_default();
-        let Some((&[tag, a, b, c, d], content)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>() else {
+        let Some((&[tag, a, b, c, d], content)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>()
+        else {
             return Ok(None);
         };
         let length = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
@@ -128,7 +129,9 @@ mod tests {
         let mut stream = Vec::new();
         for frame in frames {
             match frame {
-                Frame::Collection(name) => write_frame(&mut stream, FrameTag::Collection, name.as_bytes()),
+                Frame::Collection(name) => {
+                    write_frame(&mut stream, FrameTag::Collection, name.as_bytes())
+                }
                 Frame::Record(json) => write_frame(&mut stream, FrameTag::Record, json),
                 Frame::File(name) => write_frame(&mut stream, FrameTag::File, name.as_bytes()),
                 Frame::Bytes(bytes) => write_frame(&mut stream, FrameTag::Bytes, bytes),

@@ -8,7 +8,7 @@
 //! A data subject's identifier never appears in a log, a metric, an error or a name. A request is
 //! acknowledged only once it is durable, and a step completes only with evidence.
 
+pub mod export_format;
 pub mod gateway;
 pub mod log_fields;
-pub mod export_format;
 pub mod worker;

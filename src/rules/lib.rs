@@ -12,10 +12,10 @@
 //! This crate performs no I/O and never reads the clock. Callers pass in the observed state and the
 //! current time.
 
+pub mod audit_log;
 pub mod deadlines;
 pub mod drill;
 pub mod placement;
-pub mod audit_log;
 pub mod residency;
 pub mod scaling;
 pub mod schedule;

@@ -87,7 +87,9 @@ pub fn healthy_voters(
             entry.role,
             Some(InstanceRole::Starting | InstanceRole::Standby | InstanceRole::Primary)
         );
-        same_volume && entry.fenced != Some(true) && (entry.ready == Some(true) || (!serving && is_running))
+        same_volume
+            && entry.fenced != Some(true)
+            && (entry.ready == Some(true) || (!serving && is_running))
     };
     configuration
         .voters
@@ -110,11 +112,18 @@ pub fn predict_failure(
     let primary = &configuration.primary;
     let primary_survives = survivors.contains(primary);
     let sync_survivors = configuration.sync.members.intersection(&survivors).count();
-    let has_sync_quorum = configuration.sync.read_quorum().is_some_and(|q| sync_survivors >= q);
+    let has_sync_quorum = configuration
+        .sync
+        .read_quorum()
+        .is_some_and(|q| sync_survivors >= q);
     let may_lose_commits = !primary_survives && !has_sync_quorum;
     if !configuration.is_majority(&survivors) {
-        let reason = format!("only {count} of {voters} voters would remain, which is not a majority");
-        return FailureForecast::Unavailable { reason, may_lose_commits };
+        let reason =
+            format!("only {count} of {voters} voters would remain, which is not a majority");
+        return FailureForecast::Unavailable {
+            reason,
+            may_lose_commits,
+        };
     }
     let instances: Vec<&Voter> = configuration
         .data_voters()
@@ -138,7 +147,10 @@ pub fn predict_failure(
                 "too few synchronous standbys would remain to recover every acknowledged commit ({needed} required, {sync_survivors} remaining)"
             ),
         };
-        return FailureForecast::Unavailable { reason, may_lose_commits };
+        return FailureForecast::Unavailable {
+            reason,
+            may_lose_commits,
+        };
     }
     let mut candidates: Vec<Voter> = instances
         .iter()
@@ -147,7 +159,10 @@ pub fn predict_failure(
         .collect();
     if candidates.is_empty() {
         let reason = "no remaining instance is eligible for promotion".to_owned();
-        return FailureForecast::Unavailable { reason, may_lose_commits };
+        return FailureForecast::Unavailable {
+            reason,
+            may_lose_commits,
+        };
     }
     // Synchronous standbys come first, because the others would have to catch up from them.
     candidates.sort_by_key(|v| (!configuration.sync.members.contains(v), v.clone()));
@@ -193,11 +208,17 @@ mod tests {
         );
         assert!(matches!(
             predict_failure(&c, &all, &set(&["a", "b"])),
-            FailureForecast::Unavailable { may_lose_commits: true, .. }
+            FailureForecast::Unavailable {
+                may_lose_commits: true,
+                ..
+            }
         ));
         assert!(matches!(
             predict_failure(&c, &all, &set(&["b", "c"])),
-            FailureForecast::Unavailable { may_lose_commits: false, .. }
+            FailureForecast::Unavailable {
+                may_lose_commits: false,
+                ..
+            }
         ));
     }
 
@@ -206,7 +227,11 @@ mod tests {
         let mut c = three_voters(Durability::Required);
         c.may_be_primary = set(&["a"]);
         let outcome = predict_failure(&c, &set(&["a", "b", "c"]), &set(&["a"]));
-        let FailureForecast::Unavailable { reason, may_lose_commits } = outcome else {
+        let FailureForecast::Unavailable {
+            reason,
+            may_lose_commits,
+        } = outcome
+        else {
             panic!("{outcome:?}")
         };
         assert_eq!(
@@ -241,7 +266,10 @@ mod tests {
         no_sync_standby.sync = SyncQuorum::default();
         assert!(matches!(
             predict_failure(&no_sync_standby, &all, &dead),
-            FailureForecast::Unavailable { may_lose_commits: true, .. }
+            FailureForecast::Unavailable {
+                may_lose_commits: true,
+                ..
+            }
         ));
     }
 
@@ -253,7 +281,13 @@ mod tests {
 
     fn any_configuration() -> impl Strategy<Value = Configuration<Voter>> {
         let voters = proptest::sample::subsequence(&NAMES[..], 1..=6);
-        let rest = (any_voters(), any_voters(), 0usize..4, any::<bool>(), any::<bool>());
+        let rest = (
+            any_voters(),
+            any_voters(),
+            0usize..4,
+            any::<bool>(),
+            any::<bool>(),
+        );
         (voters, rest).prop_map(|(voters, (members, eligible, acks, required, witness))| {
             let voters = set(&voters);
             let primary = voters.first().cloned().unwrap();

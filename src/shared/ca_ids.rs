@@ -45,8 +45,7 @@ pub fn issuer_key_id(certificate: &[u8]) -> Option<String> {
 /// Returns the hex identifier of a CA's own key.
 #[must_use]
 pub fn subject_key_id(ca: &X509Certificate<'_>) -> Option<String> {
-    ca
-        .extensions()
+    ca.extensions()
         .iter()
         .find_map(|e| match e.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(key_id) => Some(hex(key_id.0)),

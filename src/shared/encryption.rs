@@ -48,7 +48,10 @@ pub fn derive_public_key(private: &str) -> Result<String, String> {
 
 /// Returns a writer that encrypts to `recipient`. The caller must call `finish`, or the output
 /// cannot be decrypted.
-pub fn encrypting_writer<W: Write>(recipient: &str, output: W) -> Result<age::stream::StreamWriter<W>, String> {
+pub fn encrypting_writer<W: Write>(
+    recipient: &str,
+    output: W,
+) -> Result<age::stream::StreamWriter<W>, String> {
     let recipient = Recipient::from_str(recipient.trim());
     let recipient = recipient.map_err(|e| format!("invalid age public key: {e}"))?;
     let recipients = std::iter::once(&recipient as &dyn age::Recipient);
@@ -90,7 +93,9 @@ impl Keyring {
     }
 
     pub fn public_keys(&self) -> impl Iterator<Item = String> {
-        self.identities.iter().map(|key| key.to_public().to_string())
+        self.identities
+            .iter()
+            .map(|key| key.to_public().to_string())
     }
 
     /// Returns a reader that decrypts `ciphertext`. Fails if it is not an age file or no key
@@ -98,7 +103,10 @@ impl Keyring {
     pub fn decrypt<R: Read>(&self, ciphertext: R) -> Result<age::stream::StreamReader<R>, String> {
         let decryptor = age::Decryptor::new(ciphertext)
             .map_err(|e| format!("is not a valid age-encrypted file: {e}"))?;
-        let last = self.last_match.load(Ordering::Relaxed).min(self.identities.len());
+        let last = self
+            .last_match
+            .load(Ordering::Relaxed)
+            .min(self.identities.len());
         let (earlier, remaining) = self.identities.split_at(last);
         let matched_index = AtomicUsize::new(usize::MAX);
         let indexes = (last..self.identities.len()).chain(0..last);

@@ -16,12 +16,12 @@
 
 pub mod ca_ids;
 pub mod clock;
+pub mod encryption;
 pub mod files;
 pub mod html;
 pub mod http;
 pub mod log_format;
 pub mod postgres;
-pub mod encryption;
 pub mod telemetry;
 pub mod tls;
 pub mod tls_error;

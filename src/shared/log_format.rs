@@ -25,7 +25,9 @@ static PROCESS_FIELDS: RwLock<BTreeMap<&str, String>> = RwLock::new(BTreeMap::ne
 
 /// Adds a field to all subsequent log lines of this process.
 pub fn set_process_field(field: &'static str, value: &str) {
-    let mut process_fields = PROCESS_FIELDS.write().unwrap_or_else(PoisonError::into_inner);
+    let mut process_fields = PROCESS_FIELDS
+        .write()
+        .unwrap_or_else(PoisonError::into_inner);
     process_fields.insert(field, value.to_owned());
 }
 
@@ -53,7 +55,8 @@ where
         event: &Event<'_>,
     ) -> fmt::Result {
         let mut event_json = String::new();
-        self.0.format_event(context, Writer::new(&mut event_json), event)?;
+        self.0
+            .format_event(context, Writer::new(&mut event_json), event)?;
         let mut line = parse_fields(&event_json)?;
         let module_target = line.remove(TARGET_FIELD);
         for span in context.event_scope().into_iter().flatten() {
@@ -61,13 +64,20 @@ where
                 insert_missing(&mut line, parse_fields(extra_fields)?);
             }
         }
-        let process_fields = PROCESS_FIELDS.read().unwrap_or_else(PoisonError::into_inner);
-        let extra_fields = process_fields.iter().map(|(name, value)| (*name, value.as_str()));
+        let process_fields = PROCESS_FIELDS
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        let extra_fields = process_fields
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()));
         insert_missing(
             &mut line,
             extra_fields.map(|(name, value)| (name.into(), value.into())),
         );
-        insert_missing(&mut line, module_target.map(|module_target| (TARGET_FIELD.into(), module_target)));
+        insert_missing(
+            &mut line,
+            module_target.map(|module_target| (TARGET_FIELD.into(), module_target)),
+        );
 
         let mut separator = '{';
         let leading = LEADING_FIELDS.map(|name| line.remove_entry(name));
@@ -83,7 +93,10 @@ fn parse_fields(text: &str) -> Result<Map<String, Value>, fmt::Error> {
     serde_json::from_str(text).map_err(|_| fmt::Error)
 }
 
-fn insert_missing(line: &mut Map<String, Value>, fields: impl IntoIterator<Item = (String, Value)>) {
+fn insert_missing(
+    line: &mut Map<String, Value>,
+    fields: impl IntoIterator<Item = (String, Value)>,
+) {
     for (name, value) in fields {
         line.entry(name).or_insert(value);
     }

@@ -165,12 +165,14 @@ impl PgConnector {
             certificate: read("tls.crt")?,
             key: read("tls.key")?,
         };
-        Self::for_store_with_identity(database, role, &identity, application_name).map_err(|error| {
-            match error {
-                ConnectError::Setup(message) => ConnectError::Setup(format!("{}: {message}", tls_dir.display())),
+        Self::for_store_with_identity(database, role, &identity, application_name).map_err(
+            |error| match error {
+                ConnectError::Setup(message) => {
+                    ConnectError::Setup(format!("{}: {message}", tls_dir.display()))
+                }
                 other => other,
-            }
-        })
+            },
+        )
     }
 
     /// Like [`PgConnector::for_store`], with a certificate that is held in memory.
@@ -181,7 +183,8 @@ impl PgConnector {
         application_name: &str,
     ) -> Result<Self, ConnectError> {
         let pair = (&identity.certificate[..], &identity.key[..]);
-        let tls_config = tls_client_config(Some(&identity.ca), Some(pair)).map_err(ConnectError::Setup)?;
+        let tls_config =
+            tls_client_config(Some(&identity.ca), Some(pair)).map_err(ConnectError::Setup)?;
         let mut config = Config::new();
         config
             .user(role)
@@ -205,7 +208,11 @@ impl PgConnector {
     /// `ca` (PEM), or against the system roots if `ca` is `None`.
     ///
     /// Errors never quote the URL, because it contains a password.
-    pub fn from_url(url: &str, ca: Option<&[u8]>, application_name: &str) -> Result<Self, ConnectError> {
+    pub fn from_url(
+        url: &str,
+        ca: Option<&[u8]>,
+        application_name: &str,
+    ) -> Result<Self, ConnectError> {
         let url_error = |message: &str| ConnectError::Setup(format!("the database URL {message}"));
         let url = url.trim();
         if !url.starts_with("postgresql://") && !url.starts_with("postgres://") {
@@ -315,7 +322,9 @@ impl PgConnector {
         while let Some(result) = attempts.next().await {
             match result {
                 Ok(session) => return Ok(session),
-                Err(error) if first || error.specificity() > best_error.specificity() => best_error = error,
+                Err(error) if first || error.specificity() > best_error.specificity() => {
+                    best_error = error
+                }
                 Err(_) => {}
             }
             first = false;
@@ -349,7 +358,11 @@ impl PgConnector {
     }
 }
 
-fn spawn_session<S>(client: Client, mut connection: Connection<Socket, S>, host: &NamedHost) -> Session
+fn spawn_session<S>(
+    client: Client,
+    mut connection: Connection<Socket, S>,
+    host: &NamedHost,
+) -> Session
 where
     S: tokio_postgres::tls::TlsStream + Unpin + Send + 'static,
 {
@@ -420,7 +433,11 @@ pub fn sqlstate(error: &tokio_postgres::Error) -> Option<&SqlState> {
     error.as_db_error().map(DbError::code)
 }
 
-fn classify_connect_error(error: &tokio_postgres::Error, host: &NamedHost, connector: &PgConnector) -> ConnectError {
+fn classify_connect_error(
+    error: &tokio_postgres::Error,
+    host: &NamedHost,
+    connector: &PgConnector,
+) -> ConnectError {
     let (name, config) = (&host.name, &connector.config);
     let role = config.get_user().unwrap_or_default();
     let Some(code) = sqlstate(error) else {
@@ -433,7 +450,9 @@ fn classify_connect_error(error: &tokio_postgres::Error, host: &NamedHost, conne
         if let Some(rustls::Error::AlertReceived(_)) = tls {
             return ConnectError::Credentials(format!("{name} rejected the client certificate"));
         }
-        if let Some(TlsHandshakeError { message, permanent }) = TlsHandshakeError::from_error(error, connector.unknown_ca_remedy) {
+        if let Some(TlsHandshakeError { message, permanent }) =
+            TlsHandshakeError::from_error(error, connector.unknown_ca_remedy)
+        {
             let message = format!("{name} {message}");
             return if permanent {
                 ConnectError::Credentials(message)
@@ -468,7 +487,9 @@ fn classify_connect_error(error: &tokio_postgres::Error, host: &NamedHost, conne
         "42501" => ConnectError::Credentials(format!(
             "{name}: role {role} is not permitted to connect to database {database}; run GRANT CONNECT for it"
         )),
-        "3D000" => ConnectError::NoDatabase(format!("database {database} does not exist on {name}")),
+        "3D000" => {
+            ConnectError::NoDatabase(format!("database {database} does not exist on {name}"))
+        }
         code => ConnectError::Unreachable(format!(
             "{name} is not accepting connections (error {code})"
         )),
@@ -603,7 +624,10 @@ mod tests {
     fn ignores_sslrootcert_when_ca_is_provided() {
         let url = "postgresql://u:p@h/d?sslmode=verify-full&sslrootcert=/etc/domicile/s/ca.crt";
         assert!(url_error(url).contains("provide the CA certificate as ca.crt"));
-        assert_eq!(normalize_url(url, true).as_deref(), Ok("postgresql://u:p@h/d"));
+        assert_eq!(
+            normalize_url(url, true).as_deref(),
+            Ok("postgresql://u:p@h/d")
+        );
         let key = "postgresql://u:p@h/d?sslkey=/x";
         assert!(normalize_url(key, true).is_err());
     }
@@ -627,7 +651,10 @@ mod tests {
             "?sslmode=verify-full",
             "?application_name=x&sslmode=verify-ca",
         ] {
-            assert!(!is_plaintext(&format!("postgresql://u:p@h/d{mode}")), "{mode}");
+            assert!(
+                !is_plaintext(&format!("postgresql://u:p@h/d{mode}")),
+                "{mode}"
+            );
         }
     }
 

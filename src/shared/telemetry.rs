@@ -36,7 +36,9 @@ const SENSITIVE_TARGETS: [&str; 2] = ["async_nats", "tokio_postgres::query"];
 /// Returns whether an event may be logged. This check overrides the configured filter.
 #[must_use]
 pub fn is_safe_to_log(metadata: &Metadata<'_>) -> bool {
-    let sensitive = SENSITIVE_TARGETS.iter().any(|prefix| metadata.target().starts_with(prefix));
+    let sensitive = SENSITIVE_TARGETS
+        .iter()
+        .any(|prefix| metadata.target().starts_with(prefix));
     *metadata.level() <= Level::INFO || !sensitive
 }
 

@@ -203,7 +203,13 @@ mod tests {
         let cert = Certificate::read(&secret).unwrap().unwrap();
         cert.install_server(&run_dir).unwrap();
         cert.install_client(&run_dir).unwrap();
-        let mode = |p: &str| std::fs::metadata(run_dir.join(p)).unwrap().permissions().mode() & 0o777;
+        let mode = |p: &str| {
+            std::fs::metadata(run_dir.join(p))
+                .unwrap()
+                .permissions()
+                .mode()
+                & 0o777
+        };
         assert_eq!((mode("tls"), mode("tls/tls.key")), (0o700, 0o600));
         remove_client_key(&run_dir).unwrap();
         remove_client_key(&run_dir).unwrap();

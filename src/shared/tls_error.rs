@@ -61,17 +61,23 @@ impl TlsHandshakeError {
             ("certificate expired", Why::Expired),
             ("certificate not valid yet", Why::NotValidYet),
         ];
-        let cert_error = known_errors.into_iter().find(|(start, _)| text.starts_with(start));
+        let cert_error = known_errors
+            .into_iter()
+            .find(|(start, _)| text.starts_with(start));
         Some(match cert_error {
             Some((_, cert_error)) => Self::from_certificate_error(&cert_error, remedy),
-            None if text.contains(CA_USED_AS_END_ENTITY) => Self::new_permanent(CA_AS_SERVER_CERT_MESSAGE),
+            None if text.contains(CA_USED_AS_END_ENTITY) => {
+                Self::new_permanent(CA_AS_SERVER_CERT_MESSAGE)
+            }
             None => Self::new_permanent(INVALID_CERT_MESSAGE),
         })
     }
 
     fn from_rustls(error: &rustls::Error, remedy: &str) -> Self {
         match error {
-            rustls::Error::InvalidCertificate(cert_error) => Self::from_certificate_error(cert_error, remedy),
+            rustls::Error::InvalidCertificate(cert_error) => {
+                Self::from_certificate_error(cert_error, remedy)
+            }
             rustls::Error::InvalidMessage(_) => Self::not_tls(),
             rustls::Error::AlertReceived(_) => Self::new_permanent(
                 "aborted the TLS handshake; check whether it requires a client certificate or a different TLS version",
@@ -86,7 +92,10 @@ impl TlsHandshakeError {
             // `BadSignature` means that the trusted CA has the issuer's name but a different key.
             Why::UnknownIssuer | Why::BadSignature => {
                 let message = format!("presented a certificate signed by an unknown CA; {remedy}");
-                return Self { message, permanent: true };
+                return Self {
+                    message,
+                    permanent: true,
+                };
             }
             Why::NotValidForName | Why::NotValidForNameContext { .. } => {
                 "presented a certificate that is not valid for its host name; connect with a name that the certificate lists"
@@ -97,7 +106,9 @@ impl TlsHandshakeError {
             Why::NotValidYet | Why::NotValidYetContext { .. } => {
                 "presented a certificate that is not yet valid; check this node's clock"
             }
-            cert_error if format!("{cert_error:?}").contains(CA_USED_AS_END_ENTITY) => CA_AS_SERVER_CERT_MESSAGE,
+            cert_error if format!("{cert_error:?}").contains(CA_USED_AS_END_ENTITY) => {
+                CA_AS_SERVER_CERT_MESSAGE
+            }
             _ => INVALID_CERT_MESSAGE,
         };
         Self::new_permanent(message)
@@ -150,7 +161,10 @@ mod tests {
                 "{found:?}"
             );
         }
-        assert_eq!(TlsHandshakeError::from_error(&io::Error::other("x"), ""), None);
+        assert_eq!(
+            TlsHandshakeError::from_error(&io::Error::other("x"), ""),
+            None
+        );
     }
 
     #[test]
@@ -166,9 +180,13 @@ mod tests {
             Why::Revoked,
         ] {
             let error = rustls::Error::InvalidCertificate(cert_error);
-            let parsed = TlsHandshakeError::from_message(&format!("I/O error: {error}"), "x").unwrap();
+            let parsed =
+                TlsHandshakeError::from_message(&format!("I/O error: {error}"), "x").unwrap();
             assert_eq!(parsed, TlsHandshakeError::from_rustls(&error, "x"));
         }
-        assert_eq!(TlsHandshakeError::from_message("connection refused", "x"), None);
+        assert_eq!(
+            TlsHandshakeError::from_message("connection refused", "x"),
+            None
+        );
     }
 }

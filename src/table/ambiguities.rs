@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
+use crate::column_names::IdentifierFormat;
 use crate::columns::ColumnRole;
 use crate::dates::{self, ParsedDate};
 use crate::grid::{Cell, CellKind, Row, column_letters};
-use crate::rows::RowParser;
-use crate::settings::{DateOrder, Ambiguity};
-use crate::suggestions::{
-    column_choices, date_columns, identifier_columns, request_type_columns, list_candidates,
-};
 use crate::identifiers::detect_lost_leading_zeros;
-use crate::column_names::IdentifierFormat;
+use crate::rows::RowParser;
+use crate::settings::{Ambiguity, DateOrder};
+use crate::suggestions::{
+    column_choices, date_columns, identifier_columns, list_candidates, request_type_columns,
+};
 
 impl RowParser<'_> {
     /// Infers the order of day and month. Reports an ambiguity if the order is unclear or no date
@@ -40,7 +40,15 @@ impl RowParser<'_> {
         }
         let cells: Vec<&Cell> = rows.iter().filter_map(|row| row.cell(column)).collect();
         let parsed: Vec<ParsedDate> = self.date_cache.values().copied().collect();
-        let is_ambiguous = |w: &ParsedDate| matches!(w, ParsedDate::Ambiguous { dot_separated: false, .. });
+        let is_ambiguous = |w: &ParsedDate| {
+            matches!(
+                w,
+                ParsedDate::Ambiguous {
+                    dot_separated: false,
+                    ..
+                }
+            )
+        };
         let has_date_cells = cells.iter().any(|cell| cell.kind == CellKind::DateTime);
         let column_label = column_letters(column);
         let message = if has_date_cells && parsed.iter().any(is_ambiguous) {
@@ -53,7 +61,9 @@ impl RowParser<'_> {
         } else {
             self.date_order = dates::infer_order(&parsed, self.today);
             let ambiguous_row = rows.iter().find(|row| {
-                let parsed = row.cell(column).and_then(|cell| self.date_cache.get(&cell.text));
+                let parsed = row
+                    .cell(column)
+                    .and_then(|cell| self.date_cache.get(&cell.text));
                 parsed.is_some_and(is_ambiguous)
             });
             let (None, Some(row)) = (self.date_order, ambiguous_row) else {
@@ -74,23 +84,33 @@ impl RowParser<'_> {
         if self.settings.kind.is_some() {
             return;
         }
-        let kinds =
-            [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut].map(|k| k.to_string());
+        let kinds = [
+            PrivacyRequestKind::Deletion,
+            PrivacyRequestKind::Access,
+            PrivacyRequestKind::Correction,
+            PrivacyRequestKind::OptOut,
+        ]
+        .map(|k| k.to_string());
         // One type for all rows is not offered if a column may hold the types: it could turn access requests into deletions.
-        let build_ambiguity = |message: &str| match request_type_columns(rows, self.columns).as_slice() {
-            [] => Ambiguity::new(message, "kind", kinds.clone()),
-            candidates => Ambiguity {
-                message: format!("{message}{}", list_candidates(candidates)),
-                choices: column_choices(candidates, "kind"),
-            },
-        };
+        let build_ambiguity =
+            |message: &str| match request_type_columns(rows, self.columns).as_slice() {
+                [] => Ambiguity::new(message, "kind", kinds.clone()),
+                candidates => Ambiguity {
+                    message: format!("{message}{}", list_candidates(candidates)),
+                    choices: column_choices(candidates, "kind"),
+                },
+            };
         let Some(column) = self.column_index(&ColumnRole::RequestType) else {
             if self.columns_resolved {
-                ambiguities.push(build_ambiguity("no column is recognized as the request type"));
+                ambiguities.push(build_ambiguity(
+                    "no column is recognized as the request type",
+                ));
             }
             return;
         };
-        if !self.request_type_cache.is_empty() && self.request_type_cache.values().all(Vec::is_empty) {
+        if !self.request_type_cache.is_empty()
+            && self.request_type_cache.values().all(Vec::is_empty)
+        {
             let message = format!(
                 "no value in column {} is recognized as a request type",
                 column_letters(column)
@@ -145,10 +165,17 @@ impl RowParser<'_> {
             );
             ambiguities.push(Ambiguity::new(message, "encoding", [encoding]));
         }
-        let missing = self.workflow.requirements.iter().find_map(|(target, requirements)| {
-            let has_column = |name: &str| self.column_index(&ColumnRole::Identifier(name.to_owned())).is_some();
-            Some((target, requirements.missing(has_column)?.first))
-        });
+        let missing = self
+            .workflow
+            .requirements
+            .iter()
+            .find_map(|(target, requirements)| {
+                let has_column = |name: &str| {
+                    self.column_index(&ColumnRole::Identifier(name.to_owned()))
+                        .is_some()
+                };
+                Some((target, requirements.missing(has_column)?.first))
+            });
         let has_identifier_column = self
             .columns
             .iter()
@@ -158,7 +185,9 @@ impl RowParser<'_> {
                 .is_ok_and(|kinds| kinds.iter().any(|kind| !kind.is_manual()))
         };
         let any_needs_lookup = rows.iter().any(needs_lookup);
-        if let Some((target, name)) = missing.filter(|_| has_identifier_column && self.columns_resolved && any_needs_lookup) {
+        if let Some((target, name)) =
+            missing.filter(|_| has_identifier_column && self.columns_resolved && any_needs_lookup)
+        {
             let candidates = identifier_columns(rows, self.columns, &name);
             let message = format!(
                 "no column is recognized as {name}, which is required to find data subjects in target {target}"

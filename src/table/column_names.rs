@@ -193,7 +193,10 @@ mod tests {
         assert!(!is_same_identifier("E-Mail", "customerId"));
         assert!(!is_same_identifier("", "-"));
         assert_eq!(column_topic("Eingegangen am"), Some(ColumnTopic::Received));
-        assert_eq!(column_topic("Date de réception"), Some(ColumnTopic::Received));
+        assert_eq!(
+            column_topic("Date de réception"),
+            Some(ColumnTopic::Received)
+        );
         assert_eq!(column_topic("Request type"), Some(ColumnTopic::RequestType));
         assert_eq!(column_topic("Geburtsdatum"), None);
     }

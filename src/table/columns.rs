@@ -1,11 +1,13 @@
 //! Assigns a role to each column, based on the user's settings and the column's name.
 
 use crate::SpreadsheetError;
-use crate::grid::{Grid, Row, parse_column_letters, column_letters};
+use crate::column_names::{
+    ColumnTopic, column_topic, is_email_identifier, is_same_identifier, normalize,
+};
 use crate::exclusions::find_stop_phrase;
-use crate::settings::{Ambiguity, WorkflowContext, ImportSettings};
+use crate::grid::{Grid, Row, column_letters, parse_column_letters};
+use crate::settings::{Ambiguity, ImportSettings, WorkflowContext};
 use crate::suggestions::{column_choices, identifier_columns, list_candidates};
-use crate::column_names::{ColumnTopic, is_email_identifier, normalize, is_same_identifier, column_topic};
 
 /// Longer text is not considered a column name.
 const MAX_NAME_BYTES: usize = 80;
@@ -52,7 +54,11 @@ impl Column {
 
 /// Returns whether `text` is a recognized column name, or one that the settings map to a role.
 #[must_use]
-pub fn is_known_column_name(text: &str, settings: &ImportSettings, workflow: &WorkflowContext) -> bool {
+pub fn is_known_column_name(
+    text: &str,
+    settings: &ImportSettings,
+    workflow: &WorkflowContext,
+) -> bool {
     text.len() <= MAX_NAME_BYTES
         // "Rejected" and "Verified" are also values, and must not make a data row the header.
         && (column_topic(text).is_some_and(|topic| topic != ColumnTopic::Status)
@@ -94,12 +100,19 @@ pub fn assign_roles(
     for (selector, role) in &settings.columns {
         let index = resolve_column(&columns, selector)?;
         let role = parse_role(role, workflow)?;
-        if let (Some(column), Some(assigned_by_setting)) = (columns.get_mut(index), assigned_by_setting.get_mut(index)) {
+        if let (Some(column), Some(assigned_by_setting)) =
+            (columns.get_mut(index), assigned_by_setting.get_mut(index))
+        {
             (column.role, *assigned_by_setting) = (role, true);
         }
     }
     let mut ambiguities = Vec::new();
-    let is_unassigned = |column: &Column| !assigned_by_setting.get(column.index).copied().unwrap_or_default();
+    let is_unassigned = |column: &Column| {
+        !assigned_by_setting
+            .get(column.index)
+            .copied()
+            .unwrap_or_default()
+    };
     let unassigned: Vec<Column> = columns
         .iter()
         .filter(|c| is_unassigned(c) && c.name.is_some())
@@ -157,7 +170,9 @@ fn role_candidates(
 ) -> Vec<(ColumnRole, Vec<usize>)> {
     let is_assigned = |role: &ColumnRole| columns.iter().any(|c| c.role == *role);
     let indexes_where = |matches_name: &dyn Fn(&str) -> bool| -> Vec<usize> {
-        let matching = unassigned.iter().filter(|c| c.name.as_deref().is_some_and(matches_name));
+        let matching = unassigned
+            .iter()
+            .filter(|c| c.name.as_deref().is_some_and(matches_name));
         matching.map(|c| c.index).collect()
     };
     let mut candidates = Vec::new();
@@ -173,11 +188,19 @@ fn role_candidates(
         candidates.push((ColumnRole::Identifier(identifier.clone()), indexes));
     }
     let indexes_for_topic = |expected_topic: ColumnTopic| {
-        let is_identifier = |name: &str| workflow.identifiers.iter().any(|i| is_same_identifier(name, i));
+        let is_identifier = |name: &str| {
+            workflow
+                .identifiers
+                .iter()
+                .any(|i| is_same_identifier(name, i))
+        };
         indexes_where(&|name| column_topic(name) == Some(expected_topic) && !is_identifier(name))
     };
     if settings.kind.is_none() {
-        candidates.push((ColumnRole::RequestType, indexes_for_topic(ColumnTopic::RequestType)));
+        candidates.push((
+            ColumnRole::RequestType,
+            indexes_for_topic(ColumnTopic::RequestType),
+        ));
     }
     if settings.laws.is_empty() {
         candidates.push((ColumnRole::Law, indexes_for_topic(ColumnTopic::Law)));
@@ -216,14 +239,18 @@ fn ambiguous_role(columns: &[Column], indexes: &[usize], role: &ColumnRole) -> A
     let keyword = role.keyword();
     let message = match titles.as_slice() {
         [title] => {
-            format!("the meaning of column {title} is ambiguous. Should it be used as \"{keyword}\"?")
+            format!(
+                "the meaning of column {title} is ambiguous. Should it be used as \"{keyword}\"?"
+            )
         }
         all_titles => format!(
             "columns {} could each be used as \"{keyword}\". Which one should be used?",
             all_titles.join(", ")
         ),
     };
-    let choices = indexes.iter().map(|index| format!("{}={keyword}", column_letters(*index)));
+    let choices = indexes
+        .iter()
+        .map(|index| format!("{}={keyword}", column_letters(*index)));
     Ambiguity::new(message, "column", choices)
 }
 
@@ -257,7 +284,8 @@ fn resolve_column(columns: &[Column], selector: &str) -> Result<usize, Spreadshe
         [column] => return Ok(column.index),
         [] => {}
         duplicates => {
-            let column_labels: Vec<String> = duplicates.iter().map(|c| column_letters(c.index)).collect();
+            let column_labels: Vec<String> =
+                duplicates.iter().map(|c| column_letters(c.index)).collect();
             return Err(SpreadsheetError::new(format!(
                 "more than one column is named \"{selector}\": specify the column by its letter ({})",
                 column_labels.join(" or ")

@@ -9,8 +9,8 @@ use jiff::civil::Date;
 use jiff::{Timestamp, ToSpan as _};
 use unicode_normalization::UnicodeNormalization as _;
 
-use crate::settings::DateOrder;
 use crate::column_names::normalize;
+use crate::settings::DateOrder;
 
 /// The time at which a request was received, at the precision that the source provides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,7 +79,9 @@ pub fn parse_date(text: &str) -> ParsedDate {
     let to_year = |n: i32| i16::try_from(if n < 100 { n + 2000 } else { n }).unwrap_or_default();
     let to_i8 = |n: i32| i8::try_from(n).unwrap_or_default();
     let unambiguous = |to_year: i16, month: i8, day: i8| {
-        Date::new(to_year, month, day).map_or(ParsedDate::Invalid, |day| ParsedDate::Unambiguous(ReceiptTime::Date(day)))
+        Date::new(to_year, month, day).map_or(ParsedDate::Invalid, |day| {
+            ParsedDate::Unambiguous(ReceiptTime::Date(day))
+        })
     };
     match (numbers.as_slice(), months.as_slice()) {
         // Year first, with any separator: 2026-12-31.
@@ -93,13 +95,17 @@ pub fn parse_date(text: &str) -> ParsedDate {
         ([y, d], [month]) if *y > 999 => unambiguous(to_year(*y), *month, to_i8(*d)),
         ([d, y], [month]) => unambiguous(to_year(*y), *month, to_i8(*d)),
         // 20261231.
-        ([compact], []) if (19_000_000..30_000_000).contains(compact) => {
-            unambiguous(to_year(compact / 10_000), to_i8(compact / 100 % 100), to_i8(compact % 100))
-        }
+        ([compact], []) if (19_000_000..30_000_000).contains(compact) => unambiguous(
+            to_year(compact / 10_000),
+            to_i8(compact / 100 % 100),
+            to_i8(compact % 100),
+        ),
         // A spreadsheet serial date: days since 1899-12-30.
         ([days], []) if (36_526..73_051).contains(days) => {
             let day = Date::constant(1899, 12, 30).checked_add(days.days());
-            day.map_or(ParsedDate::Invalid, |day| ParsedDate::Unambiguous(ReceiptTime::Date(day)))
+            day.map_or(ParsedDate::Invalid, |day| {
+                ParsedDate::Unambiguous(ReceiptTime::Date(day))
+            })
         }
         _ => ParsedDate::Invalid,
     }
@@ -125,7 +131,9 @@ fn tokenize(text: &str) -> (Vec<i32>, Vec<i8>, bool) {
             _ if c.is_alphabetic() => other.is_alphabetic(),
             _ => false,
         };
-        let end = rest.find(|other: char| !is_same_class(other)).unwrap_or(rest.len());
+        let end = rest
+            .find(|other: char| !is_same_class(other))
+            .unwrap_or(rest.len());
         let (part, remainder) = rest.split_at(end.max(c.len_utf8()));
         if c.is_ascii_digit() {
             // A number that overflows cannot be part of a date, so it becomes an invalid value.
@@ -173,8 +181,10 @@ pub fn infer_order(column: &[ParsedDate], today: Date) -> Option<DateOrder> {
         else {
             continue;
         };
-        let fits = |order| resolve_date(first, second, year, order).is_some_and(|day| day <= latest);
-        let (fits_day_first, fits_month_first) = (fits(DateOrder::DayFirst), fits(DateOrder::MonthFirst));
+        let fits =
+            |order| resolve_date(first, second, year, order).is_some_and(|day| day <= latest);
+        let (fits_day_first, fits_month_first) =
+            (fits(DateOrder::DayFirst), fits(DateOrder::MonthFirst));
         if !fits_day_first && !fits_month_first {
             continue;
         }

@@ -5,8 +5,8 @@ use csv::{ReaderBuilder, StringRecord};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::SpreadsheetError;
-use crate::grid::{Cell, Grid, column_letters};
 use crate::file_format::{LoadedSheet, SAVE_AS_HINT};
+use crate::grid::{Cell, Grid, column_letters};
 use crate::settings::ImportSettings;
 
 /// Candidate field separators, most likely first.
@@ -142,7 +142,9 @@ fn detect_separator(text: &str, is_column_name: &dyn Fn(&str) -> bool) -> char {
         }
         let rows_with_width = |width: &usize| widths.iter().filter(|w| *w == width).count();
         let multi_column = widths.iter().filter(|w| **w > 1);
-        let most_common = multi_column.map(|width| (rows_with_width(width), *width)).max();
+        let most_common = multi_column
+            .map(|width| (rows_with_width(width), *width))
+            .max();
         (name_count, most_common.unwrap_or_default())
     };
     let mut best = (SEPARATORS[0], score(SEPARATORS[0]));
@@ -171,13 +173,17 @@ fn parse_grid(text: &str, separator: char) -> Result<Grid, SpreadsheetError> {
     loop {
         let offset = usize::try_from(reader.position().byte()).unwrap_or(usize::MAX);
         let has_record = reader.read_record(&mut record);
-        if !has_record.map_err(|e| SpreadsheetError::new(format!("failed to parse the file as CSV: {e}")))? {
+        if !has_record
+            .map_err(|e| SpreadsheetError::new(format!("failed to parse the file as CSV: {e}")))?
+        {
             return Ok(grid);
         }
         // The CSV reader skips empty lines, but spreadsheet row numbers include them.
         number += 1 + count_empty_lines(text, offset);
         let width = record.len();
-        let runaway_column = record.iter().position(|c| contains_rows(c, separator, width));
+        let runaway_column = record
+            .iter()
+            .position(|c| contains_rows(c, separator, width));
         if let Some(column) = runaway_column.filter(|_| width > 2) {
             return Err(SpreadsheetError::new(format!(
                 "in row {number}, column {}, a quotation mark opens a value that runs into the following rows: double the quotation mark \
@@ -221,7 +227,8 @@ mod tests {
 
     fn load_rows(bytes: &[u8]) -> (Vec<(u32, Vec<String>)>, Vec<String>) {
         let is_column_name = |text: &str| matches!(text.trim(), "email" | "id" | "Größe");
-        let opened = load_delimited(bytes, &ImportSettings::default(), &is_column_name).unwrap_or_else(|e| panic!("{e}"));
+        let opened = load_delimited(bytes, &ImportSettings::default(), &is_column_name)
+            .unwrap_or_else(|e| panic!("{e}"));
         let rows = opened.grid.rows.into_iter();
         let rows = rows.map(|r| (r.number, r.cells.into_iter().map(|c| c.text).collect()));
         (rows.collect(), opened.format_details)

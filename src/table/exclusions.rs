@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use crate::column_names::{IdentifierFormat, is_email_identifier, normalize};
 use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ParsedDate};
 use crate::grid::{Cell, CellKind, Grid, Row, column_letters};
 use crate::request_types::parse_request_types;
 use crate::results::RESULT_COLUMNS;
-use crate::settings::{Ambiguity, RowAction, ImportSettings};
-use crate::column_names::{IdentifierFormat, is_email_identifier, normalize};
+use crate::settings::{Ambiguity, ImportSettings, RowAction};
 
 /// The number of groups that are listed at once. A further question covers the rest.
 const MAX_QUESTIONS: usize = 12;
@@ -141,11 +141,19 @@ pub(crate) fn exclude_rows(
             .take(MAX_QUESTIONS)
             .map(|group| group.to_ambiguity()),
     );
-    if let Some(key) = undecided.get(MAX_QUESTIONS).and_then(|g| wildcard_key(&g.key)) {
-        let text = format!("{}: submit them, or leave them out?", describe_row_group(&key));
+    if let Some(key) = undecided
+        .get(MAX_QUESTIONS)
+        .and_then(|g| wildcard_key(&g.key))
+    {
+        let text = format!(
+            "{}: submit them, or leave them out?",
+            describe_row_group(&key)
+        );
         ambiguities.push(group_ambiguity(text, &key));
     }
-    if grid.conditional_strikethrough && configured_action(settings, STRUCK_KEY) != Some(RowAction::Submit) {
+    if grid.conditional_strikethrough
+        && configured_action(settings, STRUCK_KEY) != Some(RowAction::Submit)
+    {
         let text = "this sheet uses conditional formatting to strike rows through, and Domicile cannot tell which rows are affected. \
             Delete those rows and the formatting rule, or confirm that struck-through rows are submitted too";
         ambiguities.push(Ambiguity::new(text, "rows", [format!("{STRUCK_KEY}=file")]));
@@ -167,7 +175,8 @@ pub(crate) fn formatting_reason(
 ) -> Option<&'static str> {
     let previous_reason = row.cell(width + RESULT_COLUMNS.len() - 1);
     let had_reason = |reason: &str| {
-        previous_reason.is_some_and(|cell| cell.text == reason || cell.text == HIDDEN_AND_STRUCK_REASON)
+        previous_reason
+            .is_some_and(|cell| cell.text == reason || cell.text == HIDDEN_AND_STRUCK_REASON)
     };
     let is_hidden = row.hidden && settings.hidden_rows != Some(RowAction::Submit);
     let is_struck = grid.struck_rows.contains(&row.number)
@@ -225,7 +234,12 @@ fn is_same_key(left: &str, right: &str) -> bool {
 }
 
 fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> {
-    let find = |key: &str| settings.row_groups.iter().rfind(|(k, _)| is_same_key(k, key));
+    let find = |key: &str| {
+        settings
+            .row_groups
+            .iter()
+            .rfind(|(k, _)| is_same_key(k, key))
+    };
     let (_, action) = find(key).or_else(|| find(&wildcard_key(key)?))?;
     Some(*action)
 }
@@ -235,7 +249,8 @@ fn configured_action(settings: &ImportSettings, key: &str) -> Option<RowAction> 
 fn check_unmatched_keys(settings: &ImportSettings, groups: &[RowGroup]) -> Option<Ambiguity> {
     let (key, _) = settings.row_groups.iter().find(|(key, action)| {
         *action == RowAction::Skip
-            && wildcard_key(key).and_then(|key| configured_action(settings, &key)) == Some(RowAction::Submit)
+            && wildcard_key(key).and_then(|key| configured_action(settings, &key))
+                == Some(RowAction::Submit)
             && !groups.iter().any(|group| is_same_key(&group.key, key))
     })?;
     let text = format!(
@@ -262,7 +277,9 @@ fn struck_group(grid: &Grid, rows: &[&Row]) -> Option<RowGroup> {
 fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
     let label = |row: &Row| match (&column.role, row.cell(column.index)) {
         (ColumnRole::Status, None) => Some(EMPTY_LABEL.to_owned()),
-        (ColumnRole::Status, Some(cell)) if cell.text.trim() == "*" => Some(ASTERISK_LABEL.to_owned()),
+        (ColumnRole::Status, Some(cell)) if cell.text.trim() == "*" => {
+            Some(ASTERISK_LABEL.to_owned())
+        }
         (ColumnRole::Status, Some(cell)) => {
             Some(cell.text.split_whitespace().collect::<Vec<_>>().join(" "))
         }
@@ -286,7 +303,8 @@ fn status_groups(rows: &[&Row], column: &Column) -> Vec<RowGroup> {
     }
     let is_uniform = groups.len() == 1;
     for (label, group) in &mut groups {
-        let is_open = label == EMPTY_LABEL || OPEN_STATUSES.contains(&label.replace(' ', "").as_str());
+        let is_open =
+            label == EMPTY_LABEL || OPEN_STATUSES.contains(&label.replace(' ', "").as_str());
         group.needs_decision = !(is_uniform && is_open);
     }
     let mut groups: Vec<RowGroup> = groups.into_values().collect();
@@ -352,7 +370,10 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
     // Any text is a valid customer number. It is a caption only in a column whose other values look different.
     let is_code = |text: &str| text.contains(|c: char| c.is_ascii_digit()) && !has_words(text);
     let holds_codes = |column: &Column| {
-        let cells = rows.iter().take(200).filter_map(|row| row.cell(column.index));
+        let cells = rows
+            .iter()
+            .take(200)
+            .filter_map(|row| row.cell(column.index));
         let (codes, others): (Vec<_>, Vec<_>) = cells.partition(|cell| is_code(&cell.text));
         codes.len() > others.len()
     };
@@ -365,8 +386,9 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
                 .filter_map(|c| Some((c, row.cell(c.index)?)))
         };
         // A valid date or request type is request data, so this only matters for rows that cannot be submitted.
-        let fills_date_or_kind =
-            filled().any(|(column, _)| matches!(column.role, ColumnRole::Received | ColumnRole::RequestType));
+        let fills_date_or_kind = filled().any(|(column, _)| {
+            matches!(column.role, ColumnRole::Received | ColumnRole::RequestType)
+        });
         let is_request_data = |(column, cell): (&Column, &Cell)| match &column.role {
             ColumnRole::Identifier(name) if is_email_identifier(name) => cell.text.contains('@'),
             ColumnRole::Identifier(name) => {
@@ -377,7 +399,9 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
                 !(is_set_apart && expects_code || cell_stop_phrase(cell).is_some())
             }
             ColumnRole::Received => dates::parse_date(&cell.text) != ParsedDate::Invalid,
-            ColumnRole::RequestType => filled().count() > 1 && !parse_request_types(&cell.text, &[]).is_empty(),
+            ColumnRole::RequestType => {
+                filled().count() > 1 && !parse_request_types(&cell.text, &[]).is_empty()
+            }
             _ => false,
         };
         if filled().any(is_request_data) {
@@ -389,7 +413,8 @@ fn find_headings(rows: &[&Row], width: usize, columns: &[Column]) -> Vec<(u32, H
         let (_, caption) =
             filled().find(|(_, cell)| normalize(&cell.text).contains(char::is_alphabetic))?;
         match filled().count() {
-            1 => (width > 1 || after_gap || has_words(&caption.text)).then_some(HeadingConfidence::Certain),
+            1 => (width > 1 || after_gap || has_words(&caption.text))
+                .then_some(HeadingConfidence::Certain),
             count => (count <= MAX_HEADING_CELLS).then_some(HeadingConfidence::Possible),
         }
     };

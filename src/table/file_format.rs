@@ -1,6 +1,6 @@
 //! Detects a file's format from its content, not its name, and reads the file into a grid.
 
-use crate::grid::{MAX_FILE_BYTES, Grid};
+use crate::grid::{Grid, MAX_FILE_BYTES};
 use crate::settings::{Ambiguity, ImportSettings};
 use crate::{SpreadsheetError, delimited, workbook};
 
@@ -44,7 +44,10 @@ pub fn load_sheet(
     if bytes.starts_with(b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1") {
         return workbook::load_xls(bytes, settings);
     }
-    if let Some((_, description)) = UNSUPPORTED_FORMATS.iter().find(|(magic, _)| bytes.starts_with(magic)) {
+    if let Some((_, description)) = UNSUPPORTED_FORMATS
+        .iter()
+        .find(|(magic, _)| bytes.starts_with(magic))
+    {
         return Err(SpreadsheetError::new(format!(
             "the file is {description}, not a spreadsheet: {SAVE_AS_HINT}"
         )));
@@ -65,4 +68,5 @@ pub fn file_too_large(size: Option<u64>) -> SpreadsheetError {
 }
 
 /// The remedy that error messages suggest for an unreadable file.
-pub const SAVE_AS_HINT: &str = "open the data in a spreadsheet application and save it as .xlsx or .csv";
+pub const SAVE_AS_HINT: &str =
+    "open the data in a spreadsheet application and save it as .xlsx or .csv";

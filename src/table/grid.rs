@@ -55,7 +55,9 @@ impl Cell {
     /// Returns whether the cell contains only whitespace and invisible characters.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        self.text.chars().all(|c| c.is_whitespace() || is_invisible(c))
+        self.text
+            .chars()
+            .all(|c| c.is_whitespace() || is_invisible(c))
     }
 }
 
@@ -97,7 +99,12 @@ pub struct Grid {
 
 impl Grid {
     /// Appends a row unless it is blank. Fails if the row or the grid would exceed a size limit.
-    pub fn push(&mut self, number: u32, hidden: bool, mut cells: Vec<Cell>) -> Result<(), SpreadsheetError> {
+    pub fn push(
+        &mut self,
+        number: u32,
+        hidden: bool,
+        mut cells: Vec<Cell>,
+    ) -> Result<(), SpreadsheetError> {
         while cells.last().is_some_and(|cell| cell.text.is_empty()) {
             cells.pop();
         }
@@ -184,10 +191,15 @@ mod tests {
     fn enforces_row_and_column_limits() {
         let mut grid = Grid::default();
         for number in 1..=u32::try_from(MAX_ROWS + header::MAX_SEARCH_ROWS).unwrap() {
-            grid.push(number, false, vec![Cell::from_text("a")]).unwrap();
+            grid.push(number, false, vec![Cell::from_text("a")])
+                .unwrap();
         }
-        grid.push(200_000, false, vec![Cell::from_text(" ")]).unwrap();
-        assert!(grid.push(200_001, false, vec![Cell::from_text("a")]).is_err());
+        grid.push(200_000, false, vec![Cell::from_text(" ")])
+            .unwrap();
+        assert!(
+            grid.push(200_001, false, vec![Cell::from_text("a")])
+                .is_err()
+        );
         let wide = vec![Cell::from_text("a"); MAX_COLUMNS + 1];
         assert!(Grid::default().push(1, false, wide).is_err());
     }

@@ -6,9 +6,9 @@
 
 use unicode_normalization::UnicodeNormalization as _;
 
+use crate::column_names::{IdentifierFormat, normalize};
 use crate::grid::{Cell, CellKind, is_invisible};
 use crate::settings::DigitCount;
-use crate::column_names::{IdentifierFormat, normalize};
 
 /// The gateway's limit for an identifier value.
 const MAX_VALUE_BYTES: usize = 512;
@@ -116,7 +116,10 @@ fn is_comma_list(text: &str) -> bool {
         part.contains(|c: char| c.is_ascii_digit()) && !part.trim().contains([' ', '='])
     };
     let text = text.trim_end_matches(',');
-    text.contains(',') && text.split(',').all(is_code) && !has_thousands_separators(text) && !text.ends_with(",0")
+    text.contains(',')
+        && text.split(',').all(is_code)
+        && !has_thousands_separators(text)
+        && !text.ends_with(",0")
 }
 
 /// Returns whether `text` has no letters or digits.
@@ -207,14 +210,16 @@ fn normalize_number(text: &str, digits: Option<DigitCount>) -> Result<String, St
     }
     // Some tools export an integer column with missing values as floats, such as 4711.0.
     let integer_part = [".0", ",0"].iter().find_map(|end| text.strip_suffix(end));
-    let text = integer_part.filter(|integer_part| is_all_digits(integer_part)).unwrap_or(text);
+    let text = integer_part
+        .filter(|integer_part| is_all_digits(integer_part))
+        .unwrap_or(text);
     if digits != Some(DigitCount::Any) && has_thousands_separators(text) {
         return Err("the number contains thousands separators: format the column as text and remove the separators".to_owned());
     }
     match digits {
-        Some(DigitCount::Exactly(width)) if is_all_digits(text) && text.len() > width => Err(format!(
-            "the identifier has more than the expected {width} digits"
-        )),
+        Some(DigitCount::Exactly(width)) if is_all_digits(text) && text.len() > width => Err(
+            format!("the identifier has more than the expected {width} digits"),
+        ),
         Some(DigitCount::Exactly(width)) if is_all_digits(text) => Ok(format!("{text:0>width$}")),
         _ => Ok(text.to_owned()),
     }
@@ -245,7 +250,8 @@ pub fn detect_lost_leading_zeros<'v>(values: impl Iterator<Item = &'v str>) -> O
         .iter()
         .any(|n| n.starts_with('0') && n.len() == longest);
     // Nine in ten fixed-length numbers do not start with a zero, and so keep their full length.
-    let mostly_full_length = numbers.len() >= 10 && longest >= 5 && longest_count * 4 >= numbers.len() * 3;
+    let mostly_full_length =
+        numbers.len() >= 10 && longest >= 5 && longest_count * 4 >= numbers.len() * 3;
     (some_have_zeros || mostly_full_length).then_some(longest)
 }
 
@@ -254,7 +260,11 @@ mod tests {
     use super::*;
 
     fn parse(text: &str, identifier: &str) -> Result<Vec<String>, String> {
-        parse_identifier_values(&Cell::from_text(text), IdentifierFormat::from_name(identifier), None)
+        parse_identifier_values(
+            &Cell::from_text(text),
+            IdentifierFormat::from_name(identifier),
+            None,
+        )
     }
 
     #[test]
@@ -275,7 +285,9 @@ mod tests {
             );
         }
         assert_eq!(
-            parse("a@example.com, b@example.com", "email").unwrap().len(),
+            parse("a@example.com, b@example.com", "email")
+                .unwrap()
+                .len(),
             2
         );
         for text in [
@@ -319,11 +331,22 @@ mod tests {
         }
         for kind in [CellKind::Rounded, CellKind::DateTime, CellKind::Error] {
             let text = "4711".to_owned();
-            assert!(parse_identifier_values(&Cell { text, kind }, IdentifierFormat::Other, None).is_err());
+            assert!(
+                parse_identifier_values(&Cell { text, kind }, IdentifierFormat::Other, None)
+                    .is_err()
+            );
         }
-        let padded = parse_identifier_values(&Cell::from_text("815"), IdentifierFormat::Other, Some(DigitCount::Exactly(5)));
+        let padded = parse_identifier_values(
+            &Cell::from_text("815"),
+            IdentifierFormat::Other,
+            Some(DigitCount::Exactly(5)),
+        );
         assert_eq!(padded, Ok(vec!["00815".to_owned()]));
-        let unchanged = parse_identifier_values(&Cell::from_text("4.711"), IdentifierFormat::Other, Some(DigitCount::Any));
+        let unchanged = parse_identifier_values(
+            &Cell::from_text("4.711"),
+            IdentifierFormat::Other,
+            Some(DigitCount::Any),
+        );
         assert_eq!(unchanged, Ok(vec!["4.711".to_owned()]));
         assert_eq!(parse("+49 151 1234567", "phone").unwrap().len(), 1);
         assert!(parse("4.91511E+11", "phone").is_err());
@@ -354,9 +377,15 @@ mod tests {
 
     #[test]
     fn detects_lost_leading_zeros() {
-        assert_eq!(detect_lost_leading_zeros(["00815", "4711"].into_iter()), Some(5));
+        assert_eq!(
+            detect_lost_leading_zeros(["00815", "4711"].into_iter()),
+            Some(5)
+        );
         assert_eq!(detect_lost_leading_zeros(["815", "4711"].into_iter()), None);
-        assert_eq!(detect_lost_leading_zeros(["04711", "04712"].into_iter()), None);
+        assert_eq!(
+            detect_lost_leading_zeros(["04711", "04712"].into_iter()),
+            None
+        );
         let many = ["12345"; 9].into_iter().chain(["9876"]);
         assert_eq!(detect_lost_leading_zeros(many), Some(5));
     }

@@ -16,33 +16,33 @@
 //! interpretations. Personal data appears only in the parsed cells and requests and in the samples,
 //! not in the messages that describe a spreadsheet.
 
+pub mod column_names;
 pub mod columns;
+pub mod csv_export;
 pub mod dates;
+pub mod exclusions;
+pub mod file_format;
 pub mod grid;
 pub mod header;
-pub mod request_types;
+pub mod identifiers;
 pub mod regimes;
-pub mod file_format;
+pub mod request_types;
 pub mod requests;
 pub mod results;
 pub mod rows;
 pub mod samples;
-pub mod exclusions;
 pub mod settings;
-pub mod csv_export;
 pub mod summary;
-pub mod identifiers;
-pub mod column_names;
 
-mod formatting;
-mod delimited;
-mod suggestions;
 mod ambiguities;
+mod delimited;
+mod formatting;
+mod suggestions;
 mod workbook;
 
 use grid::Grid;
 use rows::{RowDisposition, RowParser};
-use settings::{Ambiguity, WorkflowContext, ImportSettings};
+use settings::{Ambiguity, ImportSettings, WorkflowContext};
 
 /// A spreadsheet cannot be parsed. Holds the error message and any settings that would resolve the
 /// error.
@@ -80,7 +80,11 @@ pub struct ParsedSpreadsheet {
 ///
 /// Fails if the file is not a spreadsheet, exceeds the limits in [`grid`], or lacks a sheet, row or
 /// column that a setting names.
-pub fn parse_spreadsheet(bytes: &[u8], settings: &ImportSettings, workflow: &WorkflowContext) -> Result<ParsedSpreadsheet, SpreadsheetError> {
+pub fn parse_spreadsheet(
+    bytes: &[u8],
+    settings: &ImportSettings,
+    workflow: &WorkflowContext,
+) -> Result<ParsedSpreadsheet, SpreadsheetError> {
     let is_column_name = |text: &str| columns::is_known_column_name(text, settings, workflow);
     let opened = file_format::load_sheet(bytes, settings, &is_column_name)?;
     let (grid, mut ambiguities) = (opened.grid, opened.ambiguities);
@@ -97,7 +101,13 @@ pub fn parse_spreadsheet(bytes: &[u8], settings: &ImportSettings, workflow: &Wor
     let (columns, column_ambiguities) = columns::assign_roles(&grid, header, settings, workflow)?;
     let columns_resolved = column_ambiguities.is_empty();
     ambiguities.extend(column_ambiguities);
-    let parser = RowParser::new(&columns, columns_resolved, settings, workflow, &mut ambiguities);
+    let parser = RowParser::new(
+        &columns,
+        columns_resolved,
+        settings,
+        workflow,
+        &mut ambiguities,
+    );
     let rows = parser.parse_rows(&grid, header, opened.guessed_encoding, &mut ambiguities);
     Ok(ParsedSpreadsheet {
         grid,

@@ -77,7 +77,13 @@ pub fn parse_regimes(text: &str, configured: &[Regime]) -> Result<Vec<Regime>, S
 fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
     let name = normalize(text);
     let configured: Vec<&RegimeRules> = configured.iter().map(|regime| rules(*regime)).collect();
-    let ids = |candidates: &[&RegimeRules]| candidates.iter().map(|r| r.id).collect::<Vec<_>>().join(", ");
+    let ids = |candidates: &[&RegimeRules]| {
+        candidates
+            .iter()
+            .map(|r| r.id)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     if let Some(exact_match) = configured.iter().find(|r| normalize(r.id) == name) {
         return Ok(exact_match.regime);
     }
@@ -87,7 +93,9 @@ fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
             ids(&configured)
         ));
     }
-    let abbreviation = ABBREVIATIONS.iter().find(|(abbreviation, _)| *abbreviation == name);
+    let abbreviation = ABBREVIATIONS
+        .iter()
+        .find(|(abbreviation, _)| *abbreviation == name);
     let is_match = |r: &&&RegimeRules| {
         // Match ID prefixes, such as `us-ca` for `us-ca-ccpa`.
         let id_prefix = text.trim().to_lowercase().replace(['_', ' '], "-") + "-";
@@ -135,7 +143,11 @@ mod tests {
         ] {
             assert_eq!(parse_regimes(text, &configured), Ok(expected), "{text}");
         }
-        assert!(parse_regimes("LGPD", &configured).unwrap_err().contains("us-va"));
+        assert!(
+            parse_regimes("LGPD", &configured)
+                .unwrap_err()
+                .contains("us-va")
+        );
         let both = [Regime::EuGdpr, Regime::UkGdpr];
         assert!(
             parse_regimes("GDPR", &both)
@@ -157,6 +169,9 @@ mod tests {
             let error = parse_regimes(code, &[regime]).unwrap_err();
             assert!(error.contains(meanings), "{error}");
         }
-        assert_eq!(parse_regimes("US-DE", &[Regime::UsDe]), Ok(vec![Regime::UsDe]));
+        assert_eq!(
+            parse_regimes("US-DE", &[Regime::UsDe]),
+            Ok(vec![Regime::UsDe])
+        );
     }
 }

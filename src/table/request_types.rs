@@ -8,8 +8,8 @@ use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use unicode_normalization::UnicodeNormalization as _;
 
 use crate::ParsedSpreadsheet;
-use crate::columns::ColumnRole;
 use crate::column_names::normalize;
+use crate::columns::ColumnRole;
 
 /// Limits on the length and number of the unrecognized labels that the user is asked to map.
 const MAX_UNKNOWN_LABEL_BYTES: usize = 60;
@@ -54,7 +54,10 @@ const EXACT_LABELS: [(PrivacyRequestKind, &str); 2] = [
         PrivacyRequestKind::Access,
         "sar sarrequest know inforequest informationrequest requestforinformation",
     ),
-    (PrivacyRequestKind::Correction, "updatedata dataupdate updatemydata"),
+    (
+        PrivacyRequestKind::Correction,
+        "updatedata dataupdate updatemydata",
+    ),
 ];
 /// Negation words. They prevent a match for every request type except opt-out ("Do not sell").
 const NEGATIONS: &str = "not no don dont never nicht kein keine keinen nie ne pas non jamais nunca niet geen nao nie ej inte ikke ei не";
@@ -62,7 +65,13 @@ const NEGATIONS: &str = "not no don dont never nicht kein keine keinen nie ne pa
 /// [`STEMS`] in normalized form, computed once because every row is compared with them.
 static NORMALIZED_STEMS: LazyLock<Vec<(PrivacyRequestKind, Vec<String>)>> = LazyLock::new(|| {
     let entries = STEMS.iter();
-    entries.map(|(kind, stems)| (*kind, stems.split_ascii_whitespace().map(normalize).collect()))
+    entries
+        .map(|(kind, stems)| {
+            (
+                *kind,
+                stems.split_ascii_whitespace().map(normalize).collect(),
+            )
+        })
         .collect()
 });
 
@@ -85,9 +94,15 @@ fn is_unspaced(stem: &str) -> bool {
 ///
 /// `overrides` holds the user's mappings from labels to types, which take precedence.
 #[must_use]
-pub fn parse_request_type(text: &str, overrides: &[(String, PrivacyRequestKind)]) -> Option<PrivacyRequestKind> {
+pub fn parse_request_type(
+    text: &str,
+    overrides: &[(String, PrivacyRequestKind)],
+) -> Option<PrivacyRequestKind> {
     let normalized = normalize(text);
-    if let Some((_, kind)) = overrides.iter().find(|(word, _)| normalize(word) == normalized) {
+    if let Some((_, kind)) = overrides
+        .iter()
+        .find(|(word, _)| normalize(word) == normalized)
+    {
         return Some(*kind);
     }
     let is_label = |labels: &str| labels.split(' ').any(|label| label == normalized);
@@ -102,9 +117,12 @@ pub fn parse_request_type(text: &str, overrides: &[(String, PrivacyRequestKind)]
         .map(|n| words.get(n..).unwrap_or_default().concat())
         .collect();
     let matches_stem = |stem: &String| {
-        suffixes.iter().any(|end| end.starts_with(stem)) || is_unspaced(stem) && normalized.contains(stem)
+        suffixes.iter().any(|end| end.starts_with(stem))
+            || is_unspaced(stem) && normalized.contains(stem)
     };
-    let mut matching = NORMALIZED_STEMS.iter().filter(|(_, stems)| stems.iter().any(matches_stem));
+    let mut matching = NORMALIZED_STEMS
+        .iter()
+        .filter(|(_, stems)| stems.iter().any(matches_stem));
     let (Some((kind, _)), None) = (matching.next(), matching.next()) else {
         return None;
     };
@@ -125,7 +143,10 @@ fn is_negated(words: &[String]) -> bool {
 /// Parses a cell that may list several request types, such as `Access; Deletion`. Returns none if
 /// the cell is not recognized.
 #[must_use]
-pub fn parse_request_types(text: &str, overrides: &[(String, PrivacyRequestKind)]) -> Vec<PrivacyRequestKind> {
+pub fn parse_request_types(
+    text: &str,
+    overrides: &[(String, PrivacyRequestKind)],
+) -> Vec<PrivacyRequestKind> {
     // In "Do not sell, share or delete", the negation extends past the comma.
     let commas_separate = !is_negated(&normalized_words(text));
     let is_separator = |c: char| ";|+\n".contains(c) || commas_separate && ",&".contains(c);
@@ -133,9 +154,14 @@ pub fn parse_request_types(text: &str, overrides: &[(String, PrivacyRequestKind)
         .split(is_separator)
         .filter(|p| !normalize(p).is_empty())
         .collect();
-    let is_overridden = overrides.iter().any(|(word, _)| normalize(word) == normalize(text));
+    let is_overridden = overrides
+        .iter()
+        .any(|(word, _)| normalize(word) == normalize(text));
     if parts.len() > 1 && !is_overridden {
-        let listed: Vec<Option<PrivacyRequestKind>> = parts.iter().map(|part| parse_request_type(part, overrides)).collect();
+        let listed: Vec<Option<PrivacyRequestKind>> = parts
+            .iter()
+            .map(|part| parse_request_type(part, overrides))
+            .collect();
         let kinds: BTreeSet<PrivacyRequestKind> = listed.iter().flatten().copied().collect();
         // Only short labels form a list. Clauses of a sentence do not.
         if !listed.contains(&None)
@@ -157,11 +183,17 @@ pub fn parse_request_types(text: &str, overrides: &[(String, PrivacyRequestKind)
 ///
 /// The user reviews this mapping so that a misinterpreted label cannot cause an erasure.
 #[must_use]
-pub fn recognized_labels(spreadsheet: &ParsedSpreadsheet, overrides: &[(String, PrivacyRequestKind)]) -> Vec<(String, Vec<PrivacyRequestKind>)> {
+pub fn recognized_labels(
+    spreadsheet: &ParsedSpreadsheet,
+    overrides: &[(String, PrivacyRequestKind)],
+) -> Vec<(String, Vec<PrivacyRequestKind>)> {
     let mut labels: Vec<(String, String, Vec<PrivacyRequestKind>)> = Vec::new();
     for text in request_type_cells(spreadsheet) {
         let normalized = normalize(text);
-        if labels.iter().all(|(_, existing, _)| *existing != normalized) {
+        if labels
+            .iter()
+            .all(|(_, existing, _)| *existing != normalized)
+        {
             let kinds = parse_request_types(text, overrides);
             labels.extend((!kinds.is_empty()).then(|| (text.to_owned(), normalized, kinds)));
         }
@@ -185,7 +217,10 @@ fn request_type_cells(spreadsheet: &ParsedSpreadsheet) -> impl Iterator<Item = &
 /// Returns the distinct unrecognized labels in the request type column, so that the user can map
 /// them to types.
 #[must_use]
-pub fn unrecognized_labels(spreadsheet: &ParsedSpreadsheet, overrides: &[(String, PrivacyRequestKind)]) -> Vec<String> {
+pub fn unrecognized_labels(
+    spreadsheet: &ParsedSpreadsheet,
+    overrides: &[(String, PrivacyRequestKind)],
+) -> Vec<String> {
     let mut columns = spreadsheet.columns.iter();
     let column = columns.find(|c| c.role == ColumnRole::RequestType);
     let header = column.and_then(|c| c.name.as_deref());
@@ -234,7 +269,10 @@ mod tests {
             ),
             ("Lo\u{308}schung", Some(PrivacyRequestKind::Deletion)),
             ("個人情報の削除", Some(PrivacyRequestKind::Deletion)),
-            ("Recht auf Vergessenwerden", Some(PrivacyRequestKind::Deletion)),
+            (
+                "Recht auf Vergessenwerden",
+                Some(PrivacyRequestKind::Deletion),
+            ),
             // A wrong guess here would erase a data subject who did not request it.
             ("Customer asks what data we hold about him", None),
             ("Customer asks", None),
@@ -249,7 +287,10 @@ mod tests {
             assert_eq!(parse_request_type(text, &[]), expected, "{text}");
         }
         let overrides = [("Suppression".to_owned(), PrivacyRequestKind::Deletion)];
-        assert_eq!(parse_request_type(" suppression", &overrides), Some(PrivacyRequestKind::Deletion));
+        assert_eq!(
+            parse_request_type(" suppression", &overrides),
+            Some(PrivacyRequestKind::Deletion)
+        );
     }
 
     #[test]

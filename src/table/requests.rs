@@ -24,7 +24,8 @@ impl From<BTreeMap<String, BTreeSet<String>>> for Identifiers {
     fn from(by_name: BTreeMap<String, BTreeSet<String>>) -> Self {
         let entries = by_name.into_iter();
         Self(
-            entries.map(|(name, values)| (name, values.into_iter().collect()))
+            entries
+                .map(|(name, values)| (name, values.into_iter().collect()))
                 .collect(),
         )
     }
@@ -79,7 +80,12 @@ impl ImportedRequest {
 
     /// Returns the JSON body for submitting the request to the gateway.
     #[must_use]
-    pub fn to_gateway_body(&self, channel: &str, workflow_regimes: &[Regime], now: Timestamp) -> Value {
+    pub fn to_gateway_body(
+        &self,
+        channel: &str,
+        workflow_regimes: &[Regime],
+        now: Timestamp,
+    ) -> Value {
         let laws = if self.laws.is_empty() {
             workflow_regimes
         } else {
@@ -115,7 +121,8 @@ fn receipt_timestamp(received: ReceiptTime, laws: &[Regime]) -> Timestamp {
         Some(end_of_day.to_zoned(zone).ok()?.timestamp())
     });
     let utc_fallback = || {
-        end_of_day.to_zoned(TimeZone::UTC)
+        end_of_day
+            .to_zoned(TimeZone::UTC)
             .map_or(Timestamp::MIN, |z| z.timestamp())
     };
     per_law.min().unwrap_or_else(utc_fallback)

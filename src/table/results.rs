@@ -10,8 +10,8 @@ use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
 use crate::ParsedSpreadsheet;
 use crate::grid::{Cell, CellKind, Grid, Row};
-use crate::rows::RowDisposition;
 use crate::identifiers::strip_apostrophe;
+use crate::rows::RowDisposition;
 
 /// The outcome of importing a row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,10 +69,14 @@ pub fn outcomes_by_request(
     };
     let outcome = |disposition: &RowDisposition, row: u32| match disposition {
         RowDisposition::Submit(request) => submitted.get(&(row, request.kind)).cloned(),
-        RowDisposition::Duplicate(earlier, kind) => submitted.get(&(*earlier, *kind)).map(|original| RowOutcome {
-            result: format!("same as row {earlier}"),
-            ..original.clone()
-        }),
+        RowDisposition::Duplicate(earlier, kind) => {
+            submitted
+                .get(&(*earlier, *kind))
+                .map(|original| RowOutcome {
+                    result: format!("same as row {earlier}"),
+                    ..original.clone()
+                })
+        }
         RowDisposition::Invalid(column, error) => {
             let column = column.and_then(|index| spreadsheet.columns.get(index));
             let prefix = column.map_or_else(String::new, |c| format!("column {}: ", c.title()));
@@ -81,11 +85,15 @@ pub fn outcomes_by_request(
         RowDisposition::Skipped(error) => Some(not_submitted((*error).to_owned())),
     };
     let entries = spreadsheet.rows.iter();
-    entries.map(|(row, disposition)| {
-        let outcome = outcome(disposition, *row);
-        (*row, outcome.unwrap_or_else(|| not_submitted(unsent_reason.to_owned())))
-    })
-    .collect()
+    entries
+        .map(|(row, disposition)| {
+            let outcome = outcome(disposition, *row);
+            (
+                *row,
+                outcome.unwrap_or_else(|| not_submitted(unsent_reason.to_owned())),
+            )
+        })
+        .collect()
 }
 
 /// The names of the columns that the results file appends.
@@ -115,7 +123,9 @@ pub fn write_results(
     outcomes: &BTreeMap<u32, RowOutcome>,
 ) -> Result<Vec<u8>, csv::Error> {
     let header_row = grid.rows.iter().find(|row| Some(row.number) == header);
-    let width = header_row.and_then(original_width).unwrap_or_else(|| grid.width());
+    let width = header_row
+        .and_then(original_width)
+        .unwrap_or_else(|| grid.width());
     // Spreadsheet applications need a byte order mark to detect UTF-8.
     let mut writer = WriterBuilder::new()
         .delimiter(u8::try_from(separator).unwrap_or(b','))
@@ -149,15 +159,24 @@ pub fn write_results(
 /// Returns whether `line` is the header of a results file.
 #[must_use]
 pub fn is_results_header(line: &str) -> bool {
-    let ends_with_result_columns = |separator: &str| line.trim_end().ends_with(&RESULT_COLUMNS.join(separator));
-    [",", ";", "\t", "|"].into_iter().any(ends_with_result_columns)
+    let ends_with_result_columns =
+        |separator: &str| line.trim_end().ends_with(&RESULT_COLUMNS.join(separator));
+    [",", ";", "\t", "|"]
+        .into_iter()
+        .any(ends_with_result_columns)
 }
 
 /// Returns the number of columns before the result columns, or `None` if the header has no result
 /// columns.
 pub(crate) fn original_width(header_row: &Row) -> Option<usize> {
-    let texts: Vec<&str> = header_row.cells.iter().map(|cell| cell.text.as_str()).collect();
-    texts.ends_with(&RESULT_COLUMNS).then(|| texts.len() - RESULT_COLUMNS.len())
+    let texts: Vec<&str> = header_row
+        .cells
+        .iter()
+        .map(|cell| cell.text.as_str())
+        .collect();
+    texts
+        .ends_with(&RESULT_COLUMNS)
+        .then(|| texts.len() - RESULT_COLUMNS.len())
 }
 
 #[cfg(test)]

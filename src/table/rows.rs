@@ -8,16 +8,18 @@ use jiff::ToSpan as _;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
-use crate::columns::{Column, ColumnRole};
-use crate::dates::{self, ReceiptTime, ParsedDate};
-use crate::grid::{Grid, Row};
-use crate::request_types::parse_request_types;
-use crate::regimes::parse_regimes;
-use crate::requests::ImportedRequest;
-use crate::settings::{DateOrder, DigitCount, Ambiguity, WorkflowContext, RowAction, ImportSettings};
-use crate::identifiers::{parse_identifier_values, strip_apostrophe};
 use crate::column_names::{IdentifierFormat, normalize};
-use crate::{results, exclusions};
+use crate::columns::{Column, ColumnRole};
+use crate::dates::{self, ParsedDate, ReceiptTime};
+use crate::grid::{Grid, Row};
+use crate::identifiers::{parse_identifier_values, strip_apostrophe};
+use crate::regimes::parse_regimes;
+use crate::request_types::parse_request_types;
+use crate::requests::ImportedRequest;
+use crate::settings::{
+    Ambiguity, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
+};
+use crate::{exclusions, results};
 
 /// The gateway's limit for a request's message.
 pub const MAX_MESSAGE_CHARS: usize = 4_000;
@@ -72,11 +74,12 @@ impl<'t> RowParser<'t> {
         workflow: &'t WorkflowContext,
         ambiguities: &mut Vec<Ambiguity>,
     ) -> Self {
-        let laws = parse_regimes(&settings.laws.join(","), &workflow.regimes).unwrap_or_else(|error| {
-            let regime_ids = workflow.regimes.iter().map(|r| rules(*r).id);
-            ambiguities.push(Ambiguity::new(error, "regime", regime_ids));
-            Vec::new()
-        });
+        let laws =
+            parse_regimes(&settings.laws.join(","), &workflow.regimes).unwrap_or_else(|error| {
+                let regime_ids = workflow.regimes.iter().map(|r| rules(*r).id);
+                ambiguities.push(Ambiguity::new(error, "regime", regime_ids));
+                Vec::new()
+            });
         let identifier_columns = columns.iter().filter_map(|column| {
             let ColumnRole::Identifier(name) = &column.role else {
                 return None;
@@ -115,10 +118,16 @@ impl<'t> RowParser<'t> {
         let data_rows = grid.rows.iter().filter(|row| Some(row.number) > header);
         let data_rows: Vec<&Row> = data_rows.collect();
         let overrides = &self.settings.kind_labels;
-        self.date_cache = parse_distinct(&data_rows, self.column_index(&ColumnRole::Received), dates::parse_date);
-        self.request_type_cache = parse_distinct(&data_rows, self.column_index(&ColumnRole::RequestType), |text| {
-            parse_request_types(text, overrides)
-        });
+        self.date_cache = parse_distinct(
+            &data_rows,
+            self.column_index(&ColumnRole::Received),
+            dates::parse_date,
+        );
+        self.request_type_cache = parse_distinct(
+            &data_rows,
+            self.column_index(&ColumnRole::RequestType),
+            |text| parse_request_types(text, overrides),
+        );
         self.check_dates(&data_rows, ambiguities);
         self.check_request_types(&data_rows, ambiguities);
         self.check_identifiers(&data_rows, guessed_encoding, ambiguities);
@@ -127,7 +136,8 @@ impl<'t> RowParser<'t> {
             ambiguities.push(Ambiguity::new(message, "header", ["0"]));
         }
         let header_row = grid.rows.iter().find(|row| Some(row.number) == header);
-        let is_header = |row: &Row| header_row.is_some_and(|header_row| repeats_header(header_row, row));
+        let is_header =
+            |row: &Row| header_row.is_some_and(|header_row| repeats_header(header_row, row));
         let is_skipped_hidden =
             |row: &Row| row.hidden && self.settings.hidden_rows == Some(RowAction::Skip);
         let candidate_rows = data_rows
@@ -137,8 +147,14 @@ impl<'t> RowParser<'t> {
         let width = header_row
             .and_then(results::original_width)
             .unwrap_or(self.columns.len());
-        let excluded =
-            exclusions::exclude_rows(grid, &candidate_rows, width, self.columns, self.settings, ambiguities);
+        let excluded = exclusions::exclude_rows(
+            grid,
+            &candidate_rows,
+            width,
+            self.columns,
+            self.settings,
+            ambiguities,
+        );
         let (mut dispositions, mut first_by_digest) = (Vec::new(), HashMap::new());
         for row in data_rows {
             let reason = if is_skipped_hidden(row) {
@@ -151,7 +167,9 @@ impl<'t> RowParser<'t> {
             if let Some(reason) = reason {
                 let formatting = exclusions::formatting_reason(grid, row, width, self.settings);
                 let disposition = match formatting.unwrap_or(reason) {
-                    exclusions::POSSIBLE_HEADING_REASON => RowDisposition::Invalid(None, reason.to_owned()),
+                    exclusions::POSSIBLE_HEADING_REASON => {
+                        RowDisposition::Invalid(None, reason.to_owned())
+                    }
                     other => RowDisposition::Skipped(other),
                 };
                 dispositions.push((row.number, disposition));
@@ -160,11 +178,14 @@ impl<'t> RowParser<'t> {
             match self.parse_requests(row) {
                 Ok(requests) => {
                     for request in requests {
-                        let disposition = deduplicate(request, &mut first_by_digest, &mut dispositions);
+                        let disposition =
+                            deduplicate(request, &mut first_by_digest, &mut dispositions);
                         dispositions.push((row.number, disposition));
                     }
                 }
-                Err((column, error)) => dispositions.push((row.number, RowDisposition::Invalid(column, error))),
+                Err((column, error)) => {
+                    dispositions.push((row.number, RowDisposition::Invalid(column, error)))
+                }
             }
         }
         dispositions
@@ -194,7 +215,11 @@ impl<'t> RowParser<'t> {
                 }
             }
         }
-        let (laws, received, message) = (self.parse_laws(row)?, self.parse_receipt_time(row)?, self.parse_message(row)?);
+        let (laws, received, message) = (
+            self.parse_laws(row)?,
+            self.parse_receipt_time(row)?,
+            self.parse_message(row)?,
+        );
         let requests = kinds.iter().map(|kind| ImportedRequest {
             kind: *kind,
             laws: laws.clone(),
@@ -227,7 +252,10 @@ impl<'t> RowParser<'t> {
             let parsed = parse_identifier_values(cell, column.format, column.digits);
             let parsed = parsed.map_err(|error| (Some(column.index), error))?;
             if !parsed.is_empty() {
-                identifiers.entry(column.name.to_owned()).or_default().extend(parsed);
+                identifiers
+                    .entry(column.name.to_owned())
+                    .or_default()
+                    .extend(parsed);
             }
         }
         if identifiers.is_empty() {
@@ -247,7 +275,10 @@ impl<'t> RowParser<'t> {
         let column = self.column_index(&ColumnRole::RequestType);
         let cell = column.and_then(|column| row.cell(column));
         let cell = cell.ok_or_else(|| (column, "the request type is missing".to_owned()))?;
-        let recognized = self.request_type_cache.get(&cell.text).filter(|kinds| !kinds.is_empty());
+        let recognized = self
+            .request_type_cache
+            .get(&cell.text)
+            .filter(|kinds| !kinds.is_empty());
         recognized.map(Vec::as_slice).ok_or_else(|| {
             (
                 column,
@@ -338,7 +369,9 @@ fn deduplicate(
     first_by_digest: &mut HashMap<[u8; 32], usize>,
     dispositions: &mut [(u32, RowDisposition)],
 ) -> RowDisposition {
-    let index = *first_by_digest.entry(request.digest()).or_insert(dispositions.len());
+    let index = *first_by_digest
+        .entry(request.digest())
+        .or_insert(dispositions.len());
     let Some((row, RowDisposition::Submit(earlier))) = dispositions.get_mut(index) else {
         return RowDisposition::Submit(request);
     };

@@ -119,7 +119,12 @@ pub fn parse_kind_setting(text: &str) -> Result<(Option<String>, PrivacyRequestK
         Some((label, name)) => (Some(label.to_owned()), name),
         None => (None, text),
     };
-    let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+    let kinds = [
+        PrivacyRequestKind::Deletion,
+        PrivacyRequestKind::Access,
+        PrivacyRequestKind::Correction,
+        PrivacyRequestKind::OptOut,
+    ];
     let kind = kinds.into_iter().find(|kind| kind.to_string() == name);
     let kind = kind.ok_or("expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion")?;
     Ok((label, kind))
@@ -165,7 +170,9 @@ pub fn parse_row_action(text: &str) -> Result<RowAction, String> {
 /// Parses the key and action for a group of rows, such as `D:Rejected=leave-out`.
 pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), String> {
     let is_key = |key: &str| match key.split_once(':') {
-        Some((scope, _)) => scope == "below" || parse_column_letters(&scope.to_ascii_uppercase()).is_some(),
+        Some((scope, _)) => {
+            scope == "below" || parse_column_letters(&scope.to_ascii_uppercase()).is_some()
+        }
         None => key == "struck",
     };
     let (key, action) = text.rsplit_once('=').filter(|(key, _)| is_key(key)).ok_or(
@@ -243,7 +250,10 @@ mod tests {
             assert_eq!(settings.apply(setting, value), Ok(()), "{setting}");
         }
         assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
-        assert_eq!(settings.kind_labels, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
+        assert_eq!(
+            settings.kind_labels,
+            [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]
+        );
         assert_eq!(
             settings.digits,
             [("customerId".to_owned(), DigitCount::Exactly(8))]

@@ -6,12 +6,12 @@
 use jiff::ToSpan as _;
 use jiff::civil::Date;
 
+use crate::column_names::{is_email_identifier, normalize};
 use crate::columns::{Column, ColumnRole};
-use crate::dates::{self, ReceiptTime, ParsedDate};
+use crate::dates::{self, ParsedDate, ReceiptTime};
 use crate::grid::{Cell, Row, column_letters};
 use crate::request_types::parse_request_types;
-use crate::settings::{SettingChoice, DateOrder};
-use crate::column_names::{is_email_identifier, normalize};
+use crate::settings::{DateOrder, SettingChoice};
 
 /// The number of rows that are inspected.
 const SAMPLE_ROWS: usize = 200;
@@ -42,7 +42,9 @@ pub(crate) fn identifier_columns<'c>(
                 && parse_request_types(&cell.text, &[]).is_empty()
         })
     };
-    candidates.retain(|column| !name_contains_any(column, THIRD_PARTY_NAMES) && !is_row_counter(rows, column));
+    candidates.retain(|column| {
+        !name_contains_any(column, THIRD_PARTY_NAMES) && !is_row_counter(rows, column)
+    });
     candidates
 }
 
@@ -53,8 +55,11 @@ pub(crate) fn date_columns<'c>(
     today: Date,
 ) -> Vec<&'c Column> {
     let recent = today.saturating_sub(2.years())..=today.saturating_add(1.day());
-    matching_columns(rows, columns, OTHER_DATE_NAMES, |cell| {
-        match dates::parse_date(&cell.text) {
+    matching_columns(
+        rows,
+        columns,
+        OTHER_DATE_NAMES,
+        |cell| match dates::parse_date(&cell.text) {
             ParsedDate::Unambiguous(ReceiptTime::Date(day)) => recent.contains(&day),
             ParsedDate::Unambiguous(ReceiptTime::Timestamp(_)) => true,
             ParsedDate::Ambiguous {
@@ -67,8 +72,8 @@ pub(crate) fn date_columns<'c>(
                 .filter_map(|order| dates::resolve_date(first, second, year, order))
                 .any(|day| recent.contains(&day)),
             ParsedDate::Invalid => false,
-        }
-    })
+        },
+    )
 }
 
 /// Returns the unused columns that may hold the request type.

@@ -77,10 +77,15 @@ impl ParsedSpreadsheet {
         for (row, disposition) in &self.rows {
             match disposition {
                 RowDisposition::Submit(request) => {
-                    *summary.requests_by_type.entry(request.kind.to_string()).or_default() += 1;
+                    *summary
+                        .requests_by_type
+                        .entry(request.kind.to_string())
+                        .or_default() += 1;
                     let day = Some(match request.received {
                         ReceiptTime::Date(day) => day.to_string(),
-                        ReceiptTime::Timestamp(timestamp) => timestamp.strftime("%Y-%m-%d").to_string(),
+                        ReceiptTime::Timestamp(timestamp) => {
+                            timestamp.strftime("%Y-%m-%d").to_string()
+                        }
                     });
                     if first.is_none() || day < first {
                         first.clone_from(&day);
@@ -89,15 +94,19 @@ impl ParsedSpreadsheet {
                 }
                 RowDisposition::Duplicate(..) => summary.duplicates += 1,
                 RowDisposition::Skipped(_) => summary.skipped += 1,
-                RowDisposition::Invalid(column, reason) => reasons.entry((*column, reason)).or_default().push(*row),
+                RowDisposition::Invalid(column, reason) => {
+                    reasons.entry((*column, reason)).or_default().push(*row)
+                }
             }
         }
         summary.date_range = first.zip(last);
-        let invalid = reasons.into_iter().map(|((column, reason), rows)| InvalidRows {
-            column: column.and_then(|index| self.columns.get(index)),
-            reason,
-            rows,
-        });
+        let invalid = reasons
+            .into_iter()
+            .map(|((column, reason), rows)| InvalidRows {
+                column: column.and_then(|index| self.columns.get(index)),
+                reason,
+                rows,
+            });
         summary.invalid = invalid.collect();
         summary
     }

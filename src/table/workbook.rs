@@ -12,9 +12,9 @@ use calamine::{
 use zip::ZipArchive;
 
 use crate::SpreadsheetError;
-use crate::formatting::{Cells, Formatting, ods, xls, xlsx};
-use crate::grid::{MAX_CELLS, Cell, CellKind, Grid, column_letters, grid_too_large};
 use crate::file_format::{LoadedSheet, SAVE_AS_HINT};
+use crate::formatting::{Cells, Formatting, ods, xls, xlsx};
+use crate::grid::{Cell, CellKind, Grid, MAX_CELLS, column_letters, grid_too_large};
 use crate::settings::{Ambiguity, ImportSettings};
 
 /// The maximum total size of a workbook's uncompressed XML parts.
@@ -33,7 +33,10 @@ enum Workbook<'a> {
 }
 
 /// Reads a ZIP-based workbook (.xlsx or .ods).
-pub fn load_zipped(bytes: &[u8], settings: &ImportSettings) -> Result<LoadedSheet, SpreadsheetError> {
+pub fn load_zipped(
+    bytes: &[u8],
+    settings: &ImportSettings,
+) -> Result<LoadedSheet, SpreadsheetError> {
     let mut archive = ZipArchive::new(Cursor::new(bytes)).map_err(read_error)?;
     // Check the size before any part is parsed.
     check_uncompressed_size(&mut archive, MAX_UNCOMPRESSED_BYTES)?;
@@ -57,7 +60,10 @@ pub fn load_zipped(bytes: &[u8], settings: &ImportSettings) -> Result<LoadedShee
 }
 
 /// Rejects a workbook whose XML parts decompress to more than `max_bytes`.
-pub fn check_uncompressed_size(archive: &mut ZipArchive<ByteCursor<'_>>, max_bytes: u64) -> Result<(), SpreadsheetError> {
+pub fn check_uncompressed_size(
+    archive: &mut ZipArchive<ByteCursor<'_>>,
+    max_bytes: u64,
+) -> Result<(), SpreadsheetError> {
     let mut remaining = max_bytes;
     for n in 0..archive.len() {
         let part = archive.by_index(n).map_err(read_error)?;
@@ -98,7 +104,11 @@ fn read_error(error: impl std::fmt::Display) -> SpreadsheetError {
     })
 }
 
-fn load_workbook_sheet(mut workbook: Workbook<'_>, bytes: &[u8], settings: &ImportSettings) -> Result<LoadedSheet, SpreadsheetError> {
+fn load_workbook_sheet(
+    mut workbook: Workbook<'_>,
+    bytes: &[u8],
+    settings: &ImportSettings,
+) -> Result<LoadedSheet, SpreadsheetError> {
     let sheets = workbook.sheets();
     let (name, mut cells) = select_sheet(&mut workbook, &sheets, settings.sheet.as_deref())?;
     let sheet_index = sheets
@@ -126,7 +136,11 @@ fn load_workbook_sheet(mut workbook: Workbook<'_>, bytes: &[u8], settings: &Impo
         let message = format!(
             "the sheet has hidden rows ({hidden_count} in total), possibly because of a filter. Submit them, or leave them out?"
         );
-        vec![Ambiguity::new(message, "hidden-rows", ["file", "leave-out"])]
+        vec![Ambiguity::new(
+            message,
+            "hidden-rows",
+            ["file", "leave-out"],
+        )]
     } else {
         Vec::new()
     };
@@ -147,7 +161,8 @@ fn select_sheet(
     requested: Option<&str>,
 ) -> Result<(String, Cells), SpreadsheetError> {
     if let Some(requested) = requested {
-        let is_requested = |(name, _): &&(String, bool)| name.trim().eq_ignore_ascii_case(requested.trim());
+        let is_requested =
+            |(name, _): &&(String, bool)| name.trim().eq_ignore_ascii_case(requested.trim());
         let Some((name, _)) = sheets.iter().find(is_requested) else {
             let names: Vec<&str> = sheets.iter().map(|(name, _)| name.as_str()).collect();
             return Err(SpreadsheetError::new(format!(
@@ -263,15 +278,23 @@ impl Workbook<'_> {
                 }
                 Ok(cells)
             }
-            Self::Ods(workbook) => Ok(cells_from_range(&workbook.worksheet_range(sheet).map_err(read_error)?)),
-            Self::Xls(workbook) => Ok(cells_from_range(&workbook.worksheet_range(sheet).map_err(read_error)?)),
+            Self::Ods(workbook) => Ok(cells_from_range(
+                &workbook.worksheet_range(sheet).map_err(read_error)?,
+            )),
+            Self::Xls(workbook) => Ok(cells_from_range(
+                &workbook.worksheet_range(sheet).map_err(read_error)?,
+            )),
         }
     }
 
     fn merged_areas(&mut self, sheet: &str) -> Vec<Dimensions> {
         match self {
-            Self::Xlsx(workbook) => workbook.merge_cells_by_sheet_name(sheet).unwrap_or_default(),
-            Self::Xls(workbook) => workbook.merge_cells_by_sheet_name(sheet).unwrap_or_default(),
+            Self::Xlsx(workbook) => workbook
+                .merge_cells_by_sheet_name(sheet)
+                .unwrap_or_default(),
+            Self::Xls(workbook) => workbook
+                .merge_cells_by_sheet_name(sheet)
+                .unwrap_or_default(),
             Self::Ods(_) => Vec::new(),
         }
     }
@@ -282,7 +305,10 @@ fn cells_from_range(range: &Range<Data>) -> Cells {
     let to_u32 = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let used = range.used_cells();
     let cells = used.filter_map(|(row, column, data)| {
-        Some(((top + to_u32(row), left + to_u32(column)), convert_cell(data)?))
+        Some((
+            (top + to_u32(row), left + to_u32(column)),
+            convert_cell(data)?,
+        ))
     });
     cells.collect()
 }
@@ -296,7 +322,9 @@ fn convert_cell(data: &Data) -> Option<Cell> {
         Data::DateTimeIso(text) => (text.clone(), CellKind::DateTime),
         Data::Bool(value) => (value.to_string().to_uppercase(), CellKind::Text),
         Data::Int(number) => (number.to_string(), CellKind::Number),
-        Data::Float(number) if number.abs() >= ROUNDING_THRESHOLD => (number.to_string(), CellKind::Rounded),
+        Data::Float(number) if number.abs() >= ROUNDING_THRESHOLD => {
+            (number.to_string(), CellKind::Rounded)
+        }
         Data::Float(number) => (number.to_string(), CellKind::Number),
         Data::DateTime(time) if time.is_duration() => (time.as_f64().to_string(), CellKind::Number),
         Data::DateTime(time) => (format_iso8601(time), CellKind::DateTime),

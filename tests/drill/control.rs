@@ -4,14 +4,14 @@
 use axum::Router;
 use axum::routing::post;
 use domicile::api::drill_progress::{ClientPhase, Progress};
-use domicile::drill::identity::RunCertificate;
 use domicile::drill::controller::DrillClientHandle;
+use domicile::drill::identity::RunCertificate;
 use domicile::shared::http::serve_pinned_peer;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::fixture::{DrillClientProcess, RUN_NAME, start_primary, execute_sql};
+use crate::fixture::{DrillClientProcess, RUN_NAME, execute_sql, start_primary};
 use crate::postgres_server::connect;
 use crate::servers::{TestCa, wait_until};
 use crate::subnet::Subnet;
@@ -47,7 +47,10 @@ async fn client_accepts_commands_only_with_run_certificate() {
     let ca = TestCa::new();
     let server = start_primary(&ca).await;
     let client = DrillClientProcess::start(&ca, &[&server], 20);
-    wait_until("the client responds", async || client.get("/healthz").await.is_ok()).await;
+    wait_until("the client responds", async || {
+        client.get("/healthz").await.is_ok()
+    })
+    .await;
     // Certificates from the same CA are rejected, even one with the same name.
     for (tls_dir, name) in [("instance", "s-1"), ("twin", RUN_NAME)] {
         let other_dir = client.dir.path().join(tls_dir);
@@ -91,25 +94,41 @@ async fn client_accepts_commands_only_with_run_certificate() {
 async fn operator_rejects_client_that_presents_another_certificate() {
     let ca = TestCa::new();
     let (run_pem, other_pem) = (ca.issue_pem(&[RUN_NAME]), ca.issue_pem(&[RUN_NAME]));
-    let [run_certificate, other_certificate] = [&run_pem, &other_pem].map(|(cert, key)| RunCertificate {
-        ca: ca.pem.as_bytes(),
-        cert: cert.as_bytes(),
-        key: key.as_bytes(),
-    });
+    let [run_certificate, other_certificate] =
+        [&run_pem, &other_pem].map(|(cert, key)| RunCertificate {
+            ca: ca.pem.as_bytes(),
+            cert: cert.as_bytes(),
+            key: key.as_bytes(),
+        });
     for (presented, expected_error) in [
         (run_certificate, None),
-        (other_certificate, Some("certificate is not the one issued for run")),
+        (
+            other_certificate,
+            Some("certificate is not the one issued for run"),
+        ),
     ] {
         let address = Subnet::new().address(1);
         let listener = TcpListener::bind((address, 8443)).await.unwrap();
         let response = post(async || axum::Json(Progress::default()));
         let app = Router::new().route("/go-on", response);
-        let (tls, peer) = (presented.server_tls_config().unwrap(), run_certificate.leaf().unwrap());
+        let (tls, peer) = (
+            presented.server_tls_config().unwrap(),
+            run_certificate.leaf().unwrap(),
+        );
         tokio::spawn(serve_pinned_peer(listener, app, tls, peer));
-        let control = DrillClientHandle::new(address.into(), RUN_NAME, run_certificate.ca, run_certificate.cert, run_certificate.key).unwrap();
+        let control = DrillClientHandle::new(
+            address.into(),
+            RUN_NAME,
+            run_certificate.ca,
+            run_certificate.cert,
+            run_certificate.key,
+        )
+        .unwrap();
         match (control.continue_load().await, expected_error) {
             (Ok(progress), None) => assert_eq!(progress, Progress::default()),
-            (Err(error), Some(expected_error)) => assert!(format!("{error:#}").contains(expected_error), "{error:#}"),
+            (Err(error), Some(expected_error)) => {
+                assert!(format!("{error:#}").contains(expected_error), "{error:#}")
+            }
             (response, _) => panic!("{response:?}"),
         }
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 
-use crate::fixture::{DrillClientProcess, start_primary, execute_sql, start_sync_standby};
+use crate::fixture::{DrillClientProcess, execute_sql, start_primary, start_sync_standby};
 use crate::servers::{TestCa, wait_until};
 
 /// The standby comes first in the client's host list, and is later promoted.
@@ -13,7 +13,9 @@ async fn measures_write_gap_and_no_lost_commits_when_primary_is_killed() {
     let ca = TestCa::new();
     let old_primary = start_primary(&ca).await;
     let new_primary = start_sync_standby(&ca, &old_primary).await;
-    let (client, _heartbeat) = DrillClientProcess::start_steady(&ca, &[&new_primary, &old_primary], &old_primary, 100).await;
+    let (client, _heartbeat) =
+        DrillClientProcess::start_steady(&ca, &[&new_primary, &old_primary], &old_primary, 100)
+            .await;
     let killed_at = Instant::now();
     old_primary.kill();
     tokio::time::sleep(Duration::from_millis(700)).await;
@@ -40,7 +42,9 @@ async fn abandons_frozen_primary_after_timeout() {
     let ca = TestCa::new();
     let old_primary = start_primary(&ca).await;
     let new_primary = start_sync_standby(&ca, &old_primary).await;
-    let (client, _heartbeat) = DrillClientProcess::start_steady(&ca, &[&old_primary, &new_primary], &old_primary, 40).await;
+    let (client, _heartbeat) =
+        DrillClientProcess::start_steady(&ca, &[&old_primary, &new_primary], &old_primary, 40)
+            .await;
     old_primary.signal(Signal::SIGSTOP);
     let at_freeze = client.control().continue_load().await.unwrap().measured;
     execute_sql(&new_primary, "select pg_promote()").await;

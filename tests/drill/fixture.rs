@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 
 use crate::clusters;
 use crate::postgres_server::{PORT, PostgresServer, connect};
-use crate::servers::{TestCa, postgres_bin_dir, temp_dir, domicile_binary, wait_until};
+use crate::servers::{TestCa, domicile_binary, postgres_bin_dir, temp_dir, wait_until};
 use crate::subnet::Subnet;
 
 /// The name of the drill run, which is also the name of its role and its database.
@@ -63,9 +63,17 @@ pub async fn start_sync_standby(ca: &TestCa, primary: &PostgresServer) -> Postgr
     execute_sql(primary, "alter system set synchronous_standby_names = '*'").await;
     execute_sql(primary, "select pg_reload_conf()").await;
     wait_until("the standby is synchronous", async || {
-        let admin = connect(&primary.superuser_config("postgres")).await.unwrap();
-        let count_sync_standbys = "select count(*) from pg_stat_replication where sync_state = 'sync'";
-        admin.query_one(count_sync_standbys, &[]).await.unwrap().get::<_, i64>(0) == 1
+        let admin = connect(&primary.superuser_config("postgres"))
+            .await
+            .unwrap();
+        let count_sync_standbys =
+            "select count(*) from pg_stat_replication where sync_state = 'sync'";
+        admin
+            .query_one(count_sync_standbys, &[])
+            .await
+            .unwrap()
+            .get::<_, i64>(0)
+            == 1
     })
     .await;
     server
@@ -143,7 +151,10 @@ impl DrillClientProcess {
             if progress.phase == ClientPhase::Steady {
                 return (client, heartbeat);
             }
-            println!("ramp-up failed, starting a new client: {:?}", progress.trouble);
+            println!(
+                "ramp-up failed, starting a new client: {:?}",
+                progress.trouble
+            );
             drop((heartbeat, client));
             execute_sql(primary, "drop table if exists commits").await;
         }
@@ -201,7 +212,8 @@ impl DrillClientProcess {
         let mut progress = Progress::default();
         wait_until(&format!("the client is {phase:?}"), async || {
             progress = self.get_json("/status").await;
-            let failed_unexpectedly = progress.phase == ClientPhase::Failed && phase != ClientPhase::Failed;
+            let failed_unexpectedly =
+                progress.phase == ClientPhase::Failed && phase != ClientPhase::Failed;
             assert!(!failed_unexpectedly, "{:?}", progress.trouble);
             progress.phase == phase
         })

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use domicile::api::drill_progress::{ClientPhase, Progress, Second};
 
-use crate::fixture::{DrillClientProcess, RUN_NAME, start_primary, execute_sql};
+use crate::fixture::{DrillClientProcess, RUN_NAME, execute_sql, start_primary};
 use crate::postgres_server::connect;
 use crate::servers::{TestCa, domicile_binary, wait_until};
 
@@ -48,7 +48,12 @@ async fn sustains_2000_commits_per_second_or_reports_overload() {
         matches!(progress.phase, ClientPhase::Steady | ClientPhase::Failed)
     })
     .await;
-    let peak_rate = progress.seconds.iter().map(|s| s.acknowledged).max().unwrap();
+    let peak_rate = progress
+        .seconds
+        .iter()
+        .map(|s| s.acknowledged)
+        .max()
+        .unwrap();
     println!(
         "{peak_rate} commits in the best second; {:?}, {:?}",
         progress.phase, progress.trouble
@@ -88,7 +93,10 @@ async fn stops_load_when_store_becomes_slow() {
     .await;
     let failed = client.wait_for_phase(ClientPhase::Failed).await;
     let error = failed.trouble.unwrap();
-    assert!(error.contains("the store cannot sustain this load"), "{error}");
+    assert!(
+        error.contains("the store cannot sustain this load"),
+        "{error}"
+    );
     // The load stops permanently.
     let admin = connect(&server.superuser_config(RUN_NAME)).await.unwrap();
     let count_sessions = "select count(*) from pg_stat_activity where usename = 'drill-0a1b2c3d'";
@@ -138,7 +146,10 @@ fn reports_invalid_arguments() {
             .output()
             .unwrap();
         let stderr = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && stderr.contains(expected_error), "{stderr}");
+        assert!(
+            !output.status.success() && stderr.contains(expected_error),
+            "{stderr}"
+        );
     }
     // The TLS directory does not exist.
     let mut command = Command::new(domicile_binary());

@@ -9,10 +9,10 @@
     reason = "tests fail by panicking"
 )]
 
-mod fixture;
 #[path = "../servers/clusters.rs"]
 #[allow(dead_code, reason = "shared with other programs of tests")]
 mod clusters;
+mod fixture;
 #[path = "../servers/postgres.rs"]
 #[allow(dead_code, reason = "shared with other programs of tests")]
 mod postgres_server;
@@ -22,9 +22,9 @@ mod servers;
 #[path = "../servers/subnet.rs"]
 mod subnet;
 
+mod control;
 mod failover;
 mod load;
-mod control;
 
 use nix::unistd::User;
 

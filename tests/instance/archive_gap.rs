@@ -3,7 +3,9 @@
 use domicile::backup::base_backup::RecoveryTarget;
 use domicile::backup::layout::{key_suffix, parse_segment_name};
 use domicile::operator::backup::store::catalog::BackupCatalog;
-use domicile::operator::backup::store::inventory::{AvailableKeys, BackupInventory, InventoryParams};
+use domicile::operator::backup::store::inventory::{
+    AvailableKeys, BackupInventory, InventoryParams,
+};
 use jiff::Timestamp;
 use nix::sys::stat::Mode;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use domicile::api::privacy_data_store::InstanceRole;
 use domicile::api::store_backup::{BackupStatus, WantedBackup};
 use domicile::backup::bucket::BackupBucket;
-use domicile::backup::erasure_journal::{ErasureJournalEntry, JournalRow, JournalBatch};
+use domicile::backup::erasure_journal::{ErasureJournalEntry, JournalBatch, JournalRow};
 use domicile::backup::layout::{self, WalObject, parse_lsn, parse_segment_name};
 use domicile::backup::wal_index::WalIndex;
 use domicile::shared::encryption::KeyPair;
@@ -43,7 +43,11 @@ pub fn mount_backup_secret(minio: &Minio, fixture: &Fixture, instances: u32) -> 
 pub async fn wait_for_lineage(minio: &Minio) -> BackupBucket {
     let mut prefixes = Vec::new();
     wait_until("the bucket has a lineage", async || {
-        prefixes = minio.bucket(STORE_PREFIX).list_dirs("").await.unwrap_or_default();
+        prefixes = minio
+            .bucket(STORE_PREFIX)
+            .list_dirs("")
+            .await
+            .unwrap_or_default();
         !prefixes.is_empty()
     })
     .await;
@@ -61,7 +65,10 @@ pub async fn wait_for_archive(node: &Node, lineage: &BackupBucket) {
     let end = node.sql("SELECT pg_current_wal_flush_lsn()").await.unwrap();
     let end = parse_lsn(&end).unwrap();
     wait_until("the WAL is archived", async || {
-        let reached = archived_wal(lineage).await.end().is_some_and(|(lsn, _)| lsn >= end);
+        let reached = archived_wal(lineage)
+            .await
+            .end()
+            .is_some_and(|(lsn, _)| lsn >= end);
         reached && archive_gap(lineage).await.is_none()
     })
     .await;
@@ -72,7 +79,9 @@ pub async fn archive_gap(lineage: &BackupBucket) -> Option<(u64, u64)> {
     let objects = lineage.list("wal/", "").await.unwrap();
     // Timeline history files have the same prefix.
     let files = objects.iter().filter_map(|o| WalObject::parse(&o.name));
-    let (_, first) = files.filter_map(|o| parse_segment_name(&o.file, WAL_SEGMENT_BYTES)).min()?;
+    let (_, first) = files
+        .filter_map(|o| parse_segment_name(&o.file, WAL_SEGMENT_BYTES))
+        .min()?;
     WalIndex::new(&objects, WAL_SEGMENT_BYTES).first_gap(first * WAL_SEGMENT_BYTES)
 }
 
@@ -164,7 +173,10 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
         sealed: erased.encrypt(&key.public).unwrap(),
     };
     let rows = serde_json::to_vec(&JournalBatch { rows: vec![row] }).unwrap();
-    lineage.put(&layout::journal_object_path(1, 1), rows).await.unwrap();
+    lineage
+        .put(&layout::journal_object_path(1, 1), rows)
+        .await
+        .unwrap();
     download(&lineage, &download_dir).await;
     std::fs::write(&keys, key.private()).unwrap();
     // The restore script is stored in the bucket, next to the backups.
@@ -176,7 +188,11 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
     std::fs::write(&script, text.unwrap().unwrap()).unwrap();
     let path = |path: &Path| path.to_str().unwrap().to_owned();
     let (download_dir, keys, target_dir) = (path(&download_dir), path(&keys), path(&target));
-    let output = run_command(Path::new("bash"), &[&path(&script), &download_dir, &keys, &target_dir]).await;
+    let output = run_command(
+        Path::new("bash"),
+        &[&path(&script), &download_dir, &keys, &target_dir],
+    )
+    .await;
     assert!(output.contains("1 erasures are in"), "{output}");
     let journal = std::fs::read_to_string(target.join("erased.jsonl")).unwrap();
     let journal: serde_json::Value = serde_json::from_str(&journal).unwrap();
@@ -195,7 +211,10 @@ async fn manual_restore_recovers_commits_from_two_primaries() {
     let count = "SELECT count(*), string_agg(text, ',') FILTER (WHERE length(text) < 10) FROM note";
     // PostgreSQL accepts connections before it has replayed all WAL.
     wait_until("recovery has finished", async || {
-        psql(&conninfo, "SELECT pg_is_in_recovery()").await.as_deref() == Ok("f")
+        psql(&conninfo, "SELECT pg_is_in_recovery()")
+            .await
+            .as_deref()
+            == Ok("f")
     })
     .await;
     let found = psql(&conninfo, count).await;
@@ -229,13 +248,26 @@ async fn own_base_backup_is_not_listed_as_replication_client() {
         lineage.get(done_object, 1 << 20).await.unwrap().is_some()
     })
     .await;
-    assert!(polls_during_backup > 0, "no poll overlapped the base backup");
+    assert!(
+        polls_during_backup > 0,
+        "no poll overlapped the base backup"
+    );
     assert_eq!(listed, [""; 0]);
     // Another client's base backup is listed, although it uses the same protocol.
     let target_dir = fixture.dir.path().join("taken");
     let mut pg_basebackup = Command::new(postgres_bin_dir().join("pg_basebackup"))
-        .args(["-h", fixture.path(1, "run").to_str().unwrap(), "-U", "postgres"])
-        .args(["-p", &crate::fixture::PORT.to_string(), "--max-rate=1M", "-D"])
+        .args([
+            "-h",
+            fixture.path(1, "run").to_str().unwrap(),
+            "-U",
+            "postgres",
+        ])
+        .args([
+            "-p",
+            &crate::fixture::PORT.to_string(),
+            "--max-rate=1M",
+            "-D",
+        ])
         .arg(&target_dir)
         .kill_on_drop(true)
         .spawn()
@@ -258,11 +290,20 @@ async fn rewrites_lineage_metadata_with_each_daily_key() {
     fixture.wait_for_ready(1).await;
     let lineage = wait_for_lineage(&minio).await;
     let last_modified = async || {
-        let found = lineage.list(layout::LINEAGE_FILE, "").await.unwrap_or_default();
+        let found = lineage
+            .list(layout::LINEAGE_FILE, "")
+            .await
+            .unwrap_or_default();
         found.first().map(|object| object.last_modified)
     };
-    wait_until("the lineage metadata exists", async || last_modified().await.is_some()).await;
-    let (before, content) = (last_modified().await, lineage.get(layout::LINEAGE_FILE, 1 << 20).await);
+    wait_until("the lineage metadata exists", async || {
+        last_modified().await.is_some()
+    })
+    .await;
+    let (before, content) = (
+        last_modified().await,
+        lineage.get(layout::LINEAGE_FILE, 1 << 20).await,
+    );
     let recipients = format!("2026-01-01 {0}\n2026-01-02 {0}\n", key.public);
     minio.write_backup_secret(STORE_PREFIX, &recipients, &fixture.path(1, "backup"));
     wait_until("the lineage metadata is rewritten", async || {
@@ -286,7 +327,11 @@ async fn writes_continue_during_bucket_outage_and_archive_catches_up() {
         .unwrap();
     let failing_metric = "domicile_instance_archive_fails 1";
     wait_until("the metrics report the archive failure", async || {
-        node.http_get("/metrics").await.unwrap().1.contains(failing_metric)
+        node.http_get("/metrics")
+            .await
+            .unwrap()
+            .1
+            .contains(failing_metric)
     })
     .await;
     // WAL that is not yet archived must survive checkpoints.

@@ -9,7 +9,8 @@ use axum::http::{Request, Response, StatusCode};
 use domicile::api::{BackupLocation, PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow};
 use domicile::backup::base_backup::BaseBackup;
 use domicile::backup::layout::{
-    BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, WalObject, base_backup_dir, base_backup_chunk_path, key_suffix, segment_name,
+    BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, WalObject, base_backup_chunk_path,
+    base_backup_dir, key_suffix, segment_name,
 };
 use domicile::buckets::S3Request;
 use domicile::operator::backup::location::{self, LocationController};
@@ -28,7 +29,7 @@ use kube::runtime::reflector;
 use kube::runtime::watcher::Event;
 use serde_json::{Value, json};
 
-use crate::minio::{BUCKET, ACCESS_KEY_ID, Minio, SECRET_ACCESS_KEY};
+use crate::minio::{ACCESS_KEY_ID, BUCKET, Minio, SECRET_ACCESS_KEY};
 use crate::subnet::Subnet;
 
 pub const STORE_PATH: &str = "/apis/domicile.dev/v1alpha1/namespaces/n/privacydatastores/s";
@@ -97,7 +98,9 @@ impl FakeApiServer {
                 }
                 (200, object.clone())
             }
-            _ => objects.get(path).map_or((404, not_found), |o| (200, o.clone())),
+            _ => objects
+                .get(path)
+                .map_or((404, not_found), |o| (200, o.clone())),
         }
     }
 
@@ -199,7 +202,10 @@ impl OperatorFixture {
             client,
             regions: reflector_store(vec![
                 Region::new("west", serde_json::from_value(region).unwrap()),
-                Region::new("east", serde_json::from_value(region_without_buckets).unwrap()),
+                Region::new(
+                    "east",
+                    serde_json::from_value(region_without_buckets).unwrap(),
+                ),
             ]),
             policies: reflector_store(vec![ResidencyPolicy::new(
                 "p",
@@ -221,8 +227,11 @@ impl OperatorFixture {
     }
 
     async fn reconcile_location(&self, locations: &LocationController) {
-        let location: BackupLocation = serde_json::from_value(self.server.get(LOCATION_PATH)).unwrap();
-        location::reconcile_location(locations, &location).await.unwrap();
+        let location: BackupLocation =
+            serde_json::from_value(self.server.get(LOCATION_PATH)).unwrap();
+        location::reconcile_location(locations, &location)
+            .await
+            .unwrap();
     }
 
     /// Reconciles the store's backups once and returns `status.backup`.
@@ -272,7 +281,10 @@ impl OperatorFixture {
         let recipients = self.secret("s-backup");
         let recipients = String::from_utf8(recipients["recipients"].clone()).unwrap();
         let today = Timestamp::now().strftime("%F").to_string();
-        let today = recipients.lines().find(|line| line.starts_with(&today)).unwrap();
+        let today = recipients
+            .lines()
+            .find(|line| line.starts_with(&today))
+            .unwrap();
         key_suffix(today).to_owned()
     }
 
@@ -287,7 +299,8 @@ impl OperatorFixture {
         for object in bucket.list(prefix, "").await.unwrap() {
             let ciphertext = bucket.get(&object.name, 1 << 20).await.unwrap().unwrap();
             let mut plaintext = Vec::new();
-            recovery_keys.decrypt(&ciphertext[..])
+            recovery_keys
+                .decrypt(&ciphertext[..])
                 .unwrap()
                 .read_to_end(&mut plaintext)
                 .unwrap();
@@ -307,7 +320,8 @@ impl OperatorFixture {
             database: "app".into(),
             ..LineageMetadata::default()
         };
-        lineage.put(LINEAGE_FILE, serde_json::to_vec(&content).unwrap())
+        lineage
+            .put(LINEAGE_FILE, serde_json::to_vec(&content).unwrap())
             .await
             .unwrap();
         let file = segment_name(1, 1, WAL_SEGMENT_BYTES);
@@ -320,7 +334,10 @@ impl OperatorFixture {
             .name();
             lineage.put(&name, "log").await.unwrap();
         }
-        lineage.put(&base_backup_chunk_path(id, 0), "piece").await.unwrap();
+        lineage
+            .put(&base_backup_chunk_path(id, 0), "piece")
+            .await
+            .unwrap();
         let now = Timestamp::now();
         let base_backup = BaseBackup {
             id: id.to_owned(),
@@ -335,7 +352,8 @@ impl OperatorFixture {
             key: Some(self.current_key_suffix()),
         };
         let name = format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(id));
-        lineage.put(&name, serde_json::to_vec(&base_backup).unwrap())
+        lineage
+            .put(&name, serde_json::to_vec(&base_backup).unwrap())
             .await
             .unwrap();
     }
@@ -410,7 +428,9 @@ async fn checks_bucket_only_if_its_region_is_verified() {
 async fn requests_reports_and_prunes_backups() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;
-        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
         let controller = fixture.backup_controller();
         let status = fixture.reconcile_store(&controller).await;
         assert_eq!(
@@ -434,7 +454,11 @@ async fn requests_reports_and_prunes_backups() {
         );
 
         let id = status["wanted"]["id"].as_str().unwrap();
-        assert_eq!(fixture.reconcile_store(&controller).await["wanted"]["id"], id, "the backup is requested only once");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["wanted"]["id"],
+            id,
+            "the backup is requested only once"
+        );
         fixture.upload_backup(id).await;
         let status = fixture.reconcile_store(&controller).await;
         assert_eq!(
@@ -474,7 +498,11 @@ async fn requests_reports_and_prunes_backups() {
         );
         let remaining = fixture.server.get(&format!("{SECRETS_PATH}/s-backup"))["data"].clone();
         let remaining: Vec<&String> = remaining.as_object().unwrap().keys().collect();
-        assert_eq!(remaining, ["resting.json"], "the bucket and its credentials are removed");
+        assert_eq!(
+            remaining,
+            ["resting.json"],
+            "the bucket and its credentials are removed"
+        );
         assert!(
             !fixture
                 .server
@@ -489,11 +517,18 @@ async fn requests_reports_and_prunes_backups() {
 async fn reports_lost_backup_keys_until_secret_is_restored() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;
-        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
         let controller = fixture.backup_controller();
         let initial_status = fixture.reconcile_store(&controller).await;
-        fixture.upload_backup(initial_status["wanted"]["id"].as_str().unwrap()).await;
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], Value::Null);
+        fixture
+            .upload_backup(initial_status["wanted"]["id"].as_str().unwrap())
+            .await;
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            Value::Null
+        );
         let (path, before) = (
             format!("{SECRETS_PATH}/s-backup-keys"),
             fixture.secret("s-backup-keys"),
@@ -518,7 +553,11 @@ async fn reports_lost_backup_keys_until_secret_is_restored() {
         }
         // The old keys are still in escrow in the bucket, encrypted with the recovery key.
         let escrow = fixture.read_escrow("keys/").await;
-        assert!(before.iter().all(|(name, key)| escrow.get(name) == Some(key)));
+        assert!(
+            before
+                .iter()
+                .all(|(name, key)| escrow.get(name) == Some(key))
+        );
         assert_eq!(escrow.len(), 4);
         // Once the instances have had time to receive the new keys, the operator requests another
         // base backup.
@@ -531,7 +570,10 @@ async fn reports_lost_backup_keys_until_secret_is_restored() {
         let id = status["wanted"]["id"].as_str().unwrap().to_owned();
         fixture.upload_backup(&id).await;
         let status = fixture.reconcile_store(&controller).await;
-        assert_eq!(status["reason"], "KeysLost", "the first one is still missing");
+        assert_eq!(
+            status["reason"], "KeysLost",
+            "the first one is still missing"
+        );
         assert_eq!(status["backups"][0]["id"], json!(id));
 
         // Applying the old Secret over the new one keeps both sets of keys, so newer backups stay
@@ -558,7 +600,9 @@ async fn reports_lost_backup_keys_until_secret_is_restored() {
 async fn escrows_backup_and_workflow_keys_before_first_backup() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;
-        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
         let keys = json!({ "hash": "aGFzaA==", "epoch-2026-11-22": "ZXBvY2g=" });
         let path = format!("{SECRETS_PATH}/readers-rights-keys");
         fixture.server.update(&path, |secret| {
@@ -566,7 +610,10 @@ async fn escrows_backup_and_workflow_keys_before_first_backup() {
         });
         let controller = fixture.backup_controller();
         // The keys are escrowed before the first backup exists.
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "FirstBackup");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            "FirstBackup"
+        );
         assert_eq!(
             fixture.read_escrow("keys/").await,
             fixture.secret("s-backup-keys")
@@ -585,7 +632,9 @@ async fn escrows_backup_and_workflow_keys_before_first_backup() {
                 .await
                 .contains_key("epoch-2026-11-23")
         );
-        fixture.upload_backup(status["wanted"]["id"].as_str().unwrap()).await;
+        fixture
+            .upload_backup(status["wanted"]["id"].as_str().unwrap())
+            .await;
         fixture.reconcile_store(&controller).await;
         let workflow_keys = fixture.read_escrow("workflow-keys/readers/").await;
         assert_eq!(workflow_keys, fixture.secret("readers-rights-keys"));
@@ -651,11 +700,16 @@ fn pv_will_be_deleted(fixture: &OperatorFixture) -> bool {
 async fn restore_test_pv_is_deleted_despite_retain_policy() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;
-        fixture.reconcile_location(&LocationController::new(fixture.ctx.clone())).await;
+        fixture
+            .reconcile_location(&LocationController::new(fixture.ctx.clone()))
+            .await;
         create_restore_test(&fixture, &json!({ "phase": "Running" }));
         fixture.reconcile_store(&fixture.backup_controller()).await;
         assert!(pv_will_be_deleted(&fixture));
-        assert!(!fixture.server.get(RESTORE_TEST_POD_PATH).is_null(), "the restore test keeps running");
+        assert!(
+            !fixture.server.get(RESTORE_TEST_POD_PATH).is_null(),
+            "the restore test keeps running"
+        );
     }))
     .await;
 }
@@ -672,14 +726,18 @@ async fn cleans_up_restore_test_without_bucket_or_backup_spec() {
         assert_eq!(status["reason"], "WhereaboutsUnknown", "{status}");
         assert_eq!(status["lastDrill"]["passed"], false, "{status}");
         fixture.reconcile_store(&controller).await;
-        assert!(fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
+        assert!(
+            fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture)
+        );
 
         create_restore_test(&fixture, &json!({ "phase": "Running" }));
         fixture.server.update(STORE_PATH, |store| {
             store["spec"].as_object_mut().unwrap().remove("backup");
         });
         fixture.reconcile_store(&controller).await;
-        assert!(fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture));
+        assert!(
+            fixture.server.get(RESTORE_TEST_POD_PATH).is_null() && pv_will_be_deleted(&fixture)
+        );
     }))
     .await;
 }
@@ -689,7 +747,8 @@ async fn keeps_unarchived_erasures_when_restore_spec_changes() {
     Box::pin(crate::with_timeout(async {
         let fixture = OperatorFixture::new().await;
         let controller = fixture.backup_controller();
-        let empty_list = json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": [] });
+        let empty_list =
+            json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": [] });
         for (path, object) in [
             ("/api/v1/namespaces/n/pods".to_owned(), empty_list),
             (

@@ -22,7 +22,7 @@ use tokio::process::Command;
 
 use self::figures::Figure;
 use self::pgbackrest::PgBackRest;
-use crate::backup::{request_backup, wait_for_lineage, mount_backup_secret};
+use crate::backup::{mount_backup_secret, request_backup, wait_for_lineage};
 use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
 use crate::minio::Minio;
 use crate::subnet::Subnet;
@@ -138,7 +138,8 @@ async fn measure_base_backup(runs: usize) -> [Figure; 3] {
     fixture.wait_for_ready(1).await;
     let lineage = wait_for_lineage(&minio).await;
     node.app_sql(BULK_LOAD_SQL).await.unwrap();
-    let (mut ratios, mut commit_ratios, mut baseline_commit_ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut ratios, mut commit_ratios, mut baseline_commit_ratios) =
+        (Vec::new(), Vec::new(), Vec::new());
     pgbench(&node, &["-i", "-q"]).await;
     for run in 0..runs {
         let dir = fixture.dir.path().join("copy");
@@ -146,7 +147,8 @@ async fn measure_base_backup(runs: usize) -> [Figure; 3] {
         run_pg_basebackup(&node, &dir).await;
         let baseline = started.elapsed();
         std::fs::remove_dir_all(&dir).unwrap();
-        let backup_time = time_base_backup(&fixture, &lineage, &format!("20260101T0000{run:02}Z")).await;
+        let backup_time =
+            time_base_backup(&fixture, &lineage, &format!("20260101T0000{run:02}Z")).await;
         println!("base backup: {backup_time:?}, pg_basebackup {baseline:?}");
         ratios.push(baseline.as_secs_f64() / backup_time.as_secs_f64());
         // Run the load for as long as one base backup takes.
@@ -154,7 +156,10 @@ async fn measure_base_backup(runs: usize) -> [Figure; 3] {
         let load = ["-T", seconds.as_str(), "-c", "4"];
         let idle_tps = pgbench(&node, &load).await;
         let id = format!("20260102T0000{run:02}Z");
-        let (backup_tps, _) = tokio::join!(pgbench(&node, &load), time_base_backup(&fixture, &lineage, &id));
+        let (backup_tps, _) = tokio::join!(
+            pgbench(&node, &load),
+            time_base_backup(&fixture, &lineage, &id)
+        );
         // `pg_basebackup` finishes sooner, so repeat it until the load ends.
         let backup_loop = async {
             loop {
@@ -180,7 +185,11 @@ async fn measure_base_backup(runs: usize) -> [Figure; 3] {
     ]
 }
 
-pub async fn time_base_backup(fixture: &Fixture, lineage: &domicile::backup::bucket::BackupBucket, id: &str) -> Duration {
+pub async fn time_base_backup(
+    fixture: &Fixture,
+    lineage: &domicile::backup::bucket::BackupBucket,
+    id: &str,
+) -> Duration {
     let started = Instant::now();
     request_backup(fixture, id, "s-1");
     let done_object = format!("base/{id}/done.json");

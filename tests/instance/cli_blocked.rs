@@ -1,10 +1,10 @@
 //! Tests `kubectl domicile blocked` by running its in-pod command against a real PostgreSQL.
 
 use domicile::api::PrivacyDataStore;
-use domicile::cli::postgres_query::{InstanceArgs, psql_command};
 use domicile::cli::blocked;
+use domicile::cli::postgres_query::{InstanceArgs, psql_command};
 
-use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, captured_logs, wait_until};
+use crate::fixture::{Fixture, Node, PORT, captured_logs, postgres_bin_dir, wait_until};
 
 /// Stands for personal data in SQL statements. It must not appear in any output.
 pub const CANARY: &str = "Kanarkey";
@@ -20,10 +20,7 @@ pub async fn run_pod_query(node: &Node, database: &str, sql: &str) -> String {
     process.env("PATH", format!("{}:{path}", postgres_bin_dir().display()));
     let output = process.output().await.unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success() && stderr.is_empty(),
-        "{stderr}"
-    );
+    assert!(output.status.success() && stderr.is_empty(), "{stderr}");
     String::from_utf8(output.stdout).unwrap()
 }
 
@@ -63,8 +60,12 @@ async fn shows_blocking_session_and_how_to_terminate_it() {
     })
     .await;
     let second = spawn_session("UPDATE loan SET who = 'Kanarkey 2'");
-    let wait_for_output =
-        async |expected: &str| wait_until(expected, async || render_blocked(&node, &store).await.contains(expected)).await;
+    let wait_for_output = async |expected: &str| {
+        wait_until(expected, async || {
+            render_blocked(&node, &store).await.contains(expected)
+        })
+        .await
+    };
     wait_for_output("a row of public.loan").await;
     let third = spawn_session("ALTER TABLE loan ADD note text");
     wait_for_output("2 sessions are waiting for a lock in store s").await;

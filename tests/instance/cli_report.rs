@@ -1,11 +1,11 @@
 //! Tests that the query of `kubectl domicile report` leaks nothing from a PostgreSQL that is full
 //! of sensitive values.
 
-use domicile::cli::report::redaction;
 use domicile::cli::report::postgres::DIAGNOSTICS_SQL;
+use domicile::cli::report::redaction;
 
-use crate::fixture::{Fixture, spawn_app_sql, wait_until};
 use crate::cli_blocked::run_pod_query;
+use crate::fixture::{Fixture, spawn_app_sql, wait_until};
 
 /// Planted in a row, a statement, an error, a password, a setting, and the names of a table, a role
 /// and a database.
@@ -30,14 +30,19 @@ async fn report_has_settings_and_sizes_but_no_personal_data() {
     assert!(error.contains(CANARY), "{error}");
     let session = spawn_app_sql(&node, "SELECT pg_sleep(1000), 'kanarkey'");
     wait_until("a session sleeps", async || {
-        run_pod_query(&node, "app", DIAGNOSTICS_SQL).await.contains("PgSleep")
+        run_pod_query(&node, "app", DIAGNOSTICS_SQL)
+            .await
+            .contains("PgSleep")
     })
     .await;
 
     let response = run_pod_query(&node, "app", DIAGNOSTICS_SQL).await;
     assert!(!response.contains(CANARY), "{response}");
     let response: serde_json::Value = serde_json::from_str(&response).unwrap();
-    assert_eq!(response["settingsOtherThanDefault"]["shared_buffers"], "16MB");
+    assert_eq!(
+        response["settingsOtherThanDefault"]["shared_buffers"],
+        "16MB"
+    );
     assert_eq!(response["settingsOfRolesAndDatabases"], 1);
     let others = response["databases"]["others"].as_str().unwrap();
     assert!(others.ends_with(" in 1"), "{others}");

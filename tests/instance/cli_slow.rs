@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use domicile::cli::slow::{STATS_DATABASE, TOP_STATEMENTS_SQL, STATS_AVAILABILITY_SQL, ensure_available, render};
+use domicile::cli::slow::{
+    STATS_AVAILABILITY_SQL, STATS_DATABASE, TOP_STATEMENTS_SQL, ensure_available, render,
+};
 use domicile::instance::postgres::binaries;
 use domicile::instance::postgres::reaper::ChildRegistry;
 use domicile::instance::postgres::stat_statements::LIBRARY;
 
-use crate::fixture::{Fixture, postgres_bin_dir, captured_logs, wait_until};
 use crate::cli_blocked::{CANARY, run_pod_query};
+use crate::fixture::{Fixture, captured_logs, postgres_bin_dir, wait_until};
 use crate::servers::temp_dir;
 
 #[tokio::test]
@@ -58,10 +60,15 @@ async fn shows_slowest_statements_without_personal_data() {
 async fn detects_libraries_in_image() {
     let bin_only = temp_dir();
     for binary in ["postgres", "initdb"] {
-        std::os::unix::fs::symlink(postgres_bin_dir().join(binary), bin_only.path().join(binary)).unwrap();
+        std::os::unix::fs::symlink(
+            postgres_bin_dir().join(binary),
+            bin_only.path().join(binary),
+        )
+        .unwrap();
     }
     let children = ChildRegistry::default();
-    let find_binaries = async |dir: &Path| binaries::find(Some(dir), None, &children).await.unwrap();
+    let find_binaries =
+        async |dir: &Path| binaries::find(Some(dir), None, &children).await.unwrap();
     let full_install = find_binaries(&postgres_bin_dir()).await;
     assert!(full_install.has_library(LIBRARY));
     assert!(!full_install.has_library("pg_nothing") && !full_install.has_library("../lib/plpgsql"));

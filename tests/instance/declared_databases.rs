@@ -5,7 +5,7 @@ use domicile::api::PrivacyDataStore;
 use domicile::api::privacy_data_store::{PrivacyDataStoreSpec, declared_fingerprint};
 use serde_json::{Value, json};
 
-use crate::fixture::{Fixture, Node, PASSWORD, postgres_bin_dir, poll_until, psql, wait_until};
+use crate::fixture::{Fixture, Node, PASSWORD, poll_until, postgres_bin_dir, psql, wait_until};
 use crate::workflow_access::conninfo;
 
 /// Replaces the declared extensions and databases in the spec.
@@ -33,7 +33,9 @@ pub async fn wait_for_declared(fixture: &Fixture, instance: u32, problems: &[&st
         entry.ready == Some(true)
             && entry.declared == fingerprint
             && entry.declared_troubles.len() == problems.len()
-            && reported.into_iter().all(|(reported, expected)| reported.contains(expected))
+            && reported
+                .into_iter()
+                .all(|(reported, expected)| reported.contains(expected))
     })
     .await;
     assert!(reconciled, "expected {problems:?}, got {:?}", entry());
@@ -105,11 +107,10 @@ async fn creates_declared_objects_once_and_never_drops_them() {
         query_as("app", "stranger", "SELECT 1").await.as_deref(),
         Ok("1")
     );
-    let error = query_as("billing", "stranger", "SELECT 1").await.unwrap_err();
-    assert!(
-        error.contains("permission denied for database"),
-        "{error}"
-    );
+    let error = query_as("billing", "stranger", "SELECT 1")
+        .await
+        .unwrap_err();
+    assert!(error.contains("permission denied for database"), "{error}");
 
     let before = catalog_versions(&node).await;
     // Objects that are removed from the spec are kept, and the databases are reported.
@@ -176,7 +177,10 @@ async fn new_primary_creates_missing_declared_objects() {
     nodes.remove(0).kill().await;
     let mut primary = 0;
     wait_until("another instance is primary", async || {
-        let is_primary = |n: &u32| fixture.instance_status(*n).ready == Some(true) && fixture.instance_status(*n).declared.is_some();
+        let is_primary = |n: &u32| {
+            fixture.instance_status(*n).ready == Some(true)
+                && fixture.instance_status(*n).declared.is_some()
+        };
         primary = [2, 3].into_iter().find(is_primary).unwrap_or(0);
         primary != 0
     })
@@ -229,7 +233,10 @@ async fn documented_dump_and_restore_works_with_declared_extensions() {
         .args(["-ec", commands])
         .current_dir(fixture.dir.path())
         .env_clear()
-        .env("PATH", format!("{}:/usr/bin:/bin", postgres_bin_dir().display()))
+        .env(
+            "PATH",
+            format!("{}:/usr/bin:/bin", postgres_bin_dir().display()),
+        )
         .env("PGPASSWORD", PASSWORD)
         .env("DATABASE_URL", node.app_conninfo(""))
         .env("OTHER_DATABASE_URL", &target)

@@ -3,8 +3,8 @@
 
 use serde_json::{Value, json};
 
-use crate::fixture::{Fixture, Node, poll_until, captured_logs, wait_until};
-use crate::declared_databases::{wait_for_declared, catalog_versions};
+use crate::declared_databases::{catalog_versions, wait_for_declared};
+use crate::fixture::{Fixture, Node, captured_logs, poll_until, wait_until};
 use crate::psql::psql;
 use crate::workflow_access::conninfo;
 
@@ -30,7 +30,12 @@ async fn query_as(
     (user, password): (&str, &str),
     sql: &str,
 ) -> Result<String, String> {
-    psql(&conninfo(fixture, node, database, user, None), sql, password).await
+    psql(
+        &conninfo(fixture, node, database, user, None),
+        sql,
+        password,
+    )
+    .await
 }
 
 #[tokio::test]
@@ -56,7 +61,11 @@ async fn role_gets_only_declared_password_database_and_memberships() {
         node.sql(roles).await.as_deref() == Ok("2")
     })
     .await;
-    assert_eq!(fixture.instance_status(1).declared, None, "the roles cannot log in yet");
+    assert_eq!(
+        fixture.instance_status(1).declared,
+        None,
+        "the roles cannot log in yet"
+    );
     let (billing, reporting) = (
         ("billing", "it's 'quoted' \\ \u{e9}"),
         ("reporting", "r-secret"),
@@ -65,10 +74,14 @@ async fn role_gets_only_declared_password_database_and_memberships() {
     wait_for_declared(&fixture, 1, &[]).await;
 
     let create_table = "CREATE TABLE bill (id int); INSERT INTO bill VALUES (7)";
-    query_as(server, "billing", billing, create_table).await.unwrap();
+    query_as(server, "billing", billing, create_table)
+        .await
+        .unwrap();
     let read = "SELECT id FROM bill";
     assert_eq!(
-        query_as(server, "billing", reporting, read).await.as_deref(),
+        query_as(server, "billing", reporting, read)
+            .await
+            .as_deref(),
         Ok("7")
     );
     let limit = "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'reporting'";
@@ -89,17 +102,17 @@ async fn role_gets_only_declared_password_database_and_memberships() {
         &roles,
     );
     wait_for_declared(&fixture, 1, &[]).await;
-    let error = query_as(server, "billing", reporting, read).await.unwrap_err();
-    assert!(
-        error.contains("permission denied for database"),
-        "{error}"
-    );
+    let error = query_as(server, "billing", reporting, read)
+        .await
+        .unwrap_err();
+    assert!(error.contains("permission denied for database"), "{error}");
     assert_eq!(node.sql(limit).await.as_deref(), Ok("-1"));
 
     // The password in the Secret always wins, also after it changes.
     let changed = ("reporting", "another");
     mount_passwords(&fixture, 1, &[changed]);
-    let can_log_in = poll_until(async || query_as(server, "app", changed, "SELECT 1").await.is_ok()).await;
+    let can_log_in =
+        poll_until(async || query_as(server, "app", changed, "SELECT 1").await.is_ok()).await;
     assert!(can_log_in, "the changed password was not applied");
 
     let log = captured_logs();
@@ -175,14 +188,18 @@ async fn removed_role_is_locked_out_and_keeps_its_tables() {
     nodes.remove(0).kill().await;
     let mut primary = 0;
     wait_until("another instance is primary", async || {
-        let is_primary =
-            |n: &u32| fixture.instance_status(*n).ready == Some(true) && !fixture.instance_status(*n).left_databases.is_empty();
+        let is_primary = |n: &u32| {
+            fixture.instance_status(*n).ready == Some(true)
+                && !fixture.instance_status(*n).left_databases.is_empty()
+        };
         primary = [2, 3].into_iter().find(is_primary).unwrap_or(0);
         primary != 0
     })
     .await;
     let server = (&fixture, &nodes[usize::try_from(primary).unwrap() - 2]);
-    let error = query_as(server, "billing", billing, "SELECT 1").await.unwrap_err();
+    let error = query_as(server, "billing", billing, "SELECT 1")
+        .await
+        .unwrap_err();
     assert!(error.contains("not permitted to log in"), "{error}");
     let owner = "SELECT tableowner FROM pg_tables WHERE tablename = 'bill'";
     assert_eq!(

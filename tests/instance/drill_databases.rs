@@ -40,8 +40,9 @@ async fn drill_database_accepts_only_the_drill_role() {
     let sql =
         "CREATE TABLE t (id bigint PRIMARY KEY); INSERT INTO t VALUES (1); SELECT count(*) FROM t";
     assert_eq!(psql(&drill_conninfo, sql).await.as_deref(), Ok("1"));
-    let limit =
-        format!("SELECT rolconnlimit, rolpassword IS NULL FROM pg_authid WHERE rolname = '{DRILL_RUN}'");
+    let limit = format!(
+        "SELECT rolconnlimit, rolpassword IS NULL FROM pg_authid WHERE rolname = '{DRILL_RUN}'"
+    );
     assert_eq!(node.sql(&limit).await, Ok(format!("{CONNECTIONS}|t")));
     let journal_recipient = psql(&drill_conninfo, "SHOW domicile.sealed_for").await;
     assert_eq!(
@@ -68,7 +69,9 @@ async fn drill_database_accepts_only_the_drill_role() {
     // Dropping the database terminates its sessions.
     let session = tokio::spawn(async move { psql(&drill_conninfo, "SELECT pg_sleep(600)").await });
     wait_until("the drill role has a session", async || {
-        drill_objects(&node).await.ends_with(&format!(" {DRILL_RUN}"))
+        drill_objects(&node)
+            .await
+            .ends_with(&format!(" {DRILL_RUN}"))
     })
     .await;
     set_drills(&fixture, &[other]);
@@ -102,14 +105,19 @@ async fn keeps_user_objects_with_drill_like_names() {
     // If a drill needs one of these names, the instance reports the conflict instead of adopting
     // the object.
     set_drills(&fixture, &["drill-22222222"]);
-    fixture.wait_for_message(1, "already exists and does not belong to a drill")
+    fixture
+        .wait_for_message(1, "already exists and does not belong to a drill")
         .await;
     set_drills(&fixture, &["drill-11111111"]);
-    fixture.wait_for_message(1, "failed to create failover drill database drill-11111111")
+    fixture
+        .wait_for_message(1, "failed to create failover drill database drill-11111111")
         .await;
     assert_eq!(fixture.instance_status(1).drills, [""; 0]);
     set_drills(&fixture, &[]);
-    wait_until("the status message is cleared", async || fixture.instance_status(1).message.is_none()).await;
+    wait_until("the status message is cleared", async || {
+        fixture.instance_status(1).message.is_none()
+    })
+    .await;
     assert_eq!(drill_objects(&node).await, user_objects);
 }
 
@@ -137,22 +145,37 @@ async fn new_primary_reports_drill_database_and_drops_it_afterwards() {
     set_drills(&fixture, &[DRILL_RUN]);
     wait_for_drills(&fixture, 1, &[DRILL_RUN]).await;
     let drill_conninfo = conninfo(&fixture, &nodes[0], DRILL_RUN, DRILL_RUN, Some(DRILL_RUN));
-    psql(&drill_conninfo, "CREATE TABLE t (id int); INSERT INTO t VALUES (7)")
-        .await
-        .unwrap();
-    assert_eq!((fixture.instance_status(2).drills, fixture.instance_status(3).drills), (vec![], vec![]));
+    psql(
+        &drill_conninfo,
+        "CREATE TABLE t (id int); INSERT INTO t VALUES (7)",
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        (
+            fixture.instance_status(2).drills,
+            fixture.instance_status(3).drills
+        ),
+        (vec![], vec![])
+    );
 
     nodes.remove(0).kill().await;
     let mut primary = 0;
     wait_until("another instance is primary", async || {
-        let is_primary = |n: &u32| fixture.instance_status(*n).ready == Some(true) && !fixture.instance_status(*n).drills.is_empty();
+        let is_primary = |n: &u32| {
+            fixture.instance_status(*n).ready == Some(true)
+                && !fixture.instance_status(*n).drills.is_empty()
+        };
         primary = [2, 3].into_iter().find(is_primary).unwrap_or(0);
         primary != 0
     })
     .await;
     let node = &nodes[usize::try_from(primary).unwrap() - 2];
     let drill_conninfo = conninfo(&fixture, node, DRILL_RUN, DRILL_RUN, Some(DRILL_RUN));
-    assert_eq!(psql(&drill_conninfo, "SELECT id FROM t").await.as_deref(), Ok("7"));
+    assert_eq!(
+        psql(&drill_conninfo, "SELECT id FROM t").await.as_deref(),
+        Ok("7")
+    );
     set_drills(&fixture, &[]);
     wait_for_drills(&fixture, primary, &[]).await;
     assert_eq!(drill_objects(node).await, "");

@@ -46,7 +46,9 @@ async fn driver_compatibility_matches_documentation() {
     for instance in [1, 2] {
         let address = fixture.address(u8::try_from(instance).unwrap()).to_string();
         let names = [&format!("s-{instance}"), address.as_str()];
-        fixture.ca.write_tls_secret_for(&fixture.path(instance, "tls"), &names);
+        fixture
+            .ca
+            .write_tls_secret_for(&fixture.path(instance, "tls"), &names);
     }
     let dir = fixture.dir.path().join("drivers");
     install_drivers(&dir).await;
@@ -55,7 +57,10 @@ async fn driver_compatibility_matches_documentation() {
     fixture.wait_for_ready(2).await;
 
     // As after a failover, the first host is a standby and the Service points to the second.
-    let (first, second) = (fixture.address(2).to_string(), fixture.address(1).to_string());
+    let (first, second) = (
+        fixture.address(2).to_string(),
+        fixture.address(1).to_string(),
+    );
     let secret = AppSecret {
         username: "app".into(),
         database: "app".into(),
@@ -143,7 +148,11 @@ async fn install_drivers(dir: &Path) {
 /// seconds.
 async fn run_command(dir: &Path, command: &[&str], extra_args: &[&str]) -> Output {
     let local = dir.join(command[0]);
-    let binary = if local.exists() { local } else { command[0].into() };
+    let binary = if local.exists() {
+        local
+    } else {
+        command[0].into()
+    };
     Command::new("timeout")
         .arg("300")
         .arg(&binary)

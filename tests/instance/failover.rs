@@ -81,7 +81,12 @@ pub async fn wait_for_rejoin(fixture: &Fixture, nodes: &[Option<Node>], index: u
 
 /// Stops the writer and asserts that the primary has every acknowledged row. Returns the longest
 /// write outage.
-pub async fn verify_writes(label: &str, nodes: &[Option<Node>], primary: usize, writer: Writer) -> Duration {
+pub async fn verify_writes(
+    label: &str,
+    nodes: &[Option<Node>],
+    primary: usize,
+    writer: Writer,
+) -> Duration {
     writer.finish(label, node_at(nodes, primary)).await
 }
 
@@ -119,7 +124,9 @@ async fn scram_verifier(node: &Node) -> String {
 
 pub fn postgres_processes(node: &Node) -> std::collections::BTreeSet<ProcessId> {
     let pid = u32::try_from(node.postmaster_pid().unwrap()).unwrap();
-    let processes = ProcessTree::new(ProcessId::from_pid(pid).unwrap()).live_processes().unwrap();
+    let processes = ProcessTree::new(ProcessId::from_pid(pid).unwrap())
+        .live_processes()
+        .unwrap();
     assert!(processes.len() > 4);
     processes
 }
@@ -200,7 +207,10 @@ async fn killed_primary_is_replaced_and_rejoins_as_standby() {
         let next = wait_for_primary(&nodes, 1).await;
         println!("new primary after {:?}", started.elapsed());
         assert_ne!(next, primary);
-        assert_eq!(slot_retains_wal(node_at(&nodes, next), primary).await, Ok("t".into()));
+        assert_eq!(
+            slot_retains_wal(node_at(&nodes, next), primary).await,
+            Ok("t".into())
+        );
         nodes[primary] = Some(fixture.start(instance_number(primary)));
         let final_primary = wait_for_rejoin(&fixture, &nodes, primary).await;
         verify_writes("primary killed", &nodes, final_primary, writer).await;
@@ -214,7 +224,9 @@ async fn killed_primary_is_replaced_and_rejoins_as_standby() {
         drop(taken);
         tokio::join!(a.unwrap().kill(), b.unwrap().kill(), c.unwrap().kill());
         let started = Instant::now();
-        nodes = (1..=3).map(|n| Some(fixture.start_without_api(n))).collect();
+        nodes = (1..=3)
+            .map(|n| Some(fixture.start_without_api(n)))
+            .collect();
         let primary = wait_for_primary(&nodes, 2).await;
         println!("all killed: recovered after {:?}", started.elapsed());
         verify_writes("all killed", &nodes, primary, writer).await;
@@ -254,7 +266,8 @@ async fn wait_for_relay_connections(nodes: &[Option<Node>], primary: usize) {
 #[ignore = "make soak: four failovers between regions"]
 async fn follows_distant_primary_over_prepared_relay_connection() {
     with_timeout(async {
-        let (fixture, mut nodes) = start_instances(Fixture::new(3, "Required").multi_region()).await;
+        let (fixture, mut nodes) =
+            start_instances(Fixture::new(3, "Required").multi_region()).await;
         let mut primary = wait_for_primary(&nodes, 2).await;
         reset_table(&nodes, primary).await;
         for round in 0..4 {
@@ -279,7 +292,8 @@ async fn follows_distant_primary_over_prepared_relay_connection() {
             if round == 3 {
                 // No relay connection is open, as after a network outage.
                 for standby in (0..3).filter(|i| *i != primary) {
-                    let terminate_sql = "SELECT pg_terminate_backend(pid)::text FROM pg_stat_replication";
+                    let terminate_sql =
+                        "SELECT pg_terminate_backend(pid)::text FROM pg_stat_replication";
                     node_at(&nodes, standby).sql(terminate_sql).await.unwrap();
                 }
             }
@@ -302,12 +316,17 @@ async fn follows_distant_primary_over_prepared_relay_connection() {
             // A connection that breaks later is reopened on the new timeline.
             let follower = node_at(&nodes, standby);
             // The standby briefly stops streaming while it switches timelines.
-            wait_until("the standby streams", async || streaming_receiver_pid(follower).await.is_some()).await;
+            wait_until("the standby streams", async || {
+                streaming_receiver_pid(follower).await.is_some()
+            })
+            .await;
             let before = streaming_receiver_pid(follower).await.unwrap();
             let result = ProcessId::from_pid(before).unwrap().signal(Signal::SIGTERM);
             result.unwrap();
             wait_until("another receiver streams", async || {
-                streaming_receiver_pid(follower).await.is_some_and(|pid| pid != before)
+                streaming_receiver_pid(follower)
+                    .await
+                    .is_some_and(|pid| pid != before)
             })
             .await;
             // Crash recovery needs the standby's WAL segment to be complete from its start,
@@ -607,16 +626,25 @@ async fn standby_stopped_during_timeline_switch_recovers() {
             .await
             .unwrap();
         let history = format!("{}.history", &new_segment[..8]);
-        std::fs::copy(wal_dir(next).join(&history), wal_dir(standby).join(&history)).unwrap();
+        std::fs::copy(
+            wal_dir(next).join(&history),
+            wal_dir(standby).join(&history),
+        )
+        .unwrap();
         let timeline = u32::from_str_radix(&new_segment[..8], 16).unwrap();
-        let old_segment = wal_dir(standby).join(format!("{:08X}{}", timeline - 1, &new_segment[8..]));
+        let old_segment =
+            wal_dir(standby).join(format!("{:08X}{}", timeline - 1, &new_segment[8..]));
         assert!(old_segment.exists(), "the timelines fork in {new_segment}");
         // Only the first three pages had been streamed.
         let mut bytes = std::fs::read(wal_dir(next).join(&new_segment)).unwrap();
         bytes[3 * 8192..].fill(0);
         let partial_segment = wal_dir(standby).join(&new_segment);
         std::fs::write(&partial_segment, bytes).unwrap();
-        std::fs::set_permissions(&partial_segment, old_segment.metadata().unwrap().permissions()).unwrap();
+        std::fs::set_permissions(
+            &partial_segment,
+            old_segment.metadata().unwrap().permissions(),
+        )
+        .unwrap();
 
         nodes[standby] = Some(fixture.start(instance_number(standby)));
         wait_for_rejoin(&fixture, &nodes, standby).await;

@@ -8,10 +8,13 @@ use domicile::api::labels::STAND_STILL;
 use domicile::instance::postgres::procfs::ProcessId;
 use nix::sys::signal::Signal;
 
+use crate::failover::{
+    postgres_processes, reset_table, start_three_instances, stop_all, verify_writes,
+    wait_for_primary, wait_for_rejoin, wait_for_rows,
+};
 use crate::fixture::writer::{Writer, connect};
 use crate::fixture::*;
 use crate::with_timeout;
-use crate::failover::{wait_for_rejoin, postgres_processes, verify_writes, wait_for_primary, stop_all, reset_table, start_three_instances, wait_for_rows};
 
 /// Sets the annotation that freezes the instances at these indexes for `duration`.
 fn request_freeze(fixture: &Fixture, instances: &[usize], duration: Duration, sessions_hang: bool) {
@@ -34,12 +37,18 @@ fn cancel_freeze(fixture: &Fixture) {
 /// exited, but the postmaster, the oldest process, must still exist.
 fn is_frozen(processes: &BTreeSet<ProcessId>) -> bool {
     let is_stopped = |p: &ProcessId| p.stat().is_some_and(|s| s.state == 'T');
-    let postmaster = processes.iter().min_by_key(|p| (p.start_time, p.pid)).unwrap();
+    let postmaster = processes
+        .iter()
+        .min_by_key(|p| (p.start_time, p.pid))
+        .unwrap();
     is_stopped(postmaster) && processes.iter().all(|p| is_stopped(p) || !p.is_alive())
 }
 
 async fn wait_for_freeze(processes: &BTreeSet<ProcessId>) {
-    wait_until("all PostgreSQL processes are stopped", async || is_frozen(processes)).await;
+    wait_until("all PostgreSQL processes are stopped", async || {
+        is_frozen(processes)
+    })
+    .await;
 }
 
 async fn wait_for_exit(processes: &BTreeSet<ProcessId>) {
@@ -106,7 +115,10 @@ async fn frozen_primary_is_replaced_and_never_acknowledges_again() {
             let gap = verify_writes("primary frozen", &nodes, new_primary, writer).await;
             println!("resumed: {resume}; gap {gap:?}");
             let sql = "SELECT count(*) FROM t WHERE v < 0";
-            assert_eq!(node(new_primary).sql_in("app", sql).await.as_deref(), Ok("0"));
+            assert_eq!(
+                node(new_primary).sql_in("app", sql).await.as_deref(),
+                Ok("0")
+            );
             reset_table(&nodes, new_primary).await;
             primary = new_primary;
         }
@@ -132,11 +144,12 @@ async fn simulated_zone_loss_kills_postgres_and_recovers_on_expiry() {
         request_freeze(&fixture, &lost, Duration::from_secs(15), false);
         wait_for_exit(&processes).await;
         for index in lost {
-            fixture.wait_for_message(
-                u32::try_from(index + 1).unwrap(),
-                "suspended by failover drill d until",
-            )
-            .await;
+            fixture
+                .wait_for_message(
+                    u32::try_from(index + 1).unwrap(),
+                    "suspended by failover drill d until",
+                )
+                .await;
         }
         let new_primary = wait_for_primary(&nodes, 2).await;
         verify_writes("two of three lost", &nodes, new_primary, writer).await;

@@ -18,7 +18,10 @@ async fn reports_missing_library_and_loads_the_others() {
     set_libraries(&fixture, &["auth_delay", "pg_nothing"]);
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
-    assert_eq!(loaded_libraries(&node).await, "pg_stat_statements, auth_delay");
+    assert_eq!(
+        loaded_libraries(&node).await,
+        "pg_stat_statements, auth_delay"
+    );
     wait_until("the missing library is reported", async || {
         let problem = fixture.instance_status(1).parameters_trouble;
         problem.is_some_and(|t| t.contains("are not loaded: pg_nothing; set postgres.image"))

@@ -6,12 +6,13 @@ use domicile::instance::postgres::procfs::ProcessId;
 use domicile::instance::replication::wal_receiver;
 use nix::sys::signal::Signal;
 
+use crate::failover::{reset_table, start_instances, wait_for_primary, wait_for_rejoin};
 use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
 use crate::with_timeout;
-use crate::failover::{wait_for_rejoin, start_instances, wait_for_primary, reset_table};
 
 const LIST_SLOTS_SQL: &str = "SELECT string_agg(slot_name, ',' ORDER BY slot_name) FROM pg_replication_slots WHERE slot_type = 'logical'";
-const CREATE_PLAIN_SLOT_SQL: &str = "SELECT pg_create_logical_replication_slot('plain', 'test_decoding')";
+const CREATE_PLAIN_SLOT_SQL: &str =
+    "SELECT pg_create_logical_replication_slot('plain', 'test_decoding')";
 const CONSUME_CHANGES_SQL: &str = "SELECT string_agg(split_part(data, ':', 4), ',') \
     FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'";
 
@@ -34,7 +35,9 @@ async fn wait_for_result(node: &Node, sql: &str, expected: &str) {
 
 async fn switch_over(fixture: &Fixture, nodes: &[Option<Node>], from: usize, to: usize) {
     let name = node_at(nodes, to).config.instance.clone();
-    fixture.update_store(|store| store.metadata.annotations = Some([(PROMOTE.to_owned(), name)].into()));
+    fixture.update_store(|store| {
+        store.metadata.annotations = Some([(PROMOTE.to_owned(), name)].into())
+    });
     wait_until("the target is the primary", async || {
         let status = node_at(nodes, to).status().await;
         status.is_some_and(|status| status.role == InstanceRole::Primary)
@@ -94,7 +97,10 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
     for standby in [first, third] {
         wait_for_slot_sync(primary, node_at(&nodes, standby)).await;
     }
-    assert_eq!(node_at(&nodes, first).sql(LIST_SLOTS_SQL).await.as_deref(), Ok("cdc"));
+    assert_eq!(
+        node_at(&nodes, first).sql(LIST_SLOTS_SQL).await.as_deref(),
+        Ok("cdc")
+    );
     let holding = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical' AND coalesce(xmin, catalog_xmin) IS NOT NULL";
     wait_for_result(node_at(&nodes, first), holding, "0").await;
     // On a busy machine, neighboring instances can measure a latency that selects the relay too.
@@ -103,7 +109,9 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
         wait_for_result(node_at(&nodes, third), relayed, "t").await;
     }
     assert_eq!(
-        fixture.instance_status(u32::try_from(second).unwrap() + 1).strangers,
+        fixture
+            .instance_status(u32::try_from(second).unwrap() + 1)
+            .strangers,
         [""; 0]
     );
 
@@ -111,13 +119,20 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
     primary.app_sql("INSERT INTO t VALUES (1)").await.unwrap();
     nodes[second].take().unwrap().kill().await;
     let elected = wait_for_primary(&nodes, 1).await;
-    let (primary, standby) = (node_at(&nodes, elected), node_at(&nodes, first + third - elected));
+    let (primary, standby) = (
+        node_at(&nodes, elected),
+        node_at(&nodes, first + third - elected),
+    );
     primary.app_sql("INSERT INTO t VALUES (2)").await.unwrap();
-    assert_eq!(primary.sql_in("app", CONSUME_CHANGES_SQL).await.as_deref(), Ok("1,2"));
+    assert_eq!(
+        primary.sql_in("app", CONSUME_CHANGES_SQL).await.as_deref(),
+        Ok("1,2")
+    );
     assert_eq!(lost_slots(primary), None);
 
     // The consumer does not receive a change that no standby has.
-    let pid = wal_receiver::find_pid(u32::try_from(standby.postmaster_pid().unwrap()).unwrap()).unwrap();
+    let pid =
+        wal_receiver::find_pid(u32::try_from(standby.postmaster_pid().unwrap()).unwrap()).unwrap();
     let wal_receiver = ProcessId::from_pid(u32::try_from(pid).unwrap()).unwrap();
     wal_receiver.signal(Signal::SIGSTOP).unwrap();
     let unreplicated = "SET synchronous_commit = local; INSERT INTO t VALUES (3)";
@@ -142,7 +157,10 @@ async fn survives_switchover_and_failover(fixture: Fixture, multi_region: bool) 
     })
     .await;
     primary.app_sql("INSERT INTO t VALUES (4)").await.unwrap();
-    assert_eq!(primary.sql_in("app", CONSUME_CHANGES_SQL).await.as_deref(), Ok("4"));
+    assert_eq!(
+        primary.sql_in("app", CONSUME_CHANGES_SQL).await.as_deref(),
+        Ok("4")
+    );
 
     primary
         .sql("SELECT pg_drop_replication_slot('cdc')")
@@ -171,7 +189,10 @@ async fn plain_slot_is_reported_lost_and_dropped_on_former_primary() {
         let (fixture, nodes) = start_three(Fixture::new(3, "Required")).await;
         let old = wait_for_primary(&nodes, 2).await;
         let new = (old + 1) % 3;
-        node_at(&nodes, old).sql_in("app", CREATE_PLAIN_SLOT_SQL).await.unwrap();
+        node_at(&nodes, old)
+            .sql_in("app", CREATE_PLAIN_SLOT_SQL)
+            .await
+            .unwrap();
         let _consumer = tokio::process::Command::new(postgres_bin_dir().join("pg_recvlogical"))
             .args(["--start", "--no-loop", "--slot=plain", "--file=/dev/null"])
             .args(["-d", "app", "-U", "postgres", "-p", &PORT.to_string(), "-h"])
@@ -182,7 +203,10 @@ async fn plain_slot_is_reported_lost_and_dropped_on_former_primary() {
         let active = "SELECT active FROM pg_replication_slots WHERE slot_name = 'plain'";
         wait_for_result(node_at(&nodes, old), active, "t").await;
         wait_until("the primary reports the slot", async || {
-            fixture.instance_status(u32::try_from(old).unwrap() + 1).logical_slots == Some(1)
+            fixture
+                .instance_status(u32::try_from(old).unwrap() + 1)
+                .logical_slots
+                == Some(1)
         })
         .await;
 

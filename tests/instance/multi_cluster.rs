@@ -8,9 +8,9 @@ use serde_json::json;
 use crate::fixture::multi_cluster::first_instance;
 use crate::fixture::writer::Writer;
 use crate::fixture::*;
-use crate::with_timeout;
 use crate::minio::Minio;
 use crate::subnet::Subnet;
+use crate::with_timeout;
 
 const CLUSTER_COUNT: u32 = 3;
 
@@ -44,7 +44,9 @@ async fn wait_for_primary(nodes: &[Option<Node>], members: usize) -> u32 {
 /// Starts a store in three clusters. Returns the fixtures, the instances and the primary's cluster.
 async fn start_store() -> (Vec<Fixture>, Vec<Option<Node>>, u32) {
     let fixtures = Fixture::multi_cluster(CLUSTER_COUNT);
-    let nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT).map(|n| Some(start_instance(&fixtures, n))).collect();
+    let nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT)
+        .map(|n| Some(start_instance(&fixtures, n)))
+        .collect();
     for n in 0..CLUSTER_COUNT {
         fixtures[n as usize].wait_for_ready(first_instance(n)).await;
     }
@@ -94,7 +96,8 @@ async fn bootstraps_once_all_clusters_respond_and_routes_from_each() {
             wait_until("the read-write endpoints contain the primary", async || {
                 let patch = patch.borrow();
                 let endpoints = patch.as_ref().and_then(|w| w.read_write.as_ref());
-                endpoints.is_some_and(|endpoints| endpoints.addresses.contains(&fixtures[0].address(1)))
+                endpoints
+                    .is_some_and(|endpoints| endpoints.addresses.contains(&fixtures[0].address(1)))
             })
             .await;
         }
@@ -123,9 +126,17 @@ async fn recreated_cluster_rejoins_without_second_initdb() {
         let next = wait_for_primary(&nodes, 1).await;
         assert_ne!(next, primary);
         let new_primary = nodes[next as usize].as_ref().unwrap();
-        new_primary.app_sql("INSERT INTO t VALUES (-7)").await.unwrap();
+        new_primary
+            .app_sql("INSERT INTO t VALUES (-7)")
+            .await
+            .unwrap();
         // The lost instance is merely unreachable, so it remains a voter.
-        let configuration = new_primary.status_patch.borrow().clone().unwrap().configuration;
+        let configuration = new_primary
+            .status_patch
+            .borrow()
+            .clone()
+            .unwrap()
+            .configuration;
         assert_eq!(configuration.map(|c| c.voters.len()), Some(3));
 
         fixtures[lost].recreate_cluster(primary, CLUSTER_COUNT);
@@ -139,10 +150,10 @@ async fn recreated_cluster_rejoins_without_second_initdb() {
             standby.sql_in("app", sql).await == Ok("1".to_owned())
         })
         .await;
-        let primary = nodes[wait_for_primary(&nodes, 2).await as usize].as_ref().unwrap();
-        writer
-            .finish("cluster lost and recreated", primary)
-            .await;
+        let primary = nodes[wait_for_primary(&nodes, 2).await as usize]
+            .as_ref()
+            .unwrap();
+        writer.finish("cluster lost and recreated", primary).await;
         stop_all(nodes).await;
     })
     .await;
@@ -157,7 +168,9 @@ async fn instance_restored_from_snapshot_gets_new_voter_id_and_catches_up() {
         for fixture in &mut fixtures {
             fixture.disk = Some("last night".to_owned());
         }
-        let mut nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT).map(|n| Some(start_instance(&fixtures, n))).collect();
+        let mut nodes: Vec<Option<Node>> = (0..CLUSTER_COUNT)
+            .map(|n| Some(start_instance(&fixtures, n)))
+            .collect();
         for n in 0..CLUSTER_COUNT {
             fixtures[n as usize].wait_for_ready(first_instance(n)).await;
         }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use domicile::api::labels::PROMOTE;
 
-use crate::fixture::pooler::{PoolerClients, POOLER_HOST, Pooler};
+use crate::failover::{reset_table, start_instances, stop_all, wait_for_primary, wait_for_rejoin};
+use crate::fixture::pooler::{POOLER_HOST, Pooler, PoolerClients};
 use crate::fixture::writer::connect;
 use crate::fixture::*;
 use crate::with_timeout;
-use crate::failover::{wait_for_rejoin, start_instances, wait_for_primary, stop_all, reset_table};
 
 const STATEMENT_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -40,7 +40,9 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
         let pooler = Pooler::start(&fixture, 3, 4);
         let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
         wait_until("the pooler accepts clients", async || {
-            connect("s-pooler", fixture.address(POOLER_HOST), &ca).await.is_some()
+            connect("s-pooler", fixture.address(POOLER_HOST), &ca)
+                .await
+                .is_some()
         })
         .await;
 
@@ -52,7 +54,10 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
         }
         let (failed, max_latency) = clients.finish(nodes[primary].as_ref().unwrap()).await;
         println!("three switchovers: the longest statement took {max_latency:?}");
-        assert!(failed.is_empty(), "a switchover must not fail any statement: {failed:?}");
+        assert!(
+            failed.is_empty(),
+            "a switchover must not fail any statement: {failed:?}"
+        );
 
         reset_table(&nodes, primary).await;
         let clients = PoolerClients::start(&fixture, STATEMENT_INTERVAL);
@@ -72,7 +77,9 @@ async fn pooler_hides_switchovers_and_recovers_from_failover() {
 
         // An open transaction survives the pooler's shutdown, even if it lasts longer than the
         // delay in which the pooler still accepts new clients.
-        let client = connect("s-pooler", fixture.address(POOLER_HOST), &ca).await.unwrap();
+        let client = connect("s-pooler", fixture.address(POOLER_HOST), &ca)
+            .await
+            .unwrap();
         let (begin_result, mut rows) = (client.simple_query("BEGIN").await, Vec::new());
         begin_result.unwrap();
         let transaction = async {

@@ -219,8 +219,9 @@ async fn cancel_request_works_through_any_pooler() {
         let mut fixture = PoolerFixture::start().await;
         let hosts = [20, 21, 22];
         let peers = hosts.map(|host| fixture.store.address(host).to_string());
-        let poolers =
-            hosts.map(|host| fixture.add_pooler(host, RECENT_PGBOUNCER, |args| args.peers = peers.to_vec()));
+        let poolers = hosts.map(|host| {
+            fixture.add_pooler(host, RECENT_PGBOUNCER, |args| args.peers = peers.to_vec())
+        });
         for pooler in poolers {
             wait_until("the pooler is ready", async || {
                 fetch(pooler, "/readyz").await.is_some()
@@ -270,7 +271,8 @@ struct SwitchoverControl {
 
 impl SwitchoverControl {
     async fn serve(address: IpAddr, port: u16) -> Self {
-        let ((pending, switchover_pending), (report, drained)) = (watch::channel(false), watch::channel(false));
+        let ((pending, switchover_pending), (report, drained)) =
+            (watch::channel(false), watch::channel(false));
         let status = async move |Query(query): Query<BTreeMap<String, String>>| {
             report.send_replace(query["paused"] == "true");
             let switchover_pending = *switchover_pending.borrow();

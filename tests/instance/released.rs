@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domicile::failover::Message;
-use domicile::instance::agent::witness::{WitnessEvent, WitnessClient};
+use domicile::instance::agent::witness::{WitnessClient, WitnessEvent};
 use domicile::instance::multi_cluster::bucket_witness::BucketWitness;
 
 use crate::backup::STORE_PREFIX;
@@ -17,7 +17,11 @@ use crate::subnet::Subnet;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Sends the request until the witness responds, as an instance does.
-async fn request(witness: &mut WitnessClient, voter: &str, request: Message<String>) -> Message<String> {
+async fn request(
+    witness: &mut WitnessClient,
+    voter: &str,
+    request: Message<String>,
+) -> Message<String> {
     let mut response = None;
     wait_until("the witness responds", async || {
         witness.send(voter.to_owned(), request.clone());

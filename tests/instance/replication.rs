@@ -60,7 +60,9 @@ async fn start_pair() -> (Fixture, Node, Node) {
 /// Stops only the standby's WAL streaming. The standby keeps voting and does not reconnect on its
 /// own.
 async fn detach(standby: &Node) -> Duration {
-    detach_within(standby, Duration::from_secs(10)).await.unwrap()
+    detach_within(standby, Duration::from_secs(10))
+        .await
+        .unwrap()
 }
 
 async fn detach_within(standby: &Node, timeout: Duration) -> anyhow::Result<Duration> {
@@ -157,7 +159,10 @@ async fn manually_promoted_standby_is_stopped_and_rewound() {
         let (fixture, primary, standby) = start_pair().await;
         let (before, pgdata) = (standby.postmaster_pid(), fixture.pgdata_identity(2));
         let _ = standby.sql("SELECT pg_promote(wait => false)").await;
-        wait_until("the standby is stopped", async || standby.postmaster_pid() != before).await;
+        wait_until("the standby is stopped", async || {
+            standby.postmaster_pid() != before
+        })
+        .await;
         assert_eq!(
             primary.app_sql("SELECT pg_is_in_recovery()").await,
             Ok("f".into())
@@ -167,7 +172,11 @@ async fn manually_promoted_standby_is_stopped_and_rewound() {
         })
         .await;
         fixture.wait_for_ready(2).await;
-        assert_eq!(fixture.pgdata_identity(2), pgdata, "the standby was not re-cloned");
+        assert_eq!(
+            fixture.pgdata_identity(2),
+            pgdata,
+            "the standby was not re-cloned"
+        );
         // This commit needs an acknowledgment from the rewound standby.
         primary.app_sql("CREATE TABLE t (v int)").await.unwrap();
         wait_until("the standby has the table", async || {
@@ -290,14 +299,19 @@ async fn detached_standby_acknowledges_nothing() {
             let receiver_pid = wal_receiver::find_pid(postmaster);
             longest = longest.max(detach(&standby).await);
             if let Some(receiver_pid) = receiver_pid {
-                let title = std::fs::read(format!("/proc/{receiver_pid}/cmdline")).unwrap_or_default();
+                let title =
+                    std::fs::read(format!("/proc/{receiver_pid}/cmdline")).unwrap_or_default();
                 assert!(!String::from_utf8_lossy(&title).contains("walreceiver"));
             }
             assert!(!run_dir.join("upstream/tls.key").exists());
             // No standby acknowledges the commit, so it keeps waiting.
             let write = spawn_app_sql(&primary, &format!("INSERT INTO t VALUES ({round})"));
             wait_for_blocked_commits(&primary, 1).await;
-            assert_eq!(wal_receiver::find_pid(postmaster), None, "no new WAL receiver was started");
+            assert_eq!(
+                wal_receiver::find_pid(postmaster),
+                None,
+                "no new WAL receiver was started"
+            );
             assert!(!write.is_finished());
 
             reattach(&fixture, &standby, 2);
@@ -330,7 +344,9 @@ async fn unauthenticated_connections_do_not_delay_detach() {
         .await;
         let pid = u32::try_from(postmaster).unwrap();
         assert!(wal_receiver::find_pid(pid).is_some());
-        detach_within(&standby, Duration::from_secs(2)).await.unwrap();
+        detach_within(&standby, Duration::from_secs(2))
+            .await
+            .unwrap();
         assert_eq!(wal_receiver::find_pid(pid), None);
         drop(silent);
         wait_until("the backends exit", async || {
@@ -349,7 +365,9 @@ async fn unauthenticated_connections_do_not_delay_detach() {
             !std::mem::replace(&mut before, current.clone()).is_disjoint(&current)
         })
         .await;
-        detach_within(&standby, Duration::from_secs(2)).await.unwrap();
+        detach_within(&standby, Duration::from_secs(2))
+            .await
+            .unwrap();
         drop(silent);
         standby.stop().await;
         primary.stop().await;
@@ -361,7 +379,8 @@ async fn unauthenticated_connections_do_not_delay_detach() {
 fn untitled_children(postmaster: i32) -> BTreeSet<i32> {
     let postmaster_title = procfs::title(postmaster).unwrap();
     let processes = procfs::list_processes().unwrap().into_iter();
-    processes.filter(|(_, stat)| stat.parent == postmaster)
+    processes
+        .filter(|(_, stat)| stat.parent == postmaster)
         .map(|(process, _)| process.pid)
         .filter(|pid| procfs::title(*pid).is_some_and(|title| title == postmaster_title))
         .collect()
@@ -477,7 +496,10 @@ async fn preferred_durability_falls_back_to_async_and_recovers() {
         fixture.wait_for_sync_standbys(&primary, &[2]).await;
         let with_standby = Ok(format!("ANY 1 (\"{}\")", fixture.voter_id(2)));
         assert_eq!(primary.app_sql(standby_names_sql).await, with_standby);
-        wait_until("the primary reports durable commits", async || fixture.instance_status(1).durable == Some(true)).await;
+        wait_until("the primary reports durable commits", async || {
+            fixture.instance_status(1).durable == Some(true)
+        })
+        .await;
         // The standby keeps voting but no longer streams.
         detach(&standby).await;
         primary.app_sql("INSERT INTO t VALUES (1)").await.unwrap();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use domicile::api::names::rights::{Role, role};
 
 use crate::fixture::{Fixture, Node, psql, wait_until};
-use crate::workflow_access::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
+use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 /// The string to search for. Every value of an erased data subject contains it.
 const CANARY: &str = "Kanarkey";
@@ -48,7 +48,10 @@ async fn tracks_erasures_of_worker_role_from_older_version() {
     node.app_sql("CREATE TABLE customer (id int)")
         .await
         .unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     let worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
     wait_until("the worker's function calls are tracked", async || {
         psql(&worker, "SHOW track_functions").await.as_deref() == Ok("all")
@@ -117,7 +120,10 @@ async fn erased_data_leaves_all_files_of_all_instances() {
     for (node, query_text_dirs) in [&primary, &standby].into_iter().zip(&query_text_dirs) {
         let commented_query = "SELECT count(*) /* for Kanarkey */ FROM customer";
         node.app_sql(commented_query).await.unwrap();
-        assert_eq!(files_with_canary(query_text_dirs).await, ["./pg_stat_tmp/pgss_query_texts.stat"]);
+        assert_eq!(
+            files_with_canary(query_text_dirs).await,
+            ["./pg_stat_tmp/pgss_query_texts.stat"]
+        );
     }
 
     let started = Instant::now();
@@ -126,14 +132,17 @@ async fn erased_data_leaves_all_files_of_all_instances() {
     erase_as_worker(&worker, "DELETE FROM customer WHERE email LIKE 'Kanarkey%'").await;
     for (volume, label) in volumes.iter().zip(["the primary", "the standby"]) {
         let mut remaining = Vec::new();
-        wait_until(&format!("no file of {label} contains the canary"), async || {
-            let current = files_with_canary(volume).await;
-            if current != remaining {
-                println!("{label} after {:?}: {current:?}", started.elapsed());
-                remaining = current;
-            }
-            remaining.is_empty()
-        })
+        wait_until(
+            &format!("no file of {label} contains the canary"),
+            async || {
+                let current = files_with_canary(volume).await;
+                if current != remaining {
+                    println!("{label} after {:?}: {current:?}", started.elapsed());
+                    remaining = current;
+                }
+                remaining.is_empty()
+            },
+        )
         .await;
     }
     let after: u64 = primary.sql(lsn_sql).await.unwrap().parse().unwrap();
@@ -175,18 +184,24 @@ async fn standby_stops_restartpoints_after_primary_dies() {
     fixture.wait_for_ready(2).await;
     let setup_sql = "CREATE TABLE customer (id int, name text)";
     primary.app_sql(setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     let restartpoint = async || {
         let last = "SELECT redo_lsn FROM pg_control_checkpoint()";
         standby.sql(last).await.unwrap()
     };
     let write = "INSERT INTO customer SELECT g, 'somebody' FROM generate_series(1, 1000) g";
     let before = restartpoint().await;
-    wait_until("the standby performs a restartpoint on its own", async || {
-        primary.app_sql(write).await.unwrap();
-        primary.sql("CHECKPOINT").await.unwrap();
-        restartpoint().await != before
-    })
+    wait_until(
+        "the standby performs a restartpoint on its own",
+        async || {
+            primary.app_sql(write).await.unwrap();
+            primary.sql("CHECKPOINT").await.unwrap();
+            restartpoint().await != before
+        },
+    )
     .await;
     // Leave enough WAL for another restartpoint, which is due one check interval from now.
     primary.sql("CHECKPOINT").await.unwrap();
@@ -223,7 +238,10 @@ async fn cleanup_yields_to_session_waiting_for_lock() {
         ALTER TABLE archive ALTER text SET STORAGE external; CREATE INDEX ON archive (pause(id)); \
         INSERT INTO archive SELECT g, repeat('x', 9000) FROM generate_series(1, 2500) g";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("archive", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("archive", true, &[])]),
+    );
     let analyzing_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query LIKE '%ANALYZE public.archive'";
     wait_until("ANALYZE is running", async || {
         node.sql(analyzing_sql).await.as_deref() == Ok("1")
@@ -247,7 +265,10 @@ async fn reports_blocking_transaction_and_cleans_up_after_it_ends() {
     let setup_sql = "CREATE TABLE customer (id int, name text); \
         INSERT INTO customer SELECT g, 'Kanarkey' || g FROM generate_series(1, 10) g";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     let worker = role(WORKFLOW, Role::Worker);
     let worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
     let access_check = "SELECT count(*) FROM customer, domicile.replayed('0/0')";
@@ -277,7 +298,8 @@ async fn reports_blocking_transaction_and_cleans_up_after_it_ends() {
     .await;
     let volume = fixture.path(1, "volume");
     assert!(!files_with_canary(&volume).await.is_empty());
-    let terminate_sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let terminate_sql =
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     node.sql(terminate_sql).await.unwrap();
     reader.await.unwrap().unwrap_err();
     // The table is empty now, but its planner statistics must be removed too.

@@ -9,10 +9,15 @@ use domicile::api::store_backup::RestoreRecord;
 use domicile::backup::base_backup::{BaseBackup, RecoveryTarget};
 use domicile::backup::bucket::BackupBucket;
 use domicile::backup::erasure_journal::{JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE};
-use domicile::backup::layout::{BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_journal_number, parse_lineage_term, parse_lsn};
-use domicile::backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile::backup::layout::{
+    BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, parse_journal_number, parse_lineage_term,
+    parse_lsn,
+};
 use domicile::backup::mounted_secret::{SUSPENDED_FILE, SuspendedBackups};
-use domicile::erasure::{Connector as _, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject};
+use domicile::backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile::erasure::{
+    Connector as _, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
+};
 use domicile::ledger::model::Identifiers;
 use domicile::operator::backup::store::source_journal;
 use domicile::shared::encryption::KeyPair;
@@ -21,10 +26,12 @@ use k8s_openapi::api::core::v1::Secret;
 use tokio::process::Command;
 
 use crate::backup::{STORE_PREFIX, request_backup, wait_for_archive};
-use crate::fixture::{Fixture, Node, PASSWORD, PORT, postgres_bin_dir, domicile_binary, wait_until};
+use crate::fixture::{
+    Fixture, Node, PASSWORD, PORT, domicile_binary, postgres_bin_dir, wait_until,
+};
 use crate::minio::Minio;
-use crate::workflow_access::{request_access, table_access, consumers_access};
 use crate::subnet::Subnet;
+use crate::workflow_access::{consumers_access, request_access, table_access};
 
 const BACKUP_ID: &str = "20260102T030405Z";
 const NOW_SQL: &str =
@@ -74,14 +81,17 @@ impl BackupFixture {
             own_prefix.is_some()
         })
         .await;
-        self.minio.bucket(STORE_PREFIX).with_subdir(&own_prefix.unwrap())
+        self.minio
+            .bucket(STORE_PREFIX)
+            .with_subdir(&own_prefix.unwrap())
     }
 
     /// Writes the instance's backup Secret.
     fn mount_backup_secret(&self, fixture: &Fixture, instance: u32) {
         let dir = fixture.path(instance, "backup");
         let recipients = format!("2026-01-01 {}\n", self.key.public);
-        self.minio.write_backup_secret(STORE_PREFIX, &recipients, &dir);
+        self.minio
+            .write_backup_secret(STORE_PREFIX, &recipients, &dir);
         let mut bucket_config = self.minio.backup_destination(STORE_PREFIX);
         bucket_config.store_uid = self.uid();
         std::fs::write(
@@ -96,7 +106,9 @@ impl BackupFixture {
         let lineage = self.wait_for_lineage().await;
         request_backup(fixture, BACKUP_ID, instance);
         wait_until("the base backup is finished", async || {
-            let done = lineage.get(&format!("base/{BACKUP_ID}/done.json"), 1 << 20).await;
+            let done = lineage
+                .get(&format!("base/{BACKUP_ID}/done.json"), 1 << 20)
+                .await;
             done.unwrap().is_some()
         })
         .await;
@@ -106,7 +118,10 @@ impl BackupFixture {
     /// Simulates a store of the same name in another cluster that writes to the same prefix by
     /// mistake and has a newer base backup.
     async fn add_foreign_lineage(&self, lineage: &BackupBucket) {
-        let other = self.minio.bucket(STORE_PREFIX).with_subdir("another_00000001/");
+        let other = self
+            .minio
+            .bucket(STORE_PREFIX)
+            .with_subdir("another_00000001/");
         for object in lineage.list("", "").await.unwrap() {
             let mut bytes = lineage.get(&object.name, 64 << 20).await.unwrap().unwrap();
             if object.name == LINEAGE_FILE {
@@ -154,8 +169,13 @@ impl BackupFixture {
     }
 
     /// Like [`Self::restore`], but with an arbitrary request.
-    async fn run_restore(&self, destination: &Fixture, request: &RestoreRequest) -> Result<RestoreRecord, String> {
-        self.restore_with_key(destination, request, self.key.private()).await
+    async fn run_restore(
+        &self,
+        destination: &Fixture,
+        request: &RestoreRequest,
+    ) -> Result<RestoreRecord, String> {
+        self.restore_with_key(destination, request, self.key.private())
+            .await
     }
 
     async fn restore_with_key(
@@ -167,9 +187,17 @@ impl BackupFixture {
         let (restore, keys) = (destination.path(1, "restore"), destination.path(1, "keys"));
         self.minio.write_backup_secret(STORE_PREFIX, "", &restore);
         if let Some(rows) = &self.unarchived_erasures {
-            std::fs::write(restore.join(UNARCHIVED_ROWS_FILE), serde_json::to_vec(rows).unwrap()).unwrap();
+            std::fs::write(
+                restore.join(UNARCHIVED_ROWS_FILE),
+                serde_json::to_vec(rows).unwrap(),
+            )
+            .unwrap();
         }
-        std::fs::write(restore.join(RESTORE_REQUEST_FILE), serde_json::to_vec(request).unwrap()).unwrap();
+        std::fs::write(
+            restore.join(RESTORE_REQUEST_FILE),
+            serde_json::to_vec(request).unwrap(),
+        )
+        .unwrap();
         std::fs::create_dir_all(&keys).unwrap();
         std::fs::write(keys.join("2026-01-01"), key).unwrap();
         let report = destination.path(1, "report");
@@ -195,9 +223,16 @@ impl BackupFixture {
     }
 
     /// Restores into a new store, starts it, and waits until it is ready.
-    pub async fn restore_and_start(&self, recovery_target: RecoveryTarget, absent_tables: &[&str]) -> (Fixture, Node, RestoreRecord) {
+    pub async fn restore_and_start(
+        &self,
+        recovery_target: RecoveryTarget,
+        absent_tables: &[&str],
+    ) -> (Fixture, Node, RestoreRecord) {
         let fixture = Fixture::new(1, "Preferred");
-        let record = self.restore(&fixture, recovery_target, absent_tables).await.unwrap();
+        let record = self
+            .restore(&fixture, recovery_target, absent_tables)
+            .await
+            .unwrap();
         if self.generation > 0 {
             self.mount_backup_secret(&fixture, 1);
         }
@@ -266,9 +301,12 @@ async fn restores_to_time_lsn_or_latest_across_failover() {
         );
     }
     let early = RecoveryTarget::Time("2020-01-01T00:00:00Z".parse().unwrap());
-    let error = backups.restore(&Fixture::new(1, "Preferred"), early, &[]).await;
+    let error = backups
+        .restore(&Fixture::new(1, "Preferred"), early, &[])
+        .await;
     assert!(
-        error.unwrap_err()
+        error
+            .unwrap_err()
             .contains("no base backup completed before the recovery target")
     );
 }
@@ -309,7 +347,8 @@ pub async fn erase_with_rules(node: &Node, rules: &str, names: &[String]) {
     }
     wait_until("the probe confirms the erasure", async || {
         let presence = connector.probe(&subjects, &erased).await.unwrap();
-        presence.iter()
+        presence
+            .iter()
             .all(|presence| matches!(presence, Ok(Presence::Absent { .. })))
     })
     .await;
@@ -324,7 +363,10 @@ async fn restore_replays_erasures_and_keeps_latest_ledger() {
     let setup_sql =
         "CREATE TABLE customer (id text); INSERT INTO customer VALUES ('eva'), ('bob'), ('zoe')";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     wait_until("the erasure journal exists", async || {
         node.sql_in("app", "SELECT count(*) FROM domicile.erased")
             .await
@@ -348,7 +390,9 @@ async fn restore_replays_erasures_and_keeps_latest_ledger() {
         .unwrap();
     erase(&node, "later", "dan").await;
     let ledger_marker_sql = "CREATE TABLE ledger.filed_since AS SELECT 7 AS number";
-    node.sql_in("rights-consumers", ledger_marker_sql).await.unwrap();
+    node.sql_in("rights-consumers", ledger_marker_sql)
+        .await
+        .unwrap();
     wait_for_archive(&node, &lineage).await;
 
     let error = backups
@@ -359,18 +403,25 @@ async fn restore_replays_erasures_and_keeps_latest_ledger() {
         error.contains("are not in the backup: later.") && error.contains("absentTables"),
         "{error}"
     );
-    let (_restored, restored, record) = backups.restore_and_start(recovery_target, &["later"]).await;
+    let (_restored, restored, record) =
+        backups.restore_and_start(recovery_target, &["later"]).await;
     assert_eq!((record.listed, record.erased, record.left), (2, 1, 0));
     let names = "SELECT string_agg(id, ',' ORDER BY id) FROM customer";
     assert_eq!(restored.app_sql(names).await.as_deref(), Ok("bob,zoe"));
     let ledger_marker_sql = "SELECT number FROM ledger.filed_since";
     assert_eq!(
-        restored.sql_in("rights-consumers", ledger_marker_sql).await.as_deref(),
+        restored
+            .sql_in("rights-consumers", ledger_marker_sql)
+            .await
+            .as_deref(),
         Ok("7")
     );
     let audit_sql = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'restored'";
     assert_eq!(
-        restored.sql_in("rights-consumers", audit_sql).await.as_deref(),
+        restored
+            .sql_in("rights-consumers", audit_sql)
+            .await
+            .as_deref(),
         Ok("1")
     );
     let roles = "SELECT count(*) FROM pg_roles WHERE rolname = 'domicile_restore'";
@@ -398,13 +449,18 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
     let fixture = Fixture::new(1, "Preferred");
     let address = fixture.address(1).to_string();
     let names = ["s-1", "s-rw", &address];
-    fixture.ca.write_tls_secret_for(&fixture.path(1, "tls"), &names);
+    fixture
+        .ca
+        .write_tls_secret_for(&fixture.path(1, "tls"), &names);
     let mut backups = BackupFixture::new(&fixture, 1).await;
     let node = fixture.start(1);
     fixture.wait_for_ready(1).await;
     let setup_sql = "CREATE TABLE customer (id text); INSERT INTO customer VALUES ('eva'), ('bob')";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     wait_until("the erasure journal exists", async || {
         let journal_sql = "SELECT count(*) FROM domicile.erased";
         node.sql_in("app", journal_sql).await.is_ok()
@@ -425,10 +481,16 @@ async fn restore_reads_unarchived_erasures_from_source_store() {
     };
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::create_dir_all(&dir).unwrap();
-    std::fs::write(dir.join(SUSPENDED_FILE), serde_json::to_vec(&suspension).unwrap()).unwrap();
+    std::fs::write(
+        dir.join(SUSPENDED_FILE),
+        serde_json::to_vec(&suspension).unwrap(),
+    )
+    .unwrap();
     wait_until("backups are suspended", async || {
         let setting = "SELECT current_setting('domicile.backups_rest', true)";
-        node.app_sql(setting).await.is_ok_and(|setting| !setting.is_empty())
+        node.app_sql(setting)
+            .await
+            .is_ok_and(|setting| !setting.is_empty())
     })
     .await;
     erase(&node, "customer", "bob").await;
@@ -479,7 +541,10 @@ async fn erasures_are_replayed_in_the_tenants_of_the_backup() {
         "CREATE TABLE customer (id text); CREATE TYPE state AS ENUM ('active', 'deleted');";
     let schema = format!("{shared} {} {}", tenant("t1"), tenant("t2"));
     node.app_sql(&schema).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("t*.contact", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("t*.contact", true, &[])]),
+    );
     let lineage = backups.take_base_backup(&fixture, "s-1").await;
     let recovery_target = current_time_target(&node).await;
     // After the recovery target: one tenant leaves, another joins, and all get a table and a column.
@@ -536,7 +601,10 @@ async fn replays_erasure_in_table_renamed_after_backup() {
         INSERT INTO orders VALUES ('eva', '1 Elm Street'), ('bob', '2 Oak Street'); \
         CREATE TABLE journal (id text); INSERT INTO journal VALUES ('eva')";
     node.app_sql(setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("purchase", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("purchase", true, &[])]),
+    );
     let lineage = backups.take_base_backup(&fixture, "s-1").await;
     let recovery_target = current_time_target(&node).await;
     let rename = "ALTER TABLE orders RENAME TO purchase";
@@ -551,7 +619,10 @@ async fn replays_erasure_in_table_renamed_after_backup() {
 
     let mut request = BackupFixture::restore_request(recovery_target);
     let error = restore_error(&backups, &request).await;
-    assert!(error.contains("spec.restore.renamed (purchase: "), "{error}");
+    assert!(
+        error.contains("spec.restore.renamed (purchase: "),
+        "{error}"
+    );
     // Listing the table as absent is not enough while the backup has tables that it could have been
     // renamed from.
     request.absent_tables = vec!["purchase".into()];
@@ -604,7 +675,11 @@ async fn restore_past_wal_gap_fails_and_suggests_reachable_target() {
     assert!(!segment_objects.is_empty());
     lineage.delete(&segment_objects).await.unwrap();
 
-    let error = restore_error(&backups, &BackupFixture::restore_request(RecoveryTarget::Latest)).await;
+    let error = restore_error(
+        &backups,
+        &BackupFixture::restore_request(RecoveryTarget::Latest),
+    )
+    .await;
     assert!(error.contains("the WAL archive has a gap from"), "{error}");
     // The recovery target that the error suggests can be restored.
     let (_, suggested) = error.split_once("lsn: ").unwrap();
@@ -620,7 +695,9 @@ async fn restore_past_wal_gap_fails_and_suggests_reachable_target() {
         error.contains(&format!("spec.restore.to.time: {last}")),
         "{error}"
     );
-    let (_second, node, _) = backups.restore_and_start(RecoveryTarget::Time(last), &[]).await;
+    let (_second, node, _) = backups
+        .restore_and_start(RecoveryTarget::Time(last), &[])
+        .await;
     assert_eq!(node.app_sql(rows_sql).await.as_deref(), Ok("one"));
 }
 
@@ -668,7 +745,10 @@ async fn refuses_restore_that_does_not_match_request() {
         ["systemIdentifier", "segmentBytes", "postgres", "database"].contains(&key.as_str())
     });
     assert_eq!(fields.len(), 4);
-    lineage.put(LINEAGE_FILE, metadata.to_string()).await.unwrap();
+    lineage
+        .put(LINEAGE_FILE, metadata.to_string())
+        .await
+        .unwrap();
     lineage.delete(&[WATERMARK_FILE.to_owned()]).await.unwrap();
     let error = restore_error(&backups, &wrong_owner).await;
     assert!(error.contains("is owned by app"), "{error}");
@@ -679,7 +759,10 @@ async fn refuses_restore_that_does_not_match_request() {
     // volume.
     assert_eq!(backups.run_restore(&restored, &request).await, Ok(record));
     let error = backups
-        .run_restore(&restored, &BackupFixture::restore_request(RecoveryTarget::Latest))
+        .run_restore(
+            &restored,
+            &BackupFixture::restore_request(RecoveryTarget::Latest),
+        )
         .await;
     assert!(error.unwrap_err().contains("remove spec.restore"));
 

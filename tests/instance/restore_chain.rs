@@ -11,8 +11,8 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node};
-use crate::restore::{BackupFixture, erase, current_time_target};
-use crate::workflow_access::{request_access, table_access, consumers_access};
+use crate::restore::{BackupFixture, current_time_target, erase};
+use crate::workflow_access::{consumers_access, request_access, table_access};
 
 /// The data subjects that the application can read.
 type Subjects = BTreeSet<String>;
@@ -48,7 +48,10 @@ impl StoreModel {
             current_time_target(node).await
         };
         let subjects = self.current.clone();
-        self.restore_points.push(RestorePoint { recovery_target, subjects });
+        self.restore_points.push(RestorePoint {
+            recovery_target,
+            subjects,
+        });
     }
 
     /// Returns the subjects expected after a restore to the given point: those that existed then,
@@ -71,7 +74,12 @@ async fn read_subjects(node: &Node) -> Subjects {
     names.map(str::to_owned).collect()
 }
 
-async fn apply_random_changes(rng: &mut StdRng, node: &Node, model: &mut StoreModel, next_id: &mut u32) {
+async fn apply_random_changes(
+    rng: &mut StdRng,
+    node: &Node,
+    model: &mut StoreModel,
+    next_id: &mut u32,
+) {
     for _ in 0..rng.random_range(4..9) {
         let present: Vec<String> = model.current.iter().cloned().collect();
         let erased: Vec<String> = model.erased.iter().map(|(name, _)| name.clone()).collect();
@@ -83,7 +91,9 @@ async fn apply_random_changes(rng: &mut StdRng, node: &Node, model: &mut StoreMo
             (0 | 1, Some(name), _) => {
                 erase(node, "customer", name).await;
                 model.current.remove(name);
-                model.erased.push((name.clone(), model.restore_points.len()));
+                model
+                    .erased
+                    .push((name.clone(), model.restore_points.len()));
             }
             // An erased data subject registers again.
             (2, _, Some(name)) if !model.current.contains(name) => {
@@ -115,7 +125,10 @@ async fn run_restore_chain(rounds: u32) {
         .unwrap();
     let (mut model, mut next_id) = (StoreModel::new(Subjects::new()), 0);
     for round in 1..=rounds {
-        request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+        request_access(
+            &fixture,
+            consumers_access(vec![table_access("customer", true, &[])]),
+        );
         crate::fixture::wait_until("the erasure journal exists", async || {
             node.sql_in("app", "SELECT count(*) FROM domicile.erased")
                 .await
@@ -139,7 +152,10 @@ async fn run_restore_chain(rounds: u32) {
         let restored = backups.restore_and_start(recovery_target, &[]).await;
         (fixture, node) = (restored.0, restored.1);
         let subjects = read_subjects(&node).await;
-        assert_eq!(subjects, expected, "round {round}, {recovery_target:?}, seed {seed}");
+        assert_eq!(
+            subjects, expected,
+            "round {round}, {recovery_target:?}, seed {seed}"
+        );
         model = StoreModel::new(subjects);
     }
 }

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use crate::backup_controllers::{SECRETS_PATH, STORE_PATH, OperatorFixture};
+use crate::backup_controllers::{OperatorFixture, SECRETS_PATH, STORE_PATH};
 
 const PODS_PATH: &str = "/api/v1/namespaces/n/pods";
 const FIRST_TARGET: &str = "2026-11-22T09:41:00Z";
@@ -57,25 +57,46 @@ async fn changing_restore_spec_aborts_running_restore() {
         set_pod_list(&fixture, &[]);
 
         set_restore_spec("west", FIRST_TARGET);
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "Starting");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            "Starting"
+        );
         assert!(request_has_target(FIRST_TARGET));
         create_restoring_pod(&fixture);
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "Restoring");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            "Restoring"
+        );
         assert!(has_pod(&fixture), "nothing has changed");
 
         set_restore_spec("west", SECOND_TARGET);
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "Starting");
-        assert!(!has_pod(&fixture), "the pod would keep restoring to the first target");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            "Starting"
+        );
+        assert!(
+            !has_pod(&fixture),
+            "the pod would keep restoring to the first target"
+        );
         assert!(request_has_target(SECOND_TARGET));
 
         // The new request cannot start. The store must not start from the previous request in the
         // meantime.
         create_restoring_pod(&fixture);
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "Restoring");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            "Restoring"
+        );
         set_restore_spec("nowhere", SECOND_TARGET);
-        assert_eq!(fixture.reconcile_store(&controller).await["reason"], "LocationNotFound");
+        assert_eq!(
+            fixture.reconcile_store(&controller).await["reason"],
+            "LocationNotFound"
+        );
         assert!(!has_pod(&fixture));
-        assert!(fixture.secret("s-restore").is_empty(), "the next pod would use the stale request");
+        assert!(
+            fixture.secret("s-restore").is_empty(),
+            "the next pod would use the stale request"
+        );
     }))
     .await;
 }

@@ -3,8 +3,8 @@
 
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, wait_until};
-use crate::restore::{BackupFixture, erase_with_rules, current_time_target};
-use crate::workflow_access::{request_access, table_access, consumers_access};
+use crate::restore::{BackupFixture, current_time_target, erase_with_rules};
+use crate::workflow_access::{consumers_access, request_access, table_access};
 
 #[tokio::test]
 async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
@@ -19,7 +19,10 @@ async fn restore_skips_and_reports_wrong_rule_and_replays_others() {
          INSERT INTO address VALUES (1, 'Bo'), (2, 'Una'); INSERT INTO card VALUES (1, 'Bo'), (2, 'Una'); \
          INSERT INTO customer VALUES (1, 2, 2), (2, 1, 1); INSERT INTO directions VALUES (1, 'Bo')";
     node.app_sql(schema).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     wait_until("the erasure journal exists", async || {
         node.sql_in("app", "SELECT count(*) FROM domicile.erased")
             .await

@@ -3,7 +3,7 @@
 use domicile::api::names::rights::{Role, role};
 
 use crate::fixture::{Fixture, psql, wait_until};
-use crate::workflow_access::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
+use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 #[tokio::test]
 async fn worker_bypasses_rls_only_while_a_granted_table_has_it() {

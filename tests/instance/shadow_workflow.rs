@@ -18,8 +18,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::fixture::{Fixture, Node, WAIT_TIMEOUT, PORT, domicile_binary, psql, wait_until};
-use crate::workflow_access::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
+use crate::fixture::{Fixture, Node, PORT, WAIT_TIMEOUT, domicile_binary, psql, wait_until};
+use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 const DRILL_RUN: &str = "drill-0badf00d";
 
@@ -98,10 +98,17 @@ async fn shadow_workflow_is_isolated_in_drill_database() {
         let error = psql(&shadow_conninfo(&fixture, &node, DRILL_RUN, kind), &sql)
             .await
             .expect_err(&sql);
-        assert!(error.contains("permission denied"), "{kind:?}: {sql}: {error}");
+        assert!(
+            error.contains("permission denied"),
+            "{kind:?}: {sql}: {error}"
+        );
     }
     for database in ["app", "postgres"] {
-        let result = psql(&shadow_conninfo(&fixture, &node, database, Role::Worker), "SELECT 1").await;
+        let result = psql(
+            &shadow_conninfo(&fixture, &node, database, Role::Worker),
+            "SELECT 1",
+        )
+        .await;
         assert!(result.is_err(), "{database}");
     }
     // Archiving and restores find ledgers by this name pattern, which must not match the shadow
@@ -113,8 +120,16 @@ async fn shadow_workflow_is_isolated_in_drill_database() {
     let limit = format!("ALTER DATABASE \"{DRILL_RUN}\" CONNECTION LIMIT 7");
     node.sql(&limit).await.unwrap();
     let free_connections = "SELECT observer.demand()->>'room'";
-    let free_connections = psql(&shadow_conninfo(&fixture, &node, DRILL_RUN, Role::Observer), free_connections).await;
-    assert_eq!(free_connections.as_deref(), Ok("6"), "the limit minus the observer's own connection");
+    let free_connections = psql(
+        &shadow_conninfo(&fixture, &node, DRILL_RUN, Role::Observer),
+        free_connections,
+    )
+    .await;
+    assert_eq!(
+        free_connections.as_deref(),
+        Ok("6"),
+        "the limit minus the observer's own connection"
+    );
 
     // When the drill ends, the shadow workflow leaves the store's status before the drill does, or
     // at the same time.
@@ -142,12 +157,14 @@ async fn keeps_roles_of_workflow_named_like_a_drill_run() {
         .unwrap();
     set_drills(&fixture, &[DRILL_RUN]);
     request_access(&fixture, vec![shadow_access()]);
-    fixture.wait_for_message(1, &format!("failed to create role {worker}"))
+    fixture
+        .wait_for_message(1, &format!("failed to create role {worker}"))
         .await;
     request_access(&fixture, Vec::new());
     set_drills(&fixture, &[]);
     wait_until("the drill's roles are dropped", async || {
-        let remaining_sql = "SELECT string_agg(rolname, ',') FROM pg_roles WHERE rolname LIKE '%drill-%'";
+        let remaining_sql =
+            "SELECT string_agg(rolname, ',') FROM pg_roles WHERE rolname LIKE '%drill-%'";
         node.sql(remaining_sql).await.as_deref() == Ok(&worker)
     })
     .await;
@@ -205,7 +222,8 @@ impl ShadowWorkflow<'_> {
         }
         let path = self.path(&format!("{command}.log"));
         let log = File::create(&path).unwrap();
-        process.env("KUBECONFIG", self.path("kubeconfig"))
+        process
+            .env("KUBECONFIG", self.path("kubeconfig"))
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log);
@@ -322,10 +340,17 @@ impl FakeOperator {
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
         });
-        Self { progress: progress_rx, task }
+        Self {
+            progress: progress_rx,
+            task,
+        }
     }
 
-    async fn wait_until(&mut self, description: &str, predicate: impl Fn(&Progress) -> bool) -> Progress {
+    async fn wait_until(
+        &mut self,
+        description: &str,
+        predicate: impl Fn(&Progress) -> bool,
+    ) -> Progress {
         let result = self.progress.wait_for(|progress| {
             assert_ne!(progress.phase, ClientPhase::Failed, "{progress:?}");
             predicate(progress)
@@ -348,7 +373,10 @@ async fn loses_no_synthetic_request_when_primary_is_killed() {
     request_access(&fixture, vec![shadow_access()]);
     wait_for_shadow_ledger(&fixture, &nodes[0]).await;
     let hosts = (1..=3).map(|n| fixture.address(n).to_string()).collect();
-    let shadow = ShadowWorkflow { fixture: &fixture, hosts };
+    let shadow = ShadowWorkflow {
+        fixture: &fixture,
+        hosts,
+    };
     let _running = shadow.start_all();
     let client = Arc::new(shadow.client_handle());
     let mut operator = FakeOperator::new(client.clone());
@@ -369,7 +397,12 @@ async fn loses_no_synthetic_request_when_primary_is_killed() {
     let mut progress = Progress::default();
     wait_until("the client has verified the results", async || {
         progress = client.request_check().await.unwrap_or_default();
-        assert_ne!(progress.phase, ClientPhase::Failed, "{:?}", progress.trouble);
+        assert_ne!(
+            progress.phase,
+            ClientPhase::Failed,
+            "{:?}",
+            progress.trouble
+        );
         progress.phase == ClientPhase::Done
     })
     .await;

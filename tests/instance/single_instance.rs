@@ -70,14 +70,19 @@ async fn new_store_accepts_clients_only_after_status_is_recorded() {
         let password_error = psql_with(&node.app_conninfo(""), "SELECT 1", "wrong")
             .await
             .unwrap_err();
-        assert!(password_error.contains("password authentication failed"), "{password_error}");
+        assert!(
+            password_error.contains("password authentication failed"),
+            "{password_error}"
+        );
         let without_tls = node
             .app_conninfo("")
             .replace("sslmode=verify-full", "sslmode=disable");
         let without_tls = psql(&without_tls, "SELECT 1").await.unwrap_err();
         assert!(without_tls.contains("pg_hba.conf rejects"), "{without_tls}");
         for user in ["postgres", "domicile_replication"] {
-            let other = node.app_conninfo("").replace("user=app", &format!("user={user}"));
+            let other = node
+                .app_conninfo("")
+                .replace("user=app", &format!("user={user}"));
             let error = psql(&other, "SELECT 1").await.unwrap_err();
             assert!(error.contains("pg_hba.conf rejects"), "{error}");
         }
@@ -254,7 +259,9 @@ async fn invalid_parameter_does_not_affect_the_others() {
             ("work_mem", "8MB"),
             ("fsync", "off"),
         ]);
-        let message = fixture.wait_for_message(1, "rejected these parameters").await;
+        let message = fixture
+            .wait_for_message(1, "rejected these parameters")
+            .await;
         assert!(
             message.contains("no_such_parameter, shared_buffers"),
             "{message}"
@@ -275,7 +282,9 @@ async fn invalid_parameter_does_not_affect_the_others() {
         // still flags it.
         let buffers = ("shared_buffers", "16MB");
         fixture.set_parameters(&[buffers, ("huge_pages", "on")]);
-        fixture.wait_for_message(1, "pending restart: huge_pages").await;
+        fixture
+            .wait_for_message(1, "pending restart: huge_pages")
+            .await;
         fixture.set_parameters(&[buffers, ("work_mem", "8MB")]);
         wait_until("no restart is pending", async || {
             let entry = fixture.instance_status(1);
@@ -308,7 +317,9 @@ async fn invalid_parameter_does_not_affect_the_others() {
         // pages reserved.
         node.stop().await;
         let node = fixture.start(1);
-        fixture.wait_for_message(1, "is using the last working ones").await;
+        fixture
+            .wait_for_message(1, "is using the last working ones")
+            .await;
         fixture.wait_for_ready(1).await;
         assert_eq!(node.app_sql("SHOW shared_buffers").await, Ok("16MB".into()));
         let entry = fixture.instance_status(1);
@@ -324,7 +335,8 @@ async fn invalid_parameter_does_not_affect_the_others() {
         );
         fixture.set_parameters(&[("shared_buffers", "24MB")]);
         wait_until("the fallback message is cleared", async || {
-            fixture.instance_status(1)
+            fixture
+                .instance_status(1)
                 .message
                 .is_none_or(|m| !m.contains("last working ones"))
         })
@@ -351,7 +363,11 @@ async fn invalid_parameter_does_not_affect_the_others() {
             .await;
             // No restart is requested for a change that a restart would not apply.
             let pending_restart = fixture.instance_status(1).pending_restart;
-            assert_eq!(pending_restart, message.is_none().then_some(true), "{requested}");
+            assert_eq!(
+                pending_restart,
+                message.is_none().then_some(true),
+                "{requested}"
+            );
             node.stop().await;
             node = fixture.start(1);
             wait_until("the higher value applies after the restart", async || {
@@ -389,10 +405,13 @@ async fn stale_pid_file_and_parameters_do_not_delay_startup() {
         std::fs::write(&pid_file, format!("{}\n{rest}", other.id())).unwrap();
         let fingerprint = fixture.set_parameters(&[("shared_buffers", "24MB")]);
         let node = fixture.start(1);
-        wait_until("the instance is ready with the new parameters", async || {
-            let entry = fixture.instance_status(1);
-            entry.ready == Some(true) && entry.parameters.as_ref() == Some(&fingerprint)
-        })
+        wait_until(
+            "the instance is ready with the new parameters",
+            async || {
+                let entry = fixture.instance_status(1);
+                entry.ready == Some(true) && entry.parameters.as_ref() == Some(&fingerprint)
+            },
+        )
         .await;
         let entry = fixture.instance_status(1);
         assert_eq!((entry.pending_restart, entry.message), (None, None));
@@ -463,7 +482,9 @@ async fn leaves_mismatched_volume_untouched() {
         let version = std::fs::read(data.join("PG_VERSION")).unwrap();
         std::fs::write(data.join("PG_VERSION"), "14\n").unwrap();
         let node = fixture.start(1);
-        fixture.wait_for_message(1, "initialized by PostgreSQL 14").await;
+        fixture
+            .wait_for_message(1, "initialized by PostgreSQL 14")
+            .await;
         assert_eq!(fixture.instance_status(1).role, Some(InstanceRole::Failed));
         node.stop().await;
         std::fs::write(data.join("PG_VERSION"), version).unwrap();
@@ -471,7 +492,8 @@ async fn leaves_mismatched_volume_untouched() {
         // The volume is from another database cluster.
         fixture.update_store(|o| o.status.as_mut().unwrap().system_identifier = Some("1".into()));
         let node = fixture.start(1);
-        fixture.wait_for_message(1, "the system identifier on this volume")
+        fixture
+            .wait_for_message(1, "the system identifier on this volume")
             .await;
         assert_eq!(fixture.instance_status(1).role, Some(InstanceRole::Failed));
         assert_eq!(node.http_get("/readyz").await.unwrap().0, 503);
@@ -489,8 +511,13 @@ async fn leaves_mismatched_volume_untouched() {
         let moved_data = fixture.path(1, "volume/elsewhere");
         std::fs::rename(&data, &moved_data).unwrap();
         let node = fixture.start(1);
-        fixture.wait_for_message(1, "volume has lost its data").await;
-        assert_eq!(fixture.instance_status(1).role, Some(InstanceRole::Starting));
+        fixture
+            .wait_for_message(1, "volume has lost its data")
+            .await;
+        assert_eq!(
+            fixture.instance_status(1).role,
+            Some(InstanceRole::Starting)
+        );
         assert!(!data.exists());
         // The data returns while the instance is running.
         std::fs::rename(&moved_data, &data).unwrap();

@@ -5,10 +5,13 @@ use domicile::api::privacy_data_store::InstanceRole;
 use domicile::instance::postgres::procfs::ProcessId;
 use nix::sys::signal::Signal;
 
+use crate::failover::{
+    reset_table, start_instances, stop_all, verify_writes, wait_for_primary, wait_for_rejoin,
+    wait_for_rows,
+};
 use crate::fixture::writer::Writer;
 use crate::fixture::*;
 use crate::with_timeout;
-use crate::failover::{wait_for_rejoin, verify_writes, start_instances, wait_for_primary, stop_all, reset_table, wait_for_rows};
 
 /// Returns the standby's startup process, which replays WAL.
 async fn startup_process(standby: &Node) -> ProcessId {
@@ -48,20 +51,27 @@ async fn slow_switchover_target_is_promoted_on_first_attempt() {
             let annotations = o.metadata.annotations.get_or_insert_default();
             annotations.insert(PROMOTE.to_owned(), node(target).config.instance.clone());
         });
-        wait_until("the old primary waits for the target to be elected", async || {
-            let Some(status) = node(old).status().await else {
-                return false;
-            };
-            let reelected = status.role == InstanceRole::Primary && status.term != term;
-            assert!(!reelected, "the old primary was elected again");
-            let expected = "the switchover target has not been elected yet";
-            status.message.is_some_and(|m| m.contains(expected))
-        })
+        wait_until(
+            "the old primary waits for the target to be elected",
+            async || {
+                let Some(status) = node(old).status().await else {
+                    return false;
+                };
+                let reelected = status.role == InstanceRole::Primary && status.term != term;
+                assert!(!reelected, "the old primary was elected again");
+                let expected = "the switchover target has not been elected yet";
+                status.message.is_some_and(|m| m.contains(expected))
+            },
+        )
         .await;
         replay.signal(Signal::SIGCONT).unwrap();
 
         assert_eq!(wait_for_rejoin(&fixture, &nodes, old).await, target);
-        assert_eq!(current_timeline(node(target)).await, old_timeline + 1, "there was exactly one promotion");
+        assert_eq!(
+            current_timeline(node(target)).await,
+            old_timeline + 1,
+            "there was exactly one promotion"
+        );
         let gap = verify_writes("slow switchover target", &nodes, target, writer).await;
         println!("nothing was acknowledged for {gap:?}");
         stop_all(nodes).await;

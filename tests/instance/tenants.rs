@@ -4,7 +4,7 @@
 use domicile::api::names::rights::{Role, role};
 
 use crate::fixture::{Fixture, psql, wait_until};
-use crate::workflow_access::{WORKFLOW, request_access, conninfo, table_access, consumers_access};
+use crate::workflow_access::{WORKFLOW, conninfo, consumers_access, request_access, table_access};
 
 #[tokio::test]
 async fn new_tenant_schema_is_granted_and_cleaned() {
@@ -20,7 +20,10 @@ async fn new_tenant_schema_is_granted_and_cleaned() {
     };
     create("t1").await;
     create("other").await;
-    request_access(&fixture, consumers_access(vec![table_access("t*.contact", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("t*.contact", true, &[])]),
+    );
     let worker = role(WORKFLOW, Role::Worker);
     let worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
     let granted = async |table: &str| psql(&worker, &format!("SELECT FROM {table}")).await.is_ok();

@@ -35,7 +35,8 @@ async fn usage_metrics_omit_names_and_vanish_when_postgres_stops() {
 
         let slot = format!("SELECT pg_create_physical_replication_slot('{CANARY}', true)");
         node.sql(&slot).await.unwrap();
-        let open_transaction = spawn_app_sql(&node, &format!("BEGIN; SELECT pg_sleep(1000), '{CANARY}'"));
+        let open_transaction =
+            spawn_app_sql(&node, &format!("BEGIN; SELECT pg_sleep(1000), '{CANARY}'"));
         wait_until("a slot and a transaction are reported", async || {
             metric_value(&node, "unread_slots").await == Some(1.0)
                 && metric_value(&node, "oldest_transaction_seconds").await > Some(0.0)

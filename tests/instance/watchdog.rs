@@ -13,8 +13,8 @@ use domicile::shared::clock::boottime_ms;
 use nix::sys::signal::Signal;
 
 use crate::fixture::*;
-use crate::with_timeout;
 use crate::servers::temp_dir;
+use crate::with_timeout;
 
 /// Upper bound for killed processes to exit. It is generous because a process needs CPU time to
 /// exit, and compilers may be using all of it.
@@ -41,7 +41,12 @@ impl FakePostmaster {
             .spawn()
             .unwrap();
         let mut ready_line = [0; 3];
-        child.stdout.as_mut().unwrap().read_exact(&mut ready_line).unwrap();
+        child
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut ready_line)
+            .unwrap();
         let root = ProcessId::from_pid(child.id()).unwrap();
         let processes = ProcessTree::new(root).live_processes().unwrap();
         assert_eq!(processes.len(), 3);
@@ -69,7 +74,10 @@ impl FakePostmaster {
     async fn wait_for_exit(&self) -> Duration {
         let started = Instant::now();
         while self.live_count() > 0 {
-            assert!(started.elapsed() < WAIT_TIMEOUT, "the processes did not exit");
+            assert!(
+                started.elapsed() < WAIT_TIMEOUT,
+                "the processes did not exit"
+            );
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         started.elapsed()
@@ -116,13 +124,24 @@ async fn kills_processes_only_after_deadline_expires() {
         let delay_ms = boottime_ms().saturating_sub(deadline);
         println!("all gone {delay_ms} ms after the deadline");
         assert!(Duration::from_millis(delay_ms) < KILL_TIMEOUT);
-        assert!(wait_for_kill(&mut watchdog).await.is_none_or(|count| count == 3));
-        assert!(watchdog.pid().is_some(), "the watchdog keeps running for the next postmaster");
+        assert!(
+            wait_for_kill(&mut watchdog)
+                .await
+                .is_none_or(|count| count == 3)
+        );
+        assert!(
+            watchdog.pid().is_some(),
+            "the watchdog keeps running for the next postmaster"
+        );
 
         let next = FakePostmaster::new();
         watchdog.arm(next.root(), boottime_ms() + 100).unwrap();
         next.wait_for_exit().await;
-        assert!(wait_for_kill(&mut watchdog).await.is_none_or(|count| count == 3));
+        assert!(
+            wait_for_kill(&mut watchdog)
+                .await
+                .is_none_or(|count| count == 3)
+        );
     })
     .await;
 }
@@ -147,7 +166,10 @@ async fn released_postmaster_survives_manager_exit() {
 async fn kills_primary_when_manager_is_killed() {
     with_timeout(async {
         let tree = FakePostmaster::new();
-        let ProcessId { pid, start_time: started } = tree.root();
+        let ProcessId {
+            pid,
+            start_time: started,
+        } = tree.root();
         let text = format!("serve {pid} {started} {}", boottime_ms() + 3_600_000);
         let record = String::from_utf8(process::encode_record(&text).to_vec()).unwrap();
         // Stand in for the instance manager with a process that sends this record and then hangs.
@@ -193,7 +215,11 @@ async fn kills_immediately_when_resumed_after_deadline() {
         let elapsed = tree.wait_for_exit().await;
         println!("all gone {elapsed:?} after the thaw");
         assert!(elapsed < KILL_TIMEOUT);
-        assert!(wait_for_kill(&mut watchdog).await.is_none_or(|count| count == 3));
+        assert!(
+            wait_for_kill(&mut watchdog)
+                .await
+                .is_none_or(|count| count == 3)
+        );
 
         // Only the watchdog is frozen and the manager keeps renewing. On resume, the watchdog
         // honors the pending renewal.
@@ -249,7 +275,10 @@ async fn detects_and_replaces_hung_or_dead_watchdog() {
         let second = ProcessId::from_pid(watchdog.pid().unwrap()).unwrap();
         assert_ne!(first, second);
         second.signal(Signal::SIGKILL).unwrap();
-        assert!(matches!(watchdog.next_event().await, WatchdogEvent::Exited(_)));
+        assert!(matches!(
+            watchdog.next_event().await,
+            WatchdogEvent::Exited(_)
+        ));
         assert!(renew(&mut watchdog).is_err());
         watchdog.restart().unwrap();
         // The replacement watchdog guards the same postmaster.
@@ -284,7 +313,8 @@ async fn start_busy_sessions(node: &Node, count: usize) {
 }
 
 fn postgres_processes(node: &Node) -> (ProcessId, BTreeSet<ProcessId>) {
-    let postmaster = ProcessId::from_pid(u32::try_from(node.postmaster_pid().unwrap()).unwrap()).unwrap();
+    let postmaster =
+        ProcessId::from_pid(u32::try_from(node.postmaster_pid().unwrap()).unwrap()).unwrap();
     let processes = ProcessTree::new(postmaster).live_processes().unwrap();
     assert!(processes.len() > 4);
     (postmaster, processes)
@@ -328,7 +358,10 @@ async fn kills_postgres_and_all_backends_at_deadline() {
         assert!(processes.iter().all(|p| !p.is_alive()));
         // The instance manager restarts PostgreSQL, and the watchdog leaves the new postmaster
         // alone.
-        wait_until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
+        wait_until("PostgreSQL is restarted", async || {
+            primary.sql("SELECT 1").await.is_ok()
+        })
+        .await;
         primary.stop().await;
     })
     .await;
@@ -366,14 +399,19 @@ async fn immediate_stop_leaves_no_postgres_process() {
                 }
                 _ => {}
             }
-            let elapsed = stop_immediately(&mut process_tree, KILL_TIMEOUT).await.unwrap();
+            let elapsed = stop_immediately(&mut process_tree, KILL_TIMEOUT)
+                .await
+                .unwrap();
             println!("{scenario}: nothing left after {elapsed:?}");
             assert!(processes.iter().all(|p| !p.is_alive()), "{scenario}");
             // Newer processes belong to the postmaster that the instance manager has started since.
             let mut survivors = processes_in_pgdata(&primary, &BTreeSet::new());
             survivors.retain(|p| p.start_time <= postmaster.start_time || processes.contains(p));
             assert_eq!(survivors, Vec::new(), "{scenario}");
-            wait_until("PostgreSQL is restarted", async || primary.sql("SELECT 1").await.is_ok()).await;
+            wait_until("PostgreSQL is restarted", async || {
+                primary.sql("SELECT 1").await.is_ok()
+            })
+            .await;
             primary.stop().await;
         }
     })

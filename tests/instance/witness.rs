@@ -102,14 +102,17 @@ async fn wait_for_rows(node: &Node) {
 
 async fn wait_for_message(node: &Node, expected: &str) -> String {
     let mut message = String::new();
-    wait_until(&format!("the status message contains {expected}"), async || {
-        message = node
-            .status()
-            .await
-            .and_then(|s| s.message)
-            .unwrap_or_default();
-        message.contains(expected)
-    })
+    wait_until(
+        &format!("the status message contains {expected}"),
+        async || {
+            message = node
+                .status()
+                .await
+                .and_then(|s| s.message)
+                .unwrap_or_default();
+            message.contains(expected)
+        },
+    )
     .await;
     message
 }
@@ -164,7 +167,10 @@ async fn surviving_instance_keeps_majority_with_witness() {
         let before = fixture.witness.request_counts().1;
         let observed_since = Instant::now();
         wait_until("the observation period is over", async || {
-            assert!(is_primary_with(node_at(&nodes, second), 1).await, "the primary keeps its role");
+            assert!(
+                is_primary_with(node_at(&nodes, second), 1).await,
+                "the primary keeps its role"
+            );
             observed_since.elapsed() >= OBSERVATION_PERIOD
         })
         .await;
@@ -225,7 +231,10 @@ async fn api_server_outage_is_survived_by_two_instances_but_not_one() {
         let term = node_at(&nodes, first).status().await.unwrap().term;
         let observed_since = Instant::now();
         wait_until("the observation period is over", async || {
-            assert!(is_primary_with(node_at(&nodes, first), 1).await, "the primary keeps its role");
+            assert!(
+                is_primary_with(node_at(&nodes, first), 1).await,
+                "the primary keeps its role"
+            );
             observed_since.elapsed() >= OBSERVATION_PERIOD
         })
         .await;
@@ -244,7 +253,8 @@ async fn api_server_outage_is_survived_by_two_instances_but_not_one() {
         fixture.witness.set_unavailable(false);
         fixture.block_api_writes(false);
         wait_until("the instance is primary again", async || {
-            is_primary_with(node_at(&nodes, first), 0).await || is_primary_with(node_at(&nodes, first), 1).await
+            is_primary_with(node_at(&nodes, first), 0).await
+                || is_primary_with(node_at(&nodes, first), 1).await
         })
         .await;
         nodes[second] = Some(fixture.start(instance_number(second)));

@@ -42,7 +42,13 @@ fn issue_client_cert(fixture: &Fixture, name: &str) -> PathBuf {
 
 /// Returns a connection string for `user`, with a client certificate for `common_name` if one is
 /// given.
-pub fn conninfo(fixture: &Fixture, node: &Node, database: &str, user: &str, common_name: Option<&str>) -> String {
+pub fn conninfo(
+    fixture: &Fixture,
+    node: &Node,
+    database: &str,
+    user: &str,
+    common_name: Option<&str>,
+) -> String {
     let mut conninfo = format!(
         "host={} hostaddr={} port={PORT} user={user} dbname={database} sslmode=verify-full sslrootcert={} \
          connect_timeout=5",
@@ -89,7 +95,9 @@ async fn workflow_roles_have_only_requested_privileges() {
     };
     request_access(&fixture, consumers_access(requested()));
     wait_for_ledger(&node).await;
-    fixture.wait_for_message(1, "table later does not exist").await;
+    fixture
+        .wait_for_message(1, "table later does not exist")
+        .await;
 
     let worker = role(WORKFLOW, Role::Worker);
     let as_worker = conninfo(&fixture, &node, "app", &worker, Some(&worker));
@@ -142,7 +150,10 @@ async fn workflow_roles_have_only_requested_privileges() {
     ] {
         let client = conninfo(&fixture, &node, &ledger, role_name, Some(role_name));
         let error = psql(&client, sql).await.expect_err(sql);
-        assert!(error.contains("permission denied"), "{role_name}: {sql}: {error}");
+        assert!(
+            error.contains("permission denied"),
+            "{role_name}: {sql}: {error}"
+        );
     }
     let error = psql(
         &node
@@ -168,7 +179,10 @@ async fn workflow_roles_have_only_requested_privileges() {
         } else {
             client
         };
-        assert!(psql(&client, "SELECT 1").await.is_err(), "{user} by {name:?}");
+        assert!(
+            psql(&client, "SELECT 1").await.is_err(),
+            "{user} by {name:?}"
+        );
     }
 
     // A table that is created later is granted then, and privileges that are no longer requested
@@ -182,7 +196,10 @@ async fn workflow_roles_have_only_requested_privileges() {
         run("SELECT count(*) FROM later").await.is_ok()
     })
     .await;
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     wait_until("the privileges are revoked", async || {
         run("SELECT count(*) FROM later").await.is_err()
             && run("SELECT count(*) FROM shop.orders").await.is_err()
@@ -201,7 +218,10 @@ async fn workflow_roles_have_only_requested_privileges() {
         .await;
     assert_eq!(ledger_exists.as_deref(), Ok("t"), "the ledger stays");
     // The workflow is recreated.
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     wait_until("the roles can log in again", async || {
         run("SELECT count(*) FROM customer").await.is_ok()
     })
@@ -304,7 +324,10 @@ async fn reclaims_schema_after_pg_restore_without_losing_app_data() {
     let dump = dump.to_str().unwrap();
     run_as_app("pg_dump", &node, &["-Fc", "-f", dump]).await;
     request_access(&fixture, Vec::new());
-    wait_until("the worker has lost access", async || !can_check_replay().await).await;
+    wait_until("the worker has lost access", async || {
+        !can_check_replay().await
+    })
+    .await;
     let drop_sql = "DROP TABLE customer; DROP SCHEMA domicile CASCADE";
     node.sql_in("app", drop_sql).await.unwrap();
     run_as_app(
@@ -318,7 +341,9 @@ async fn reclaims_schema_after_pg_restore_without_losing_app_data() {
     request_access(&fixture, customer());
     wait_until("the worker can check replay again", can_check_replay).await;
     assert_eq!(
-        psql(&client, "SELECT count(*) FROM customer").await.as_deref(),
+        psql(&client, "SELECT count(*) FROM customer")
+            .await
+            .as_deref(),
         Ok("1")
     );
     assert_eq!(fixture.instance_status(1).rights_troubles, []);
@@ -355,7 +380,11 @@ async fn reclaims_schema_after_pg_restore_without_losing_app_data() {
         .await
         .unwrap();
     request_access(&fixture, customer());
-    wait_until("the worker can check replay after the rename", can_check_replay).await;
+    wait_until(
+        "the worker can check replay after the rename",
+        can_check_replay,
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -374,7 +403,10 @@ async fn worker_can_read_cascading_tables_and_keys_to_shared_rows() {
         referenced: true,
         ..table_access("address", true, &[])
     };
-    request_access(&fixture, consumers_access(vec![address, table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![address, table_access("customer", true, &[])]),
+    );
     let readable = "SELECT string_agg(DISTINCT table_name || '.' || column_name, ' ') \
          FROM information_schema.column_privileges \
          WHERE grantee = 'rights-consumers-worker' AND privilege_type = 'SELECT' AND table_schema = 'public'";

@@ -149,7 +149,10 @@ fn render_page(crd: &Value) -> (String, String) {
     for root in ["spec", "status"] {
         write_object(&mut page, root, &schema["properties"][root]);
     }
-    (format!("{REFERENCE_DIR}/{}.md", as_text(&names["singular"])), page)
+    (
+        format!("{REFERENCE_DIR}/{}.md", as_text(&names["singular"])),
+        page,
+    )
 }
 
 /// `scripts/generate` selects this test by name.
@@ -165,9 +168,16 @@ fn the_api_reference_matches_the_crds() {
         }
         return;
     }
-    assert_eq!(markdown_files_in(REFERENCE_DIR).len(), pages.len(), "pages in {REFERENCE_DIR}");
+    assert_eq!(
+        markdown_files_in(REFERENCE_DIR).len(),
+        pages.len(),
+        "pages in {REFERENCE_DIR}"
+    );
     for (path, page) in pages {
-        assert!(read_repo_file(&path) == page, "{path} is stale: run `make generate`");
+        assert!(
+            read_repo_file(&path) == page,
+            "{path} is stale: run `make generate`"
+        );
     }
 }
 

@@ -108,7 +108,9 @@ fn all_links_resolve() {
         for (file, heading) in relative_links(&page) {
             checked += 1;
             let resolves = repo_root().join(&file).exists()
-                && heading.as_ref().is_none_or(|h| heading_anchors(&file).contains(h));
+                && heading
+                    .as_ref()
+                    .is_none_or(|h| heading_anchors(&file).contains(h));
             if !resolves {
                 broken.push(format!(
                     "{}: {} {heading:?}",
@@ -159,7 +161,10 @@ fn troubleshooting_explains_every_condition_reason_and_event() {
         .collect();
     assert!(reasons.len() > 100, "only {} reasons", reasons.len());
     let documented = documented_terms("docs/troubleshooting.md");
-    let missing: Vec<_> = reasons.iter().filter(|reason| !documented.contains(**reason)).collect();
+    let missing: Vec<_> = reasons
+        .iter()
+        .filter(|reason| !documented.contains(**reason))
+        .collect();
     assert!(
         missing.is_empty(),
         "add a table row to docs/troubleshooting.md for {missing:?}"
@@ -226,12 +231,21 @@ fn crate_dependencies_match_architecture_page() {
     let mut documented_dirs = BTreeSet::new();
     for row in crate_row.captures_iter(&text) {
         let name = row[1].to_owned();
-        if repo_root().join("src").join(&name).join("Cargo.toml").exists() {
+        if repo_root()
+            .join("src")
+            .join(&name)
+            .join("Cargo.toml")
+            .exists()
+        {
             let documented_dependencies: BTreeSet<String> = dependency
                 .captures_iter(&row[2])
                 .map(|c| c[1].to_owned())
                 .collect();
-            assert_eq!(documented_dependencies, workspace_dependencies(&name), "dependencies of {name}");
+            assert_eq!(
+                documented_dependencies,
+                workspace_dependencies(&name),
+                "dependencies of {name}"
+            );
         }
         documented_dirs.insert(name);
     }

@@ -12,7 +12,7 @@ use domicile::instance::multi_cluster::report::ClusterReport;
 use regex::Regex;
 use serde_json::Value;
 
-use super::manual::{rust_sources_in, markdown_files_in, repo_root};
+use super::manual::{markdown_files_in, repo_root, rust_sources_in};
 use super::packaging::read_repo_file;
 
 const GOLDEN_FILE: &str = "tests/manifests/released/public-names.txt";
@@ -213,11 +213,13 @@ fn add_metrics(names: &mut Names) {
 }
 
 fn add_chart(names: &mut Names) {
-    let schema =
-        serde_json::from_str(&read_repo_file("charts/domicile/values.schema.json")).expect("valid JSON");
+    let schema = serde_json::from_str(&read_repo_file("charts/domicile/values.schema.json"))
+        .expect("valid JSON");
     add_schema(names, "chart-value ", &schema, &schema);
     let mut rules = read_repo_file("charts/domicile/templates/prometheusrule.yaml");
-    for file in std::fs::read_dir(repo_root().join("charts/domicile/files/alerts")).expect("a directory") {
+    for file in
+        std::fs::read_dir(repo_root().join("charts/domicile/files/alerts")).expect("a directory")
+    {
         rules += &std::fs::read_to_string(file.expect("a file").path()).expect("a text file");
     }
     names.extend(
@@ -231,14 +233,22 @@ fn add_chart(names: &mut Names) {
 fn add_literals(names: &mut Names) {
     let constant = r#"pub const \w+: &str =\s+"([^"]+)";"#;
     let module = |file: &str, name: &str| {
-        captures(&format!(r"(?s)pub mod {name} \{{(.*?)\n\}}"), &read_repo_file(file)).concat()
+        captures(
+            &format!(r"(?s)pub mod {name} \{{(.*?)\n\}}"),
+            &read_repo_file(file),
+        )
+        .concat()
     };
     let conditions = "src/api/conditions.rs";
     let desk = rust_sources_in(&repo_root().join("src/desk"))
         .into_iter()
         .map(|(_, code)| code);
     for (kind, pattern, code) in [
-        ("condition", &*format!("(?m)^{constant}"), read_repo_file(conditions)),
+        (
+            "condition",
+            &*format!("(?m)^{constant}"),
+            read_repo_file(conditions),
+        ),
         ("reason", constant, module(conditions, "reasons")),
         ("event", constant, module(conditions, "event_reasons")),
         (
@@ -246,7 +256,11 @@ fn add_literals(names: &mut Names) {
             constant,
             module("src/api/privacy_data_store/status.rs", "failover_reasons"),
         ),
-        ("label-or-annotation", constant, read_repo_file("src/api/labels.rs")),
+        (
+            "label-or-annotation",
+            constant,
+            read_repo_file("src/api/labels.rs"),
+        ),
         ("desk-route", r#"\.route\(\s*"([^"]+)""#, desk.collect()),
     ] {
         names.extend(
@@ -286,10 +300,11 @@ fn add_peer_messages(names: &mut Names) {
 
 fn current_names() -> Names {
     let mut names = Names::new();
-    let gateway =
-        serde_json::to_value(domicile::rights::gateway::api::openapi_document()).expect("valid JSON");
+    let gateway = serde_json::to_value(domicile::rights::gateway::api::openapi_document())
+        .expect("valid JSON");
     add_openapi(&mut names, "gateway", &gateway);
-    let webhook = serde_yaml::from_str(&read_repo_file("docs/webhook/openapi.yaml")).expect("valid YAML");
+    let webhook =
+        serde_yaml::from_str(&read_repo_file("docs/webhook/openapi.yaml")).expect("valid YAML");
     add_openapi(&mut names, "webhook", &webhook);
     add_crds(&mut names);
     add_commands(&mut names);
@@ -333,7 +348,8 @@ fn compare(file: &Path, current: &Names, record: bool) -> Result<(), String> {
 #[test]
 fn public_names_match_golden_file() {
     // The scripts build in a copy of the checkout, which the next build overwrites.
-    let checkout = std::env::var_os("CHECKOUT").map_or_else(|| repo_root().to_owned(), PathBuf::from);
+    let checkout =
+        std::env::var_os("CHECKOUT").map_or_else(|| repo_root().to_owned(), PathBuf::from);
     let record = std::env::var_os(RECORD_ENV_VAR).is_some();
     if let Err(message) = compare(&checkout.join(GOLDEN_FILE), &current_names(), record) {
         panic!("{message}");

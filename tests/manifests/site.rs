@@ -9,7 +9,7 @@ use std::process::Command;
 
 use regex::Regex;
 
-use super::manual::{markdown_files_in, repo_root, normalize_path};
+use super::manual::{markdown_files_in, normalize_path, repo_root};
 
 #[test]
 fn site_builds_with_search_and_without_broken_links() {

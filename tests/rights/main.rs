@@ -25,11 +25,11 @@ mod subnet;
 #[path = "../servers/volume.rs"]
 mod volume;
 
+mod benchmarks;
 mod connectors;
 mod desk;
 mod gateway;
 mod ledger;
-mod benchmarks;
 
 use std::time::Duration;
 

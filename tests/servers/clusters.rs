@@ -17,10 +17,12 @@ pub fn run_checked(command: &mut Command) {
 
 /// Creates a new cluster with `initdb`.
 pub fn initdb(data_dir: &Path) {
-    run_checked(Command::new(postgres_bin_dir().join("initdb"))
-        .args(["-U", "postgres", "-A", "trust", "-E", "UTF8"])
-        .args(["--locale=C", "--no-sync", "-D"])
-        .arg(data_dir));
+    run_checked(
+        Command::new(postgres_bin_dir().join("initdb"))
+            .args(["-U", "postgres", "-A", "trust", "-E", "UTF8"])
+            .args(["--locale=C", "--no-sync", "-D"])
+            .arg(data_dir),
+    );
 }
 
 /// Creates an empty cluster by copying a template that the first caller initializes, which is ten
@@ -32,8 +34,10 @@ pub fn copy_template(data_dir: &Path) {
         initdb(&dir.path().join("data"));
         dir
     });
-    run_checked(Command::new("cp")
-        .arg("-a")
-        .arg(template.path().join("data"))
-        .arg(data_dir));
+    run_checked(
+        Command::new("cp")
+            .arg("-a")
+            .arg(template.path().join("data"))
+            .arg(data_dir),
+    );
 }

@@ -26,7 +26,9 @@ pub fn init(level: LevelFilter) {
         .with_ansi(false)
         .with_max_level(level)
         .finish()
-        .with(filter_fn(|metadata| is_safe_to_log(metadata) && !is_rustls_trace(metadata)))
+        .with(filter_fn(|metadata| {
+            is_safe_to_log(metadata) && !is_rustls_trace(metadata)
+        }))
         .init();
 }
 
@@ -39,8 +41,15 @@ fn is_rustls_trace(metadata: &Metadata<'_>) -> bool {
 /// Returns the output logged so far by the current test and from outside any runtime.
 pub fn captured_logs() -> String {
     let log = CAPTURED_LOGS.lock().unwrap();
-    let runtime_ids = [None, Some(current_runtime_id().expect("a test with a runtime"))];
-    runtime_ids.iter().filter_map(|id| log.get(id)).cloned().collect()
+    let runtime_ids = [
+        None,
+        Some(current_runtime_id().expect("a test with a runtime")),
+    ];
+    runtime_ids
+        .iter()
+        .filter_map(|id| log.get(id))
+        .cloned()
+        .collect()
 }
 
 struct TeeWriter;

@@ -26,7 +26,10 @@ const POLL_INTERVAL_BOUNDS: [Duration; 2] = [Duration::from_millis(20), Duration
 /// Polls until `condition` is true and returns the time that took. Panics after [`WAIT_TIMEOUT`].
 pub async fn wait_until<F: AsyncFnMut() -> bool>(description: &str, condition: F) -> Duration {
     let start = Instant::now();
-    assert!(poll_until(condition).await, "timed out waiting until {description}");
+    assert!(
+        poll_until(condition).await,
+        "timed out waiting until {description}"
+    );
     start.elapsed()
 }
 
@@ -38,7 +41,8 @@ pub async fn poll_until<F: AsyncFnMut() -> bool>(mut condition: F) -> bool {
         if elapsed >= WAIT_TIMEOUT {
             return false;
         }
-        tokio::time::sleep((elapsed / 20).clamp(POLL_INTERVAL_BOUNDS[0], POLL_INTERVAL_BOUNDS[1])).await;
+        tokio::time::sleep((elapsed / 20).clamp(POLL_INTERVAL_BOUNDS[0], POLL_INTERVAL_BOUNDS[1]))
+            .await;
     }
     true
 }

@@ -33,7 +33,13 @@ static MOUNT_HELPER: Mutex<Option<MountHelper>> = Mutex::new(None);
 /// mounted volumes.
 pub fn start_mount_helper(uid: u32, gid: u32) {
     let mut child = Command::new("sh")
-        .args(["-c", MOUNT_HELPER_SCRIPT, "volumes", &uid.to_string(), &gid.to_string()])
+        .args([
+            "-c",
+            MOUNT_HELPER_SCRIPT,
+            "volumes",
+            &uid.to_string(),
+            &gid.to_string(),
+        ])
         // Use a separate process group, so that a signal to the test's group, such as Ctrl-C, does
         // not kill the helper before it cleans up.
         .process_group(0)

@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use domicile::api::names::rights::database;
 
-use crate::fixture::{WorkerFixture, WORKFLOW};
+use crate::fixture::{WORKFLOW, WorkerFixture};
 use crate::subjects::TestSubject;
 
 /// Records every update of a step, from any connection.
@@ -44,12 +44,18 @@ const DELETION_LOG_SQL: &str = "
     CREATE TRIGGER checker BEFORE DELETE ON orders FOR EACH ROW EXECUTE FUNCTION checker.write('customer_id');";
 
 pub async fn install(fixture: &WorkerFixture) {
-    fixture.ledger_admin()
+    fixture
+        .ledger_admin()
         .await
         .batch_execute(STEP_HISTORY_SQL)
         .await
         .unwrap();
-    fixture.shop_admin().await.batch_execute(DELETION_LOG_SQL).await.unwrap();
+    fixture
+        .shop_admin()
+        .await
+        .batch_execute(DELETION_LOG_SQL)
+        .await
+        .unwrap();
 }
 
 /// Returns the number of rows and the number of Redis keys that the targets hold for a subject.
@@ -76,7 +82,10 @@ pub async fn count_subject_data(
 }
 
 /// Returns how many of the requests are still open.
-pub async fn count_open_requests(ledger: &Client, ids: &[Uuid]) -> Result<i64, tokio_postgres::Error> {
+pub async fn count_open_requests(
+    ledger: &Client,
+    ids: &[Uuid],
+) -> Result<i64, tokio_postgres::Error> {
     let row = ledger
         .query_one(
             "SELECT count(*) FROM ledger.request WHERE id = ANY ($1)",
@@ -88,13 +97,21 @@ pub async fn count_open_requests(ledger: &Client, ids: &[Uuid]) -> Result<i64, t
 
 /// Asserts all invariants for the acknowledged `requests`, after they have ended. `bystanders` are
 /// subjects who submitted no request.
-pub async fn assert_invariants(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>, bystanders: &[TestSubject]) {
+pub async fn assert_invariants(
+    fixture: &WorkerFixture,
+    requests: &BTreeMap<Uuid, TestSubject>,
+    bystanders: &[TestSubject],
+) {
     assert_erasures_complete(fixture, requests, bystanders).await;
     assert_no_identifier_leaks(fixture, requests).await;
 }
 
 /// Like [`assert_invariants`], but does not search for leaked identifiers.
-pub async fn assert_erasures_complete(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>, bystanders: &[TestSubject]) {
+pub async fn assert_erasures_complete(
+    fixture: &WorkerFixture,
+    requests: &BTreeMap<Uuid, TestSubject>,
+    bystanders: &[TestSubject],
+) {
     let (ledger, shop) = (fixture.ledger_admin().await, fixture.shop_admin().await);
     let mut redis = fixture.connect_redis().await.unwrap();
     let ids: Vec<Uuid> = requests.keys().copied().collect();
@@ -211,7 +228,11 @@ pub async fn assert_executed_once(fixture: &WorkerFixture, requests: &BTreeMap<U
 
 /// Asserts that only the lease holder recorded a step's result, and that every deletion happened
 /// under a lease.
-async fn assert_leases_respected(ledger: &Client, shop: &Client, requests: &BTreeMap<Uuid, TestSubject>) {
+async fn assert_leases_respected(
+    ledger: &Client,
+    shop: &Client,
+    requests: &BTreeMap<Uuid, TestSubject>,
+) {
     let violations = ledger
         .query(
             "SELECT h::text FROM checker.history h
@@ -238,9 +259,15 @@ async fn assert_leases_respected(ledger: &Client, shop: &Client, requests: &BTre
         .await
         .unwrap()
         .get(0);
-    assert_eq!(stolen_leases, 0, "a lease was taken over before it had ended");
+    assert_eq!(
+        stolen_leases, 0,
+        "a lease was taken over before it had ended"
+    );
 
-    let request_by_subject: BTreeMap<&str, Uuid> = requests.iter().map(|(id, p)| (p.id.as_str(), *id)).collect();
+    let request_by_subject: BTreeMap<&str, Uuid> = requests
+        .iter()
+        .map(|(id, p)| (p.id.as_str(), *id))
+        .collect();
     let mut leases: BTreeMap<(Uuid, String), Vec<(Timestamp, Timestamp)>> = BTreeMap::new();
     let rows = ledger
         .query(
@@ -262,14 +289,17 @@ async fn assert_leases_respected(ledger: &Client, shop: &Client, requests: &BTre
         .await
         .unwrap();
     for row in deletions {
-        let (deleted_at, role, id): (Timestamp, String, String) = (row.get(0), row.get(1), row.get(2));
+        let (deleted_at, role, id): (Timestamp, String, String) =
+            (row.get(0), row.get(1), row.get(2));
         let Some(request) = request_by_subject.get(id.as_str()) else {
             continue;
         };
         let worker = role.strip_prefix("eraser_").unwrap().to_owned();
         let lease_periods = leases.get(&(*request, worker.clone()));
         assert!(
-            lease_periods.is_some_and(|lease_periods| lease_periods.iter().any(|(from, to)| *from <= deleted_at && deleted_at <= *to)),
+            lease_periods.is_some_and(|lease_periods| lease_periods
+                .iter()
+                .any(|(from, to)| *from <= deleted_at && deleted_at <= *to)),
             "worker {worker} erased at {deleted_at} without a lease; its leases were {lease_periods:?}"
         );
     }
@@ -277,7 +307,10 @@ async fn assert_leases_respected(ledger: &Client, shop: &Client, requests: &BTre
 
 /// Asserts that no identifier appears in the logs, the metrics or a dump of the ledger, either as
 /// text or in hexadecimal.
-async fn assert_no_identifier_leaks(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>) {
+async fn assert_no_identifier_leaks(
+    fixture: &WorkerFixture,
+    requests: &BTreeMap<Uuid, TestSubject>,
+) {
     let mut sources = vec![
         ("the logs".to_owned(), fixture.new_logs()),
         ("the ledger's server log".to_owned(), fixture.ledger.log()),
@@ -302,7 +335,10 @@ async fn assert_no_identifier_leaks(fixture: &WorkerFixture, requests: &BTreeMap
         for identifier in [&subject.id, &subject.email] {
             let hex: String = identifier.bytes().map(|b| format!("{b:02x}")).collect();
             for (source, text) in &sources {
-                assert!(!text.contains(identifier.as_str()), "an identifier is in {source}");
+                assert!(
+                    !text.contains(identifier.as_str()),
+                    "an identifier is in {source}"
+                );
                 assert!(
                     !text.contains(&hex),
                     "an identifier is in {source}, in hexadecimal"

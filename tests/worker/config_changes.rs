@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use domicile::ledger::model::{FinalOutcome, RequestState};
-use domicile::ledger::{RequestAction, ActionOutcome, RequestView, StepState};
+use domicile::ledger::{ActionOutcome, RequestAction, RequestView, StepState};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::fixture::{WorkerFixture, REGION, cache_target, redis_target, shop_target, workflow_config};
-use crate::subjects::{TestSubject, submit_to_ledger, generate_subjects, seed_data, parse_targets};
+use crate::fixture::{
+    REGION, WorkerFixture, cache_target, redis_target, shop_target, workflow_config,
+};
 use crate::servers::wait_until;
-use crate::{CPU_LOCK, wait_for_requests_to_end, first_request_id};
+use crate::subjects::{TestSubject, generate_subjects, parse_targets, seed_data, submit_to_ledger};
+use crate::{CPU_LOCK, first_request_id, wait_for_requests_to_end};
 
 impl WorkerFixture {
     /// Atomically replaces the workflow configuration with the given revision.
@@ -52,12 +54,16 @@ async fn open_requests_follow_workflow_changes_and_report_blockers() {
     let fixture = WorkerFixture::new(1, &initial_targets).await;
     fixture.write_revision(1, &initial_targets, None);
     let (subjects, _) = generate_subjects("follow", 1);
-    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (db, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&db, &mut redis, &subjects[..1]).await;
     fixture.start_workers();
 
     // The step's detail names the missing table.
-    let requests = submit_to_ledger(&fixture, &parse_targets(&initial_targets), &subjects[..1]).await;
+    let requests =
+        submit_to_ledger(&fixture, &parse_targets(&initial_targets), &subjects[..1]).await;
     let id = first_request_id(&requests);
     wait_until("both steps report why they are blocked", async || {
         let view = fixture.read_request(id).await;
@@ -67,7 +73,8 @@ async fn open_requests_follow_workflow_changes_and_report_blockers() {
             let blocker = step.target_failure.as_ref().map(|h| h.detail.clone());
             blocker.or(step.detail.clone()).unwrap_or_default()
         };
-        blocker_detail("shop").contains("clients") && blocker_detail("old").contains("failed to initialize the connector")
+        blocker_detail("shop").contains("clients")
+            && blocker_detail("old").contains("failed to initialize the connector")
     })
     .await;
 
@@ -85,9 +92,15 @@ async fn open_requests_follow_workflow_changes_and_report_blockers() {
     let view = fixture.read_request(id).await;
     assert_eq!(view.state, RequestState::Open);
     let retired_steps: Vec<_> = view.steps.iter().filter(|s| s.retired).collect();
-    assert_eq!((retired_steps.len(), retired_steps[0].target.as_str()), (1, "old"));
+    assert_eq!(
+        (retired_steps.len(), retired_steps[0].target.as_str()),
+        (1, "old")
+    );
     assert_ne!(retired_steps[0].state, StepState::Done);
-    let retired = fixture.ledger_client.retire_target("old", "switched-off", "desk").await;
+    let retired = fixture
+        .ledger_client
+        .retire_target("old", "switched-off", "desk")
+        .await;
     assert_eq!(retired, Ok(Some(1)));
     let view = fixture.wait_for_end(&requests).await;
     assert_eq!(view.state, RequestState::Closed);
@@ -102,12 +115,16 @@ async fn open_requests_follow_workflow_changes_and_report_blockers() {
     // After the API server is restored from a backup, the ledger can hold a newer revision than any
     // worker. That revision must eventually be replaced.
     let ledger = fixture.ledger_admin().await;
-    let set_stale_revision = "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
+    let set_stale_revision =
+        "UPDATE ledger.revision SET revision = 9, said_at = now() - interval '6 minutes'";
     ledger.execute(set_stale_revision, &[]).await.unwrap();
-    wait_until("the worker has recorded its own revision again", async || {
-        let sql = "SELECT revision FROM ledger.revision";
-        ledger.query_one(sql, &[]).await.unwrap().get::<_, i64>(0) == 2
-    })
+    wait_until(
+        "the worker has recorded its own revision again",
+        async || {
+            let sql = "SELECT revision FROM ledger.revision";
+            ledger.query_one(sql, &[]).await.unwrap().get::<_, i64>(0) == 2
+        },
+    )
     .await;
 }
 
@@ -120,7 +137,10 @@ async fn retries_step_immediately_after_schema_is_fixed() {
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.write_revision(1, &target_specs, None);
     let (subjects, _) = generate_subjects("mend", 1);
-    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (db, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&db, &mut redis, &subjects[..1]).await;
     db.batch_execute(
         "CREATE TABLE loans (customer text REFERENCES customers); INSERT INTO loans SELECT id FROM customers",
@@ -137,24 +157,27 @@ async fn retries_step_immediately_after_schema_is_fixed() {
     })
     .await;
     let ledger = fixture.ledger_admin().await;
+    wait_until("the target's findings also name the table", async || {
+        let sql = "SELECT findings::text FROM ledger.finding WHERE target = 'shop'";
+        let rows = ledger.query(sql, &[]).await.unwrap();
+        rows.iter()
+            .any(|row| row.get::<_, String>(0).contains("loans"))
+    })
+    .await;
     wait_until(
-        "the target's findings also name the table",
+        "the retry is postponed, as after many failures",
         async || {
-            let sql = "SELECT findings::text FROM ledger.finding WHERE target = 'shop'";
-            let rows = ledger.query(sql, &[]).await.unwrap();
-            rows.iter()
-                .any(|row| row.get::<_, String>(0).contains("loans"))
+            let sql =
+                "UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'";
+            ledger.execute(sql, &[]).await.unwrap() == 1
         },
     )
     .await;
-    wait_until("the retry is postponed, as after many failures", async || {
-        let sql =
-            "UPDATE ledger.step SET due_at = now() + interval '1 hour' WHERE state = 'waiting'";
-        ledger.execute(sql, &[]).await.unwrap() == 1
-    })
-    .await;
     db.batch_execute("DROP TABLE loans").await.unwrap();
-    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Closed);
+    assert_eq!(
+        fixture.wait_for_end(&requests).await.state,
+        RequestState::Closed
+    );
 }
 
 /// The Secret with the workflow's keys is lost permanently, and an administrator confirms the loss
@@ -178,12 +201,18 @@ async fn ends_unreadable_requests_only_after_key_loss_is_confirmed() {
     })
     .await;
     // The key may still be recovered, so the request cannot be superseded by a new one yet.
-    let superseded = fixture.ledger_client.apply_action(id, "desk", &RequestAction::Supersede).await;
+    let superseded = fixture
+        .ledger_client
+        .apply_action(id, "desk", &RequestAction::Supersede)
+        .await;
     assert_eq!(superseded, Ok(ActionOutcome::TooLate));
     assert_eq!(fixture.read_request(id).await.state, RequestState::Open);
     let keys_lost_at = Timestamp::now() + Duration::from_secs(1);
     fixture.write_revision(2, &target_specs, Some(keys_lost_at));
-    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Unreadable);
+    assert_eq!(
+        fixture.wait_for_end(&requests).await.state,
+        RequestState::Unreadable
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,7 +235,9 @@ async fn keeps_only_contact_address_when_workflow_has_desk() {
     wait_until("the contact address is re-encrypted", async || {
         let sql = "SELECT epoch, wrapped_key, sealed FROM ledger.contact";
         let row = ledger.query_one(sql, &[]).await.unwrap();
-        let stored = fixture.keyring.decrypt_identifiers(id, row.get(0), row.get(1), row.get(2));
+        let stored = fixture
+            .keyring
+            .decrypt_identifiers(id, row.get(0), row.get(1), row.get(2));
         stored.unwrap().iter().eq([("email", &*subjects[0].email)])
     })
     .await;
@@ -222,7 +253,10 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.write_revision(1, &target_specs, None);
     let (subjects, _) = generate_subjects("stranger", 2);
-    let (db, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (db, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&db, &mut redis, &subjects[1..2]).await;
     fixture.start_workers();
     let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects[..1]).await;
@@ -231,7 +265,13 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
     for step in &view.steps {
         assert_eq!(step.evidence.as_ref().unwrap().found(), Some(false));
     }
-    assert_eq!(fixture.read_request(first_request_id(&requests)).await.decision, None);
+    assert_eq!(
+        fixture
+            .read_request(first_request_id(&requests))
+            .await
+            .decision,
+        None
+    );
 
     // Add a table to the shop's rules after its step is done, while the cache's settle time keeps
     // the request open.
@@ -253,16 +293,29 @@ async fn ends_unknown_subject_as_no_match_and_erases_table_added_late() {
         row.get::<_, i64>(0) == 2
     })
     .await;
-    let requests = submit_to_ledger(&fixture, &parse_targets(&settling_targets), &subjects[1..2]).await;
+    let requests =
+        submit_to_ledger(&fixture, &parse_targets(&settling_targets), &subjects[1..2]).await;
     wait_until("the shop's step is done", async || {
-        step_outcome(&fixture.read_request(first_request_id(&requests)).await, "shop").is_some()
+        step_outcome(
+            &fixture.read_request(first_request_id(&requests)).await,
+            "shop",
+        )
+        .is_some()
     })
     .await;
     let mut extended_targets = settling_targets.clone();
-    let rules = extended_targets[0]["system"]["erase"].as_array_mut().unwrap();
+    let rules = extended_targets[0]["system"]["erase"]
+        .as_array_mut()
+        .unwrap();
     rules.push(json!({"table": "parcel", "where": {"id": "customerId"}}));
     fixture.write_revision(3, &extended_targets, None);
-    assert_eq!(fixture.wait_for_end(&requests).await.state, RequestState::Closed);
+    assert_eq!(
+        fixture.wait_for_end(&requests).await.state,
+        RequestState::Closed
+    );
     let remaining = db.query("SELECT FROM parcel", &[]).await.unwrap();
-    assert!(remaining.is_empty(), "the request is closed, but a row remains");
+    assert!(
+        remaining.is_empty(),
+        "the request is closed, but a row remains"
+    );
 }

@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 use tokio_postgres::Client as Postgres;
 
 use crate::CPU_LOCK;
-use crate::fixture::{WorkerFixture, REGION, cache_target, shop_target};
 use crate::checker::count_subject_data;
 use crate::client::{Client as Desk, post};
-use crate::subjects::{TestSubject, generate_subjects, seed_data};
+use crate::fixture::{REGION, WorkerFixture, cache_target, shop_target};
 use crate::servers::wait_until;
+use crate::subjects::{TestSubject, generate_subjects, seed_data};
 
 /// Submits an access request, retrying until the gateway accepts it. Returns the URL path of the
 /// request.
@@ -90,7 +90,10 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
     fixture.gateway.start();
     fixture.start_workers();
     let (subjects, bystanders) = generate_subjects("copy", 3);
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     seed_data(&shop, &mut redis, &bystanders).await;
     let mut client = fixture.gateway_client();
@@ -104,7 +107,8 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
     }
     let page = String::from_utf8(read_archive_file(&archive, "shop/shop.html")).unwrap();
     assert!(page.contains(&subject.id) && !page.contains(&subjects[1].id));
-    let manifest: Value = serde_json::from_slice(&read_archive_file(&archive, "manifest.json")).unwrap();
+    let manifest: Value =
+        serde_json::from_slice(&read_archive_file(&archive, "manifest.json")).unwrap();
     assert_eq!(manifest["targets"][0]["target"], "cache");
     assert_ne!(manifest["targets"][0]["records"], 0, "{manifest}");
     wait_until("the request is closed", async || {
@@ -112,7 +116,10 @@ async fn export_contains_all_subject_data_and_erases_nothing() {
     })
     .await;
     for subject in subjects.iter().chain(&bystanders) {
-        assert_eq!(count_subject_data(&shop, &mut redis, subject).await, subject.seeded_counts());
+        assert_eq!(
+            count_subject_data(&shop, &mut redis, subject).await,
+            subject.seeded_counts()
+        );
     }
     assert!(
         !fixture.logs().contains("canary-copy"),
@@ -128,14 +135,18 @@ async fn archive_withholds_secrets_and_lists_omissions() {
     let mut tokens = cache_target(0);
     tokens["withhold"] = json!(["*"]);
     let fixture = WorkerFixture::new(1, &json!([accounts, tokens])).await;
-    let mut config: Value = serde_json::from_slice(&std::fs::read(&fixture.config_path).unwrap()).unwrap();
+    let mut config: Value =
+        serde_json::from_slice(&std::fs::read(&fixture.config_path).unwrap()).unwrap();
     config["acceptedOmissions"].as_array_mut().unwrap().push(
         json!({"target": "shop", "omission": "subscriber", "reason": "KeptKnowingly", "because": "tax law, ten years"}),
     );
     let workflow: Workflow = serde_json::from_value(config).unwrap();
     std::fs::write(&fixture.config_path, workflow.to_json().unwrap()).unwrap();
     let subject = TestSubject::new("withhold".to_owned());
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, std::slice::from_ref(&subject)).await;
     shop.batch_execute(
         "ALTER TABLE customers ADD password_hash text DEFAULT 'not-a-real-hash', ADD ssn text DEFAULT '000-00-0000';
@@ -182,7 +193,8 @@ async fn archive_withholds_secrets_and_lists_omissions() {
 }
 
 /// A `FROM` clause that selects the sessions in this database that [`block_chunk`] is blocking.
-const BLOCKED_SESSIONS_SQL: &str = "pg_locks WHERE locktype = 'advisory' AND objid = 1 AND NOT granted
+const BLOCKED_SESSIONS_SQL: &str =
+    "pg_locks WHERE locktype = 'advisory' AND objid = 1 AND NOT granted
     AND database = (SELECT oid FROM pg_database WHERE datname = current_database())";
 
 /// Makes any session that inserts export chunk number `chunk` into the ledger wait until
@@ -298,5 +310,8 @@ async fn a_hundred_megabytes_from_eight_targets_take_little_memory() {
     }
     // Compare with the baseline, because an unoptimized binary itself uses more memory than the
     // exports.
-    assert!(peak_kib - baseline_kib < 30 << 10, "{baseline_kib} KiB, then {peak_kib}");
+    assert!(
+        peak_kib - baseline_kib < 30 << 10,
+        "{baseline_kib} KiB, then {peak_kib}"
+    );
 }

@@ -83,9 +83,9 @@ pub fn generate_schedule(rng: &mut impl Rng) -> Vec<Fault> {
             kind,
             start_delay: Duration::from_millis(rng.random_range(0..3_000)),
             duration: Duration::from_millis(match kind {
-                FaultKind::FreezeWorker(_) | FaultKind::PartitionLedger | FaultKind::PartitionShop(_) => {
-                    rng.random_range(500..7_000)
-                }
+                FaultKind::FreezeWorker(_)
+                | FaultKind::PartitionLedger
+                | FaultKind::PartitionShop(_) => rng.random_range(500..7_000),
                 _ => rng.random_range(100..3_500),
             }),
         })

@@ -23,7 +23,9 @@ use tokio_postgres::{Client, NoTls};
 use crate::client::Client as Desk;
 use crate::clusters;
 use crate::relay::Relay;
-use crate::servers::{TestCa, WAIT_TIMEOUT, postgres_bin_dir, temp_dir, domicile_binary, wait_until};
+use crate::servers::{
+    TestCa, WAIT_TIMEOUT, domicile_binary, postgres_bin_dir, temp_dir, wait_until,
+};
 use crate::volume::TmpfsVolume;
 
 pub const WORKFLOW: &str = "wf";
@@ -65,7 +67,8 @@ fn faketime_library() -> PathBuf {
     let name = "faketime/libfaketimeMT.so.1";
     let libraries = std::fs::read_dir("/usr/lib").unwrap();
     let mut candidates = libraries.map(|dir| dir.unwrap().path().join(name));
-    candidates.find(|path| path.exists())
+    candidates
+        .find(|path| path.exists())
         .expect("clock skew needs libfaketime: install the package libfaketime")
 }
 
@@ -380,7 +383,11 @@ impl WorkerFixture {
         migrate(&mut client, WORKFLOW).await.unwrap();
         let admin = shop.connect_as_superuser("postgres").await;
         admin.batch_execute("CREATE DATABASE shop").await.unwrap();
-        shop.connect_as_superuser("shop").await.batch_execute(SHOP_SCHEMA_SQL).await.unwrap();
+        shop.connect_as_superuser("shop")
+            .await
+            .batch_execute(SHOP_SCHEMA_SQL)
+            .await
+            .unwrap();
 
         let redis_port = free_port();
         let redis_dir = root.join("redis");
@@ -516,7 +523,10 @@ impl WorkerFixture {
             log_offsets: Mutex::default(),
             dir,
         };
-        wait_until("Redis is up", async || fixture.connect_redis().await.is_some()).await;
+        wait_until("Redis is up", async || {
+            fixture.connect_redis().await.is_some()
+        })
+        .await;
         fixture
     }
 
@@ -529,7 +539,11 @@ impl WorkerFixture {
     /// Replaces the workflow's targets atomically, as the kubelet updates a mounted file.
     pub fn set_targets(&self, targets: &serde_json::Value) {
         let temp_path = self.config_path.with_extension("new");
-        std::fs::write(&temp_path, workflow_config(self.ledger_relay.port, targets).to_string()).unwrap();
+        std::fs::write(
+            &temp_path,
+            workflow_config(self.ledger_relay.port, targets).to_string(),
+        )
+        .unwrap();
         std::fs::rename(&temp_path, &self.config_path).unwrap();
     }
 
@@ -589,7 +603,8 @@ impl WorkerFixture {
 impl Drop for WorkerFixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log_dir = std::env::temp_dir().join(format!("rights-worker-{}", std::process::id()));
+            let log_dir =
+                std::env::temp_dir().join(format!("rights-worker-{}", std::process::id()));
             let _ = std::fs::create_dir_all(&log_dir);
             let _ = std::fs::set_permissions(&log_dir, std::fs::Permissions::from_mode(0o755));
             for worker in &self.workers {

@@ -10,12 +10,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::fixture::{WorkerFixture, WORKFLOW, cache_target, redis_target, shop_target};
 use crate::client::{Client as Desk, post};
 use crate::exports::{submit_access_request as ask_for_copy, wait_for_export};
-use crate::subjects::{TestSubject, submit_to_gateway, seed_data};
+use crate::fixture::{WORKFLOW, WorkerFixture, cache_target, redis_target, shop_target};
 use crate::servers::wait_until;
-use crate::{CPU_LOCK, wait_for_requests_to_end, first_request_id};
+use crate::subjects::{TestSubject, seed_data, submit_to_gateway};
+use crate::{CPU_LOCK, first_request_id, wait_for_requests_to_end};
 
 /// A marker that is part of every identifier in these tests.
 const CANARY: &str = "kanarienvogel";
@@ -189,13 +189,20 @@ async fn wait_for_log_line(fixture: &WorkerFixture, id: &str, message: &str, tar
 async fn logs_trace_request_by_id_without_identifiers() {
     let _cpu_lock = CPU_LOCK.read().await;
     let unreachable_target = redis_target("nowhere", 0, &["x:{customerId}"]);
-    let fixture = WorkerFixture::new(1, &json!([shop_target(), cache_target(1), unreachable_target])).await;
+    let fixture = WorkerFixture::new(
+        1,
+        &json!([shop_target(), cache_target(1), unreachable_target]),
+    )
+    .await;
     let subject = |name: &str| TestSubject {
         id: format!("{name} \"{CANARY}\" 7/é"),
         email: format!("{name}+{CANARY}@mail.example"),
     };
     let (rejected, erased, exported) = (subject("zoe"), subject("eva"), subject("max"));
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(
         &shop,
         &mut redis,
@@ -246,7 +253,10 @@ async fn logs_trace_request_by_id_without_identifiers() {
         .unwrap();
     wait_for_requests_to_end(&fixture, &deletions).await;
     wait_for_export(&mut client, &export_path).await;
-    assert_eq!(client.get(&format!("{export_path}/archive")).await.status, 200);
+    assert_eq!(
+        client.get(&format!("{export_path}/archive")).await.status,
+        200
+    );
     let late_withdrawal = Request::post(format!("/v1/requests/{id}/withdraw")).body(Body::empty());
     assert_eq!(client.ask(late_withdrawal.unwrap()).await.status, 409);
     for target in ["shop", "cache", "nowhere"] {
@@ -265,10 +275,18 @@ async fn logs_trace_request_by_id_without_identifiers() {
             && line["status"] == 409
             && line["problem"] == "wrong-state"
     };
-    assert!(request_log_lines(&fixture, &id).iter().any(is_rejected_withdrawal));
+    assert!(
+        request_log_lines(&fixture, &id)
+            .iter()
+            .any(is_rejected_withdrawal)
+    );
 
     let lines = parse_log_lines(&fixture.workers[0].logs());
-    let ids: Vec<String> = deletions.keys().map(Uuid::to_string).chain([export_id]).collect();
+    let ids: Vec<String> = deletions
+        .keys()
+        .map(Uuid::to_string)
+        .chain([export_id])
+        .collect();
     let step_messages = [
         "step failed",
         "call to the target failed",
@@ -280,7 +298,10 @@ async fn logs_trace_request_by_id_without_identifiers() {
     ];
     for message in step_messages {
         let mut matching = lines.iter().filter(|line| line["message"] == message);
-        assert!(matching.clone().next().is_some(), "{message} isn't in the log");
+        assert!(
+            matching.clone().next().is_some(),
+            "{message} isn't in the log"
+        );
         let has_context = |line: &Value| {
             let target = line["target"].as_str().unwrap();
             let requests = line["request"].as_str().unwrap_or_default();
@@ -291,7 +312,10 @@ async fn logs_trace_request_by_id_without_identifiers() {
                     .all(|request_id| ids.iter().any(|id| id == request_id))
         };
         let incomplete = matching.find(|line| !has_context(line));
-        assert_eq!(incomplete, None, "a log line lacks the workflow, the target or the request ID");
+        assert_eq!(
+            incomplete, None,
+            "a log line lacks the workflow, the target or the request ID"
+        );
     }
 
     let log = fixture.logs();

@@ -25,15 +25,15 @@ mod servers;
 #[path = "../servers/volume.rs"]
 mod volume;
 
-mod fixture;
-mod config_changes;
 mod checker;
+mod config_changes;
 mod exports;
 mod faults;
+mod fixture;
 mod logs;
-mod subjects;
 mod relay;
 mod scaling;
+mod subjects;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -45,10 +45,12 @@ use rand::rngs::StdRng;
 use tokio::sync::RwLock;
 use uuid::Uuid;
 
-use fixture::{WorkerFixture, cache_target, redis_target, shop_target, shop_and_cache_targets};
 use checker::count_subject_data;
-use subjects::{TestSubject, submit_to_gateway, submit_to_ledger, generate_subjects, seed_data, parse_targets};
+use fixture::{WorkerFixture, cache_target, redis_target, shop_and_cache_targets, shop_target};
 use servers::wait_until;
+use subjects::{
+    TestSubject, generate_subjects, parse_targets, seed_data, submit_to_gateway, submit_to_ledger,
+};
 
 /// Tests that assert on durations take the write lock, so that they have the CPU to themselves. All
 /// others take the read lock.
@@ -63,7 +65,10 @@ fn init_test_process(user: Option<&User>) {
 }
 
 /// Waits until none of the requests is open, and returns the time that took.
-async fn wait_for_requests_to_end(fixture: &WorkerFixture, requests: &BTreeMap<Uuid, TestSubject>) -> Duration {
+async fn wait_for_requests_to_end(
+    fixture: &WorkerFixture,
+    requests: &BTreeMap<Uuid, TestSubject>,
+) -> Duration {
     let ids: Vec<Uuid> = requests.keys().copied().collect();
     let ledger = fixture.ledger_admin().await;
     wait_until("no request is open", async || {
@@ -101,7 +106,10 @@ async fn erases_subjects_one_at_a_time_with_evidence() {
     checker::install(&fixture).await;
     fixture.start_workers();
     let (subjects, bystanders) = generate_subjects("one", 12);
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     seed_data(&shop, &mut redis, &bystanders).await;
     wait_until("the worker is ready", async || {
@@ -115,7 +123,8 @@ async fn erases_subjects_one_at_a_time_with_evidence() {
     let mut all_requests = BTreeMap::new();
     let mut durations = Vec::new();
     for subject in &subjects {
-        let requests = submit_to_ledger(&fixture, &target_specs, std::slice::from_ref(subject)).await;
+        let requests =
+            submit_to_ledger(&fixture, &target_specs, std::slice::from_ref(subject)).await;
         durations.push(wait_for_requests_to_end(&fixture, &requests).await);
         all_requests.extend(requests);
     }
@@ -140,12 +149,18 @@ async fn erases_cache_again_after_late_write() {
     checker::install(&fixture).await;
     fixture.start_workers();
     let (subjects, bystanders) = generate_subjects("late", 3);
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
     let repopulated_subject = &subjects[1];
     wait_until("the cache is empty", async || {
-        count_subject_data(&shop, &mut redis, repopulated_subject).await.1 == 0
+        count_subject_data(&shop, &mut redis, repopulated_subject)
+            .await
+            .1
+            == 0
     })
     .await;
     let key = &repopulated_subject.redis_keys()[0];
@@ -172,7 +187,10 @@ async fn unreachable_target_does_not_block_others_and_recovers_promptly() {
     let fixture = WorkerFixture::new(1, &target_specs).await;
     fixture.start_workers();
     let (subjects, _) = generate_subjects("away", 40);
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
     let ledger = fixture.ledger_admin().await;
@@ -233,7 +251,10 @@ async fn failing_subject_does_not_block_other_requests() {
     let target_specs = serde_json::json!([shop_target()]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     let (subjects, _) = generate_subjects("poison", 60);
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     let poison_subject = &subjects[17];
     shop.batch_execute(&format!(
@@ -246,8 +267,9 @@ async fn failing_subject_does_not_block_other_requests() {
     .unwrap();
     let requests = submit_to_ledger(&fixture, &parse_targets(&target_specs), &subjects).await;
     fixture.start_workers();
-    let (failing_requests, other_requests): (BTreeMap<_, _>, BTreeMap<_, _>) =
-        requests.into_iter().partition(|(_, p)| p.id == poison_subject.id);
+    let (failing_requests, other_requests): (BTreeMap<_, _>, BTreeMap<_, _>) = requests
+        .into_iter()
+        .partition(|(_, p)| p.id == poison_subject.id);
     let elapsed = wait_for_requests_to_end(&fixture, &other_requests).await;
     println!(
         "{} subjects erased despite one failing subject, in {} ms",
@@ -255,10 +277,9 @@ async fn failing_subject_does_not_block_other_requests() {
         elapsed.as_millis()
     );
     let id = first_request_id(&failing_requests);
-    wait_until(
-        "the failing step has failed more than once",
-        async || step_states(&fixture, id).await[0].2 > 1,
-    )
+    wait_until("the failing step has failed more than once", async || {
+        step_states(&fixture, id).await[0].2 > 1
+    })
     .await;
     assert!(
         !fixture.logs().contains(&poison_subject.id),
@@ -306,7 +327,12 @@ async fn reloads_targets_without_restart() {
         fixture.logs().contains("stopped processing the target")
     })
     .await;
-    let requests = submit_to_ledger(&fixture, &parse_targets(&late_in_other_region), &subjects[1..2]).await;
+    let requests = submit_to_ledger(
+        &fixture,
+        &parse_targets(&late_in_other_region),
+        &subjects[1..2],
+    )
+    .await;
     let id = first_request_id(&requests);
     wait_until("the step for the remaining target is done", async || {
         step_states(&fixture, id).await[0].1 == "done"
@@ -323,12 +349,14 @@ async fn reloads_targets_without_restart() {
     .await;
     let requests = submit_to_ledger(&fixture, &parse_targets(&cache_only), &subjects[2..]).await;
     let id = first_request_id(&requests);
-    wait_until("the step is done despite the invalid configuration", async || {
-        step_states(&fixture, id).await[0].1 == "done"
-    })
+    wait_until(
+        "the step is done despite the invalid configuration",
+        async || step_states(&fixture, id).await[0].1 == "done",
+    )
     .await;
     assert_eq!(
-        fixture.logs()
+        fixture
+            .logs()
             .matches("failed to load the configuration")
             .count(),
         1
@@ -342,7 +370,10 @@ async fn releases_leases_on_sigterm() {
     let target_specs = serde_json::json!([shop_target()]);
     let fixture = WorkerFixture::new(1, &target_specs).await;
     let (subjects, _) = generate_subjects("stop", 200);
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     // Lock a table so that steps are still in progress when the signal arrives.
     shop.batch_execute("BEGIN; LOCK TABLE mails IN ACCESS EXCLUSIVE MODE")
@@ -363,10 +394,7 @@ async fn releases_leases_on_sigterm() {
     })
     .await;
     assert_eq!(fixture.workers[0].process.exit_success(), Some(true));
-    println!(
-        "exited {} ms after SIGTERM",
-        start.elapsed().as_millis()
-    );
+    println!("exited {} ms after SIGTERM", start.elapsed().as_millis());
     assert_eq!(count_leased().await, 0);
     shop.batch_execute("COMMIT").await.unwrap();
     fixture.start_workers();
@@ -410,7 +438,8 @@ async fn does_not_reject_requests_while_ledger_disk_is_full() {
         volume.free_space();
         fixture.ledger.ensure_running().await;
     };
-    let (later_requests, ()) = tokio::join!(submit_to_gateway(&mut client, &subjects[1..]), recover_disk);
+    let (later_requests, ()) =
+        tokio::join!(submit_to_gateway(&mut client, &subjects[1..]), recover_disk);
     requests.extend(later_requests);
     fixture.start_workers();
     wait_for_requests_to_end(&fixture, &requests).await;
@@ -463,7 +492,8 @@ async fn run_fault_schedules(schedules: u64) {
             }
             requests
         };
-        let injection = futures::future::join_all(faults.iter().map(|f| faults::inject(&fixture, *f)));
+        let injection =
+            futures::future::join_all(faults.iter().map(|f| faults::inject(&fixture, *f)));
         let (later_requests, _) = tokio::join!(submission, injection);
         requests.extend(later_requests);
 
@@ -480,7 +510,11 @@ async fn run_fault_schedules(schedules: u64) {
         slowest_recovery = slowest_recovery.max(final_request_time + backlog_time);
         requests.extend(final_request);
         checker::assert_invariants(&fixture, &requests, &bystanders).await;
-        assert_eq!(fixture.gateway.exit_success(), None, "the gateway exited unexpectedly");
+        assert_eq!(
+            fixture.gateway.exit_success(),
+            None,
+            "the gateway exited unexpectedly"
+        );
         for worker in &fixture.workers {
             outdated_results += worker.metric("rights_outdated_results_total", "").await;
         }
@@ -503,7 +537,10 @@ async fn soak_five_thousand_requests() {
     let subjects: Vec<TestSubject> = (0..5_000)
         .map(|n| TestSubject::new(format!("many-{n}")))
         .collect();
-    let (shop, mut redis) = (fixture.shop_admin().await, fixture.connect_redis().await.unwrap());
+    let (shop, mut redis) = (
+        fixture.shop_admin().await,
+        fixture.connect_redis().await.unwrap(),
+    );
     seed_data(&shop, &mut redis, &subjects).await;
     let targets = parse_targets(&target_specs);
     let mut requests = BTreeMap::new();
@@ -511,7 +548,10 @@ async fn soak_five_thousand_requests() {
     for batch in subjects.chunks(500) {
         requests.extend(submit_to_ledger(&fixture, &targets, batch).await);
     }
-    println!("5000 requests submitted in {} ms", start.elapsed().as_millis());
+    println!(
+        "5000 requests submitted in {} ms",
+        start.elapsed().as_millis()
+    );
     fixture.start_workers();
     let start = Instant::now();
     wait_for_requests_to_end(&fixture, &requests).await;

@@ -28,7 +28,11 @@ impl Relay {
                 tokio::spawn(relay_connection(client, server_port, receiver.clone()));
             }
         });
-        Self { port, partitioned, task }
+        Self {
+            port,
+            partitioned,
+            task,
+        }
     }
 
     pub fn set_partitioned(&self, partitioned: bool) {
@@ -43,7 +47,11 @@ impl Drop for Relay {
 }
 
 async fn relay_connection(client: TcpStream, server: u16, mut partitioned: watch::Receiver<bool>) {
-    if partitioned.wait_for(|partitioned| !partitioned).await.is_err() {
+    if partitioned
+        .wait_for(|partitioned| !partitioned)
+        .await
+        .is_err()
+    {
         return;
     }
     let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, server)).await else {
@@ -65,7 +73,11 @@ async fn forward(
     let mut buffer = vec![0; 16 << 10];
     loop {
         let read = from.read(&mut buffer).await;
-        if partitioned.wait_for(|partitioned| !partitioned).await.is_err() {
+        if partitioned
+            .wait_for(|partitioned| !partitioned)
+            .await
+            .is_err()
+        {
             return;
         }
         match read {

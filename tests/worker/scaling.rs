@@ -12,8 +12,8 @@ use tokio_postgres::Client;
 use uuid::Uuid;
 
 use crate::fixture::{WorkerFixture, cache_target, shop_target};
-use crate::subjects::{TestSubject, submit_to_ledger, seed_data, parse_targets};
 use crate::servers::wait_until;
+use crate::subjects::{TestSubject, parse_targets, seed_data, submit_to_ledger};
 use crate::{CPU_LOCK, checker, wait_for_requests_to_end};
 
 /// The number of requests that are submitted whenever the backlog is empty.
@@ -48,8 +48,15 @@ async fn run_scale_in(shutdowns: usize) {
     let _cpu_lock = CPU_LOCK.read().await;
     let fixture = WorkerFixture::new(2, &serde_json::json!([shop_target(), cache_target(0)])).await;
     checker::install(&fixture).await;
-    fixture.shop_admin().await.batch_execute(SLOW_DELETE_SQL).await.unwrap();
-    let bystanders: Vec<TestSubject> = (0..9).map(|n| TestSubject::new(format!("other-{n}"))).collect();
+    fixture
+        .shop_admin()
+        .await
+        .batch_execute(SLOW_DELETE_SQL)
+        .await
+        .unwrap();
+    let bystanders: Vec<TestSubject> = (0..9)
+        .map(|n| TestSubject::new(format!("other-{n}")))
+        .collect();
     seed_data(
         &fixture.shop_admin().await,
         &mut fixture.connect_redis().await.unwrap(),
@@ -65,7 +72,10 @@ async fn run_scale_in(shutdowns: usize) {
         remaining_shutdowns: AtomicUsize::new(shutdowns),
     };
     let start = Instant::now();
-    tokio::join!(churn.restart_repeatedly(0, seed), churn.restart_repeatedly(1, seed + 1));
+    tokio::join!(
+        churn.restart_repeatedly(0, seed),
+        churn.restart_repeatedly(1, seed + 1)
+    );
     let elapsed = start.elapsed();
     let requests = churn.requests.into_inner().unwrap();
     fixture.start_workers();
@@ -87,7 +97,10 @@ async fn run_scale_in(shutdowns: usize) {
         .await
         .unwrap()
         .get(0);
-    assert!(longest >= 0.1, "{longest} s, but every batch takes at least 0.1 s");
+    assert!(
+        longest >= 0.1,
+        "{longest} s, but every batch takes at least 0.1 s"
+    );
 }
 
 impl WorkerChurn<'_> {
@@ -101,18 +114,30 @@ impl WorkerChurn<'_> {
             worker.process.start();
             wait_until("the worker holds a lease", async || {
                 self.refill_backlog().await;
-                self.remaining_shutdowns.load(Ordering::Relaxed) == 0 || self.count_leases(name).await > 0
+                self.remaining_shutdowns.load(Ordering::Relaxed) == 0
+                    || self.count_leases(name).await > 0
             })
             .await;
             let ordering = (Ordering::Relaxed, Ordering::Relaxed);
-            if self.remaining_shutdowns.fetch_update(ordering.0, ordering.1, decrement).is_err() {
+            if self
+                .remaining_shutdowns
+                .fetch_update(ordering.0, ordering.1, decrement)
+                .is_err()
+            {
                 return;
             }
             // Vary the point in the batch at which the signal arrives.
             tokio::time::sleep(Duration::from_millis(rng.random_range(0..120))).await;
             worker.process.signal(Signal::SIGTERM);
-            wait_until("the worker has exited", async || worker.process.exit_success().is_some()).await;
-            assert_eq!(worker.process.exit_success(), Some(true), "the worker must exit successfully");
+            wait_until("the worker has exited", async || {
+                worker.process.exit_success().is_some()
+            })
+            .await;
+            assert_eq!(
+                worker.process.exit_success(),
+                Some(true),
+                "the worker must exit successfully"
+            );
             assert_eq!(
                 self.count_leases(name).await,
                 0,

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind};
+use domicile::ledger::model::{Channel, Identifiers, PrivacyRequestKind, Submission};
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{SubmitResult, EncryptedSubmission};
+use domicile::ledger::{EncryptedSubmission, SubmitResult};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::fixture::WorkerFixture;
 use crate::client::{Client as Desk, post};
+use crate::fixture::WorkerFixture;
 use crate::servers::WAIT_TIMEOUT;
 
 #[derive(Clone, Debug)]
@@ -78,7 +78,11 @@ pub fn generate_subjects(prefix: &str, count: usize) -> (Vec<TestSubject>, Vec<T
         .collect();
     bystanders.push(TestSubject::new(format!("*{prefix}")));
     bystanders.push(TestSubject::new(format!("{prefix}-%")));
-    bystanders.retain(|bystander| subjects.iter().all(|requester| requester.id != bystander.id));
+    bystanders.retain(|bystander| {
+        subjects
+            .iter()
+            .all(|requester| requester.id != bystander.id)
+    });
     (subjects, bystanders)
 }
 
@@ -126,13 +130,23 @@ pub fn parse_targets(value: &serde_json::Value) -> Vec<Target> {
 pub fn encrypted_submission(fixture: &WorkerFixture, subject: &TestSubject) -> EncryptedSubmission {
     let submission = subject.erasure_submission();
     let deadline = submission.received_at + SignedDuration::from_hours(24 * 30);
-    fixture.keyring.encrypt_submission(&submission, None, deadline).unwrap()
+    fixture
+        .keyring
+        .encrypt_submission(&submission, None, deadline)
+        .unwrap()
 }
 
 /// Submits erasure requests directly to the ledger, retrying until it acknowledges them. Returns
 /// the subjects by request ID.
-pub async fn submit_to_ledger(fixture: &WorkerFixture, targets: &[Target], subjects: &[TestSubject]) -> BTreeMap<Uuid, TestSubject> {
-    let submissions: Vec<EncryptedSubmission> = subjects.iter().map(|p| encrypted_submission(fixture, p)).collect();
+pub async fn submit_to_ledger(
+    fixture: &WorkerFixture,
+    targets: &[Target],
+    subjects: &[TestSubject],
+) -> BTreeMap<Uuid, TestSubject> {
+    let submissions: Vec<EncryptedSubmission> = subjects
+        .iter()
+        .map(|p| encrypted_submission(fixture, p))
+        .collect();
     loop {
         match fixture.ledger_client.submit(&submissions, targets).await {
             Ok(results) => {
@@ -151,7 +165,10 @@ pub async fn submit_to_ledger(fixture: &WorkerFixture, targets: &[Target], subje
 /// Submits an erasure request for each subject to the gateway, each with its own idempotency key,
 /// and retries through gateway and ledger failures. Returns the subjects by the request ID that the
 /// gateway assigned.
-pub async fn submit_to_gateway(client: &mut Desk, subjects: &[TestSubject]) -> BTreeMap<Uuid, TestSubject> {
+pub async fn submit_to_gateway(
+    client: &mut Desk,
+    subjects: &[TestSubject],
+) -> BTreeMap<Uuid, TestSubject> {
     let mut requests = BTreeMap::new();
     for subject in subjects {
         let body = json!({ "kind": "deletion",
@@ -159,8 +176,13 @@ pub async fn submit_to_gateway(client: &mut Desk, subjects: &[TestSubject]) -> B
         let idempotency_key = Uuid::now_v7().to_string();
         let start = Instant::now();
         let id = loop {
-            assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting for the gateway to accept the request");
-            let response = client.try_ask(post("/v1/requests", Some(&idempotency_key), &body)).await;
+            assert!(
+                start.elapsed() < WAIT_TIMEOUT,
+                "timed out waiting for the gateway to accept the request"
+            );
+            let response = client
+                .try_ask(post("/v1/requests", Some(&idempotency_key), &body))
+                .await;
             match response {
                 Ok(response) if [200, 201].contains(&response.status) => break response.id(),
                 Ok(response) => assert!(

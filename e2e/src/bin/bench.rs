@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
+use e2e::bench_results::{BenchResult, publish};
 use e2e::failover::bench::{FailoverBenchOptions, run_failover_bench};
 use e2e::failover::client::ClientTiming;
 use e2e::failover::demo::{self, FailoverDemo};
 use e2e::failover::{cases, client, store};
-use e2e::bench_results::{BenchResult, publish};
 use e2e::harness::Harness;
 use e2e::idle;
 use e2e::patroni::{self, Patroni};
 use e2e::residency;
 use e2e::testbed::TestBed;
-use e2e::{multi_cluster, commit, drill};
+use e2e::{commit, drill, multi_cluster};
 use futures::future::try_join_all;
 
 /// Benchmark Domicile on the running test bed, and measure the baselines that it is compared with.
@@ -302,8 +302,12 @@ async fn execute(bench: BenchCommand) -> Result<()> {
             println!("{}", store::fetch_instance_status(address).await?);
             Ok(())
         }
-        BenchCommand::Commit { runs, seconds } => commit::bench(commit::CommitBenchOptions { runs, seconds }).await,
-        BenchCommand::Idle { runs, seconds } => idle::bench(runs, Duration::from_secs(seconds)).await,
+        BenchCommand::Commit { runs, seconds } => {
+            commit::bench(commit::CommitBenchOptions { runs, seconds }).await
+        }
+        BenchCommand::Idle { runs, seconds } => {
+            idle::bench(runs, Duration::from_secs(seconds)).await
+        }
         BenchCommand::Rights {
             cases,
             runs,

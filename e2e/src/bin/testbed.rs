@@ -8,7 +8,9 @@ use e2e::image_archive::{self, ImageConfig};
 use e2e::layout::Layout;
 use e2e::testbed::{self, TestBed};
 use e2e::topology::{Cluster, Shape};
-use e2e::{lifecycle, daemon, images, metrics_server, provisioner, latency_relay, run, status, tools};
+use e2e::{
+    daemon, images, latency_relay, lifecycle, metrics_server, provisioner, run, status, tools,
+};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -208,7 +210,10 @@ async fn execute(command: Command) -> Result<()> {
                 (_, true) => Partition::OUT,
                 _ => Partition::BOTH,
             };
-            TestBed::attach().await?.partition_node(&node, direction).await
+            TestBed::attach()
+                .await?
+                .partition_node(&node, direction)
+                .await
         }
         Command::Heal { node: Some(node) } => TestBed::attach().await?.heal_node(&node).await,
         Command::Heal { node: None } => TestBed::attach().await?.heal_all().await,
@@ -217,7 +222,10 @@ async fn execute(command: Command) -> Result<()> {
         Command::Freeze(p) => TestBed::attach().await?.freeze(&p.namespace, &p.pod).await,
         Command::Thaw(p) => TestBed::attach().await?.thaw(&p.namespace, &p.pod).await,
         Command::Latency { a, b, milliseconds } => {
-            TestBed::attach().await?.set_latency(&a, &b, milliseconds).await
+            TestBed::attach()
+                .await?
+                .set_latency(&a, &b, milliseconds)
+                .await
         }
         Command::Logs {
             component: None, ..
@@ -246,8 +254,8 @@ async fn execute(command: Command) -> Result<()> {
             Ok(())
         }
         Command::Load { archive, node } => {
-            let name =
-                image_archive::inspect(&archive)?.map_or_else(|| archive.display().to_string(), |s| s.name);
+            let name = image_archive::inspect(&archive)?
+                .map_or_else(|| archive.display().to_string(), |s| s.name);
             let testbed = TestBed::attach().await?;
             let load = async {
                 match &node {
@@ -273,7 +281,9 @@ async fn execute(command: Command) -> Result<()> {
         }
         Command::Kubeconfig { region } => {
             let layout = match region {
-                Some(region) => layout.for_cluster(Cluster::for_region(testbed::find_region(&region)?)),
+                Some(region) => {
+                    layout.for_cluster(Cluster::for_region(testbed::find_region(&region)?))
+                }
                 None => layout,
             };
             println!("{}", layout.kubeconfig().display());

@@ -94,8 +94,9 @@ impl BaselinePair<'_> {
             .map(|s| format!("-c '{s}'"))
             .collect::<Vec<_>>()
             .join(" ");
-        let psql =
-            format!("psql -h {SOCKET_DIR} -U postgres -d postgres -XAtqv ON_ERROR_STOP=1 {commands}");
+        let psql = format!(
+            "psql -h {SOCKET_DIR} -U postgres -d postgres -XAtqv ON_ERROR_STOP=1 {commands}"
+        );
         let (timeout, interval) = (Duration::from_secs(60), Duration::from_millis(500));
         wait_until(
             "waiting for the manually configured primary",
@@ -125,7 +126,13 @@ impl BaselinePair<'_> {
 
     /// Creates a PVC and a PostgreSQL pod on `node`, and waits until the pod is running.
     /// `init_command` populates an empty data directory.
-    async fn start_server(&self, name: &str, node: &str, init_command: &str, options: &str) -> Result<()> {
+    async fn start_server(
+        &self,
+        name: &str,
+        node: &str,
+        init_command: &str,
+        options: &str,
+    ) -> Result<()> {
         let namespace = &self.scope.namespace;
         let pvc = json!({
             "apiVersion": "v1", "kind": "PersistentVolumeClaim",

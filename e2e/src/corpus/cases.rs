@@ -130,7 +130,11 @@ pub(super) fn expand_case(group: &CaseFile, case: &Case) -> Result<Vec<Admission
     Ok(requests)
 }
 
-fn build_request(group: &CaseFile, case: &Case, values: &BTreeMap<String, String>) -> Result<AdmissionCase> {
+fn build_request(
+    group: &CaseFile,
+    case: &Case,
+    values: &BTreeMap<String, String>,
+) -> Result<AdmissionCase> {
     let base = |name: &str| {
         let mut body = group
             .bases
@@ -181,7 +185,9 @@ fn build_request(group: &CaseFile, case: &Case, values: &BTreeMap<String, String
         (None, None, None, None, Some(path)) => ("DELETE", substitute(path)?, Value::Null),
         _ => bail!("give exactly one of create, bind, bindings, patch, delete"),
     };
-    let substitute_optional = |substitute_optional: &Option<String>| substitute_optional.as_deref().map(substitute).transpose();
+    let substitute_optional = |substitute_optional: &Option<String>| {
+        substitute_optional.as_deref().map(substitute).transpose()
+    };
     ensure!(
         case.refused.is_none() || case.warned.is_none(),
         "what is refused brings no warning"

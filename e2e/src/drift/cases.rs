@@ -37,7 +37,8 @@ struct Case {
     #[serde(default)]
     may_stop: Vec<String>,
     after_grace: Option<Vec<String>>,
-    #[serde(rename = "words")] violation_message: Option<String>,
+    #[serde(rename = "words")]
+    violation_message: Option<String>,
     unknown: Option<String>,
 }
 
@@ -138,7 +139,8 @@ pub fn load_drift_cases(dir: &Path) -> Result<Vec<DriftCase>> {
         let group: CaseFile = serde_yaml::from_str(&text).with_context(|| name.clone())?;
         for case in group.cases {
             ensure!(
-                case.violation_message.is_some() || (case.outside.is_empty() && case.after_grace.is_none()),
+                case.violation_message.is_some()
+                    || (case.outside.is_empty() && case.after_grace.is_none()),
                 "{name}: {}: give words with outside and after_grace",
                 case.name
             );
@@ -226,14 +228,22 @@ impl DriftCase {
     pub fn resolve(&self, prefix: &str, status: &Value) -> Result<ResolvedCase> {
         let case = &self.case;
         let values = self.variables(prefix, status)?;
-        let message =
-            |message: &Option<String>| message.as_deref().map(|w| substitute_str(w, &values)).transpose();
+        let message = |message: &Option<String>| {
+            message
+                .as_deref()
+                .map(|w| substitute_str(w, &values))
+                .transpose()
+        };
         let names = |templates: &[String]| {
-            templates.iter()
+            templates
+                .iter()
                 .map(|o| substitute_str(o, &values))
                 .collect::<Result<BTreeSet<_>>>()
         };
-        let requests = case.changes.iter().map(|c| ApiRequest::from_change(c, &values));
+        let requests = case
+            .changes
+            .iter()
+            .map(|c| ApiRequest::from_change(c, &values));
         Ok(ResolvedCase {
             requests: requests.collect::<Result<_>>()?,
             must_stop: names(&case.outside).context("outside")?,

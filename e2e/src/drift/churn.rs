@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::fixture::{WAIT_TIMEOUT, STORE, DriftFixture, api_resource};
+use super::fixture::{DriftFixture, STORE, WAIT_TIMEOUT, api_resource};
 use crate::harness::{condition, wait_for};
 use crate::run::wait_until;
 
@@ -48,7 +48,10 @@ pub async fn run(client: &Client, world: &str, options: ChurnOptions<'_>) -> Res
         client,
         prefix: options.name.to_owned(),
     };
-    fixture.create(world).await.context("failed to create the fixture")?;
+    fixture
+        .create(world)
+        .await
+        .context("failed to create the fixture")?;
     let outcome = {
         let simulation = fixture.simulate_instances();
         tokio::pin!(simulation);
@@ -57,20 +60,26 @@ pub async fn run(client: &Client, world: &str, options: ChurnOptions<'_>) -> Res
             result = &mut simulation => result.and_then(|()| bail!("the instance simulation stopped")),
         }
     };
-    fixture.delete().await.context("failed to delete the fixture")?;
+    fixture
+        .delete()
+        .await
+        .context("failed to delete the fixture")?;
     outcome.with_context(|| format!("{}, seed {}", options.name, options.seed))
 }
 
 impl DriftFixture<'_> {
     async fn wait_for_healthy(&self) -> Result<()> {
-        let is_true = |s: &DynamicObject, kind: &str| condition(s, kind).is_some_and(|c| c.0 == "True");
+        let is_true =
+            |s: &DynamicObject, kind: &str| condition(s, kind).is_some_and(|c| c.0 == "True");
         self.wait_for_store(|s| is_true(s, "Ready") && is_true(s, "Resident"))
             .await
             .map(drop)
     }
 
     async fn run_churn(&self, options: ChurnOptions<'_>) -> Result<()> {
-        self.wait_for_healthy().await.context("the store never became ready")?;
+        self.wait_for_healthy()
+            .await
+            .context("the store never became ready")?;
         let mut rng = StdRng::seed_from_u64(options.seed);
         let mut last_event = String::new();
         let violation = wait_for(self.stores(), STORE, |s: &DynamicObject| {
@@ -217,6 +226,8 @@ impl DriftFixture<'_> {
                 },
             ),
         );
-        deleted.await.context("timed out waiting for the node to be deleted")?
+        deleted
+            .await
+            .context("timed out waiting for the node to be deleted")?
     }
 }

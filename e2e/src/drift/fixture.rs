@@ -44,7 +44,11 @@ pub fn api_resource(name: &str) -> ApiResource {
 
 impl DriftFixture<'_> {
     pub(super) fn stores(&self) -> Api<DynamicObject> {
-        Api::namespaced_with(self.client.clone(), &self.prefix, &api_resource("PrivacyDataStore"))
+        Api::namespaced_with(
+            self.client.clone(),
+            &self.prefix,
+            &api_resource("PrivacyDataStore"),
+        )
     }
 
     pub(super) fn pods(&self) -> Api<Pod> {
@@ -88,12 +92,14 @@ impl DriftFixture<'_> {
                         .into_iter()
                         .any(|c| c.type_ == "Ready" && c.status == "True")
             };
-            let schedulable = timeout(WAIT_TIMEOUT, wait_for(nodes.clone(), &name, schedulable)).await;
+            let schedulable =
+                timeout(WAIT_TIMEOUT, wait_for(nodes.clone(), &name, schedulable)).await;
             schedulable.with_context(|| format!("{name} never was ready without a taint"))??;
         }
         for (region, nodes) in [("west", 3), ("east", 1), ("abroad", 1)] {
             let name = format!("{}-{region}", self.prefix);
-            let regions: Api<DynamicObject> = Api::all_with(self.client.clone(), &api_resource("Region"));
+            let regions: Api<DynamicObject> =
+                Api::all_with(self.client.clone(), &api_resource("Region"));
             let counted = wait_for(regions, &name, |r: &DynamicObject| {
                 r.data["status"]["nodes"] == nodes
             });
@@ -179,7 +185,8 @@ impl DriftFixture<'_> {
     /// Deletes the fixture's objects without waiting for them to disappear.
     pub(super) async fn delete(&self) -> Result<()> {
         let params = DeleteParams::background();
-        let api = |name: &str| Api::<DynamicObject>::all_with(self.client.clone(), &api_resource(name));
+        let api =
+            |name: &str| Api::<DynamicObject>::all_with(self.client.clone(), &api_resource(name));
         let namespaces: Api<Namespace> = Api::all(self.client.clone());
         let nodes: Api<Node> = Api::all(self.client.clone());
         let is_owned =

@@ -11,14 +11,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::case::DrillCase;
 use super::sample::{DrillSample, aggregate, check_goals};
-use super::{downtime, unsurvivable, killed, spike};
-use crate::failover::bench::{set_region_latency, clean_up, ensure_fixture};
+use super::{downtime, killed, spike, unsurvivable};
+use crate::bench_results::publish;
+use crate::failover::bench::{clean_up, ensure_fixture, set_region_latency};
 use crate::failover::cases::StoreTopology;
 use crate::failover::client::ClientTiming;
 use crate::failover::run::StoreFixture;
-use crate::bench_results::publish;
 use crate::harness::Harness;
-use crate::residency::sample::{clear, append, load};
+use crate::residency::sample::{append, clear, load};
 
 /// Directory of the saved samples, relative to the working directory.
 const SAMPLES_DIR: &str = "target/figures/drill.d";
@@ -90,7 +90,11 @@ pub async fn run(options: &DrillBenchOptions) -> Result<()> {
 }
 
 /// Runs the drills that have no saved sample yet. Returns an error message for each failed drill.
-async fn run_missing_drills(harness: &Harness, options: &DrillBenchOptions, dir: &Path) -> Result<Vec<String>> {
+async fn run_missing_drills(
+    harness: &Harness,
+    options: &DrillBenchOptions,
+    dir: &Path,
+) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     set_region_latency(harness, 0).await?;
     for case in &options.cases {
@@ -135,7 +139,11 @@ async fn run_missing_drills(harness: &Harness, options: &DrillBenchOptions, dir:
 }
 
 /// Creates the store that a case needs and waits until it is ready.
-async fn create_fixture(harness: &Harness, options: &DrillBenchOptions, case: DrillCase) -> Result<StoreFixture> {
+async fn create_fixture(
+    harness: &Harness,
+    options: &DrillBenchOptions,
+    case: DrillCase,
+) -> Result<StoreFixture> {
     let topology = match case {
         DrillCase::Spike => return spike::create_fixture(harness, &options.binary).await,
         DrillCase::Frozen | DrillCase::Zone => downtime::topology(case),

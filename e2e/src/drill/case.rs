@@ -64,7 +64,10 @@ mod tests {
     #[test]
     fn parses_case_list_and_defaults_to_all() {
         assert_eq!(parse_cases("").unwrap(), DrillCase::ALL);
-        assert_eq!(parse_cases("zone, frozen").unwrap(), [DrillCase::Zone, DrillCase::Frozen]);
+        assert_eq!(
+            parse_cases("zone, frozen").unwrap(),
+            [DrillCase::Zone, DrillCase::Frozen]
+        );
         let error = parse_cases("freeze").unwrap_err();
         assert!(error.to_string().contains("frozen, zone"));
     }

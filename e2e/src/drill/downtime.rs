@@ -55,7 +55,10 @@ pub async fn run(fixture: &StoreFixture, case: DrillCase, number: usize) -> Resu
     let mut sample = sample.with_description(format!("{fault} after {reference}"));
     sample.reference_gap = Some(reference_sample.gap);
     sample.expect_verdict("Passed");
-    let violations = reference_sample.violations.iter().map(|v| format!("{reference}: {v}"));
+    let violations = reference_sample
+        .violations
+        .iter()
+        .map(|v| format!("{reference}: {v}"));
     sample.violations.extend(violations);
     Ok(sample)
 }

@@ -80,7 +80,10 @@ impl FreezeMonitor {
     /// Returns how many seconds a postmaster stayed frozen after the scheduled end, or `None` if
     /// none was ever frozen. Fails if one was frozen although no freeze was requested.
     pub fn overrun_seconds(&self) -> Result<Option<f64>> {
-        let observations = *self.observations.lock().unwrap_or_else(PoisonError::into_inner);
+        let observations = *self
+            .observations
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         observations.overrun_seconds()
     }
 }
@@ -93,13 +96,16 @@ impl FreezeObservations {
         let end = self
             .scheduled_end
             .context("a PostgreSQL process is suspended, but no drill requested it")?;
-        Ok(Some(last_frozen_at.duration_since(end).as_secs_f64().max(0.0)))
+        Ok(Some(
+            last_frozen_at.duration_since(end).as_secs_f64().max(0.0),
+        ))
     }
 }
 
 /// Returns the end time in a store's freeze annotation.
 fn parse_freeze_end(store: &DynamicObject) -> Option<Timestamp> {
-    let annotation: Value = serde_json::from_str(store.annotations().get(FREEZE_ANNOTATION)?).ok()?;
+    let annotation: Value =
+        serde_json::from_str(store.annotations().get(FREEZE_ANNOTATION)?).ok()?;
     annotation["until"].as_str()?.parse().ok()
 }
 
@@ -139,7 +145,8 @@ mod tests {
 
     #[test]
     fn measures_overrun_from_scheduled_end() {
-        let annotation = r#"{"drill":"d","instances":["s-1"],"until":"2026-12-01T03:05:20.000000Z"}"#;
+        let annotation =
+            r#"{"drill":"d","instances":["s-1"],"until":"2026-12-01T03:05:20.000000Z"}"#;
         let store = json!({
             "apiVersion": "domicile.dev/v1alpha1", "kind": "PrivacyDataStore",
             "metadata": { "name": "s", "annotations": { FREEZE_ANNOTATION: annotation } },
@@ -150,9 +157,18 @@ mod tests {
             scheduled_end: end,
             last_frozen_at: Some(at.parse().unwrap()),
         };
-        assert_eq!(frozen_at("2026-12-01T03:05:10Z").overrun_seconds().unwrap(), Some(0.0));
-        assert_eq!(frozen_at("2026-12-01T03:05:22Z").overrun_seconds().unwrap(), Some(2.0));
-        assert_eq!(FreezeObservations::default().overrun_seconds().unwrap(), None);
+        assert_eq!(
+            frozen_at("2026-12-01T03:05:10Z").overrun_seconds().unwrap(),
+            Some(0.0)
+        );
+        assert_eq!(
+            frozen_at("2026-12-01T03:05:22Z").overrun_seconds().unwrap(),
+            Some(2.0)
+        );
+        assert_eq!(
+            FreezeObservations::default().overrun_seconds().unwrap(),
+            None
+        );
         let unrequested = FreezeObservations {
             scheduled_end: None,
             ..frozen_at("2026-12-01T03:05:10Z")

@@ -48,7 +48,11 @@ enum KillTarget {
     ClientsNode,
 }
 
-const KILL_TARGETS: [KillTarget; 3] = [KillTarget::Operator, KillTarget::Client, KillTarget::ClientsNode];
+const KILL_TARGETS: [KillTarget; 3] = [
+    KillTarget::Operator,
+    KillTarget::Client,
+    KillTarget::ClientsNode,
+];
 
 /// Which component to kill, in which kind of drill, and when.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -98,7 +102,9 @@ pub async fn run(fixture: &StoreFixture, seed: u32) -> Result<Option<DrillSample
     };
     let kill_during_drill = async |drill: &FailoverDrill| {
         let in_phase = |s: &DrillStatus| s.has_reached(plan.phase);
-        drill.wait_until(Duration::from_secs(1200), in_phase).await?;
+        drill
+            .wait_until(Duration::from_secs(1200), in_phase)
+            .await?;
         sleep(plan.delay).await;
         kill_target(fixture, drill, plan.target).await
     };
@@ -112,7 +118,11 @@ pub async fn run(fixture: &StoreFixture, seed: u32) -> Result<Option<DrillSample
 }
 
 /// Kills the target. Returns false if the drill ended first.
-async fn kill_target(fixture: &StoreFixture, drill: &FailoverDrill, target: KillTarget) -> Result<bool> {
+async fn kill_target(
+    fixture: &StoreFixture,
+    drill: &FailoverDrill,
+    target: KillTarget,
+) -> Result<bool> {
     loop {
         let status = drill.wait_until(Duration::from_secs(30), |_| true).await?;
         if status.has_ended() {
@@ -157,7 +167,10 @@ async fn kill_node(fixture: &StoreFixture, node: &str) -> Result<()> {
         // A pod that has just been deleted is skipped.
         victims.extend(TargetPod::find(&scope, &pod.name_any()).await);
     }
-    fixture.testbed.partition_node(node, Partition::BOTH).await?;
+    fixture
+        .testbed
+        .partition_node(node, Partition::BOTH)
+        .await?;
     for victim in victims {
         let _ = victim.kill();
     }
@@ -173,7 +186,8 @@ mod tests {
     fn seeds_are_deterministic_and_cover_most_target_phase_pairs() {
         assert_eq!(KillPlan::from_seed(7), KillPlan::from_seed(7));
         let combinations = (0..50).map(KillPlan::from_seed);
-        let combinations: BTreeSet<_> = combinations.map(|plan| (plan.target, plan.phase)).collect();
+        let combinations: BTreeSet<_> =
+            combinations.map(|plan| (plan.target, plan.phase)).collect();
         assert!(combinations.len() >= 12, "{combinations:?}");
     }
 }

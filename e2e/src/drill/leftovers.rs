@@ -38,14 +38,20 @@ pub async fn inventory(scope: &TestNamespace, store: &str) -> Result<BTreeSet<St
     let mut items = list_objects(scope).await?;
     items.extend(list_store_entries(scope, store).await?);
     let primary = scope.primary(store).await?;
-    let rows = scope.sql(&primary, "postgres", LIST_DATABASES_AND_ROLES_SQL).await?;
+    let rows = scope
+        .sql(&primary, "postgres", LIST_DATABASES_AND_ROLES_SQL)
+        .await?;
     items.extend(rows.lines().map(str::to_owned));
     Ok(items)
 }
 
 /// Returns the resources that are not in the inventory `before`, after waiting up to [`GC_TIMEOUT`]
 /// for them to be deleted.
-pub async fn find(scope: &TestNamespace, store: &str, before: &BTreeSet<String>) -> Result<Vec<String>> {
+pub async fn find(
+    scope: &TestNamespace,
+    store: &str,
+    before: &BTreeSet<String>,
+) -> Result<Vec<String>> {
     let deadline = Instant::now() + GC_TIMEOUT;
     loop {
         let timed_out = Instant::now() >= deadline;
@@ -82,7 +88,10 @@ async fn list_objects(scope: &TestNamespace) -> Result<BTreeSet<String>> {
         let api: Api<DynamicObject> = Api::namespaced_with(client.clone(), &scope.namespace, &kind);
         let list = api.list_metadata(&ListParams::default()).await;
         let list = list.with_context(|| format!("failed to list {}", kind.plural))?;
-        items.extend(list.iter().filter_map(|object| inventory_entry(&kind.kind, object)));
+        items.extend(
+            list.iter()
+                .filter_map(|object| inventory_entry(&kind.kind, object)),
+        );
     }
     Ok(items)
 }
@@ -148,7 +157,10 @@ mod tests {
             entry_for("FailoverDrill", &with_finalizer).unwrap(),
             "finalizer of FailoverDrill/d"
         );
-        assert_eq!(entry_for("ConfigMap", &json!({ "name": "d-reports" })), None);
+        assert_eq!(
+            entry_for("ConfigMap", &json!({ "name": "d-reports" })),
+            None
+        );
     }
 
     #[test]
@@ -157,6 +169,9 @@ mod tests {
             |kind: &str| json!({ "apiVersion": "v1", "kind": kind, "name": "o", "uid": "u" });
         let owned_by = |kind: &str| json!({ "name": "p", "ownerReferences": [owner(kind)] });
         assert_eq!(entry_for("Pod", &owned_by("ReplicaSet")), None);
-        assert_eq!(entry_for("Pod", &owned_by("PrivacyDataStore")).unwrap(), "Pod/p");
+        assert_eq!(
+            entry_for("Pod", &owned_by("PrivacyDataStore")).unwrap(),
+            "Pod/p"
+        );
     }
 }

@@ -7,9 +7,9 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
+use super::freeze_monitor::FreezeMonitor;
 use super::leftovers;
 use super::sample::DrillSample;
-use super::freeze_monitor::FreezeMonitor;
 use crate::failover::inject;
 use crate::failover::run::StoreFixture;
 use crate::failover::store::wait_for_healthy;
@@ -36,7 +36,10 @@ impl DrillRunner<'_> {
         during_drill: impl AsyncFnOnce(&FailoverDrill) -> Result<T>,
     ) -> Result<(DrillSample, DrillStatus, T)> {
         let StoreFixture {
-            testbed, scope, store, ..
+            testbed,
+            scope,
+            store,
+            ..
         } = self.fixture;
         let operator_replicas = inject::operator_replicas(testbed).await?;
         wait_for_healthy(scope, store).await?;

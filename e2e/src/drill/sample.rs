@@ -20,7 +20,8 @@ const MAX_SLOWDOWN: f64 = 2.0;
 #[serde(default)]
 pub struct DrillSample {
     /// Describes the drill in enough detail to reproduce it.
-    #[serde(rename = "what")] pub description: String,
+    #[serde(rename = "what")]
+    pub description: String,
     pub verdict: String,
     /// The reason for the verdict.
     pub message: String,
@@ -28,15 +29,19 @@ pub struct DrillSample {
     /// erased. Unset if the drill did not get to verify them.
     pub lost: Option<usize>,
     /// The resources that the drill left behind.
-    #[serde(rename = "left")] pub leftovers: Vec<String>,
+    #[serde(rename = "left")]
+    pub leftovers: Vec<String>,
     /// The longest time without a commit, in seconds.
     pub gap: Option<f64>,
     /// The same measurement by the failover benchmark.
-    #[serde(rename = "beside")] pub reference_gap: Option<f64>,
+    #[serde(rename = "beside")]
+    pub reference_gap: Option<f64>,
     /// How long an instance stayed frozen after the fault's scheduled end, in seconds.
-    #[serde(rename = "outlived")] pub overrun: Option<f64>,
+    #[serde(rename = "outlived")]
+    pub overrun: Option<f64>,
     /// The p99 submission latency of regular requests in seconds, before the spike and during it.
-    #[serde(rename = "filing")] pub submission_p99: Option<(f64, f64)>,
+    #[serde(rename = "filing")]
+    pub submission_p99: Option<(f64, f64)>,
     /// A message for each violated invariant.
     pub violations: Vec<String>,
 }
@@ -128,7 +133,11 @@ pub fn aggregate(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Ve
     let refused = |s: &DrillSample| f64::from(u8::from(s.violations.is_empty()));
     let ratio = |(without, during): (f64, f64)| during / without;
     let rows: [(&str, &str, Vec<f64>); 12] = [
-        ("verdicts", "passed", samples_of(DrillCase::Spike).map(passed).collect()),
+        (
+            "verdicts",
+            "passed",
+            samples_of(DrillCase::Spike).map(passed).collect(),
+        ),
         (
             "lost",
             "",
@@ -142,12 +151,16 @@ pub fn aggregate(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Ve
         (
             "frozen/gap",
             "s",
-            samples_of(DrillCase::Frozen).filter_map(|s| s.gap).collect(),
+            samples_of(DrillCase::Frozen)
+                .filter_map(|s| s.gap)
+                .collect(),
         ),
         (
             "frozen/pod-freeze",
             "s",
-            samples_of(DrillCase::Frozen).filter_map(|s| s.reference_gap).collect(),
+            samples_of(DrillCase::Frozen)
+                .filter_map(|s| s.reference_gap)
+                .collect(),
         ),
         (
             "zone/gap",
@@ -157,14 +170,20 @@ pub fn aggregate(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<Ve
         (
             "zone/region-cut",
             "s",
-            samples_of(DrillCase::Zone).filter_map(|s| s.reference_gap).collect(),
+            samples_of(DrillCase::Zone)
+                .filter_map(|s| s.reference_gap)
+                .collect(),
         ),
         (
             "hopeless",
             "refused",
             samples_of(DrillCase::Unsurvivable).map(refused).collect(),
         ),
-        ("outlived", "s", all_samples().filter_map(|s| s.overrun).collect()),
+        (
+            "outlived",
+            "s",
+            all_samples().filter_map(|s| s.overrun).collect(),
+        ),
         (
             "filing/without",
             "s",
@@ -223,7 +242,8 @@ pub fn check_goals(samples_by_case: &[(DrillCase, Vec<DrillSample>)]) -> Result<
                 MAX_DOWNTIME_DIFFERENCE_SECONDS,
             );
         }
-        if let Some(ratio) = median(|s| s.submission_p99.map(|(without, during)| during / without)) {
+        if let Some(ratio) = median(|s| s.submission_p99.map(|(without, during)| during / without))
+        {
             check("filing/ratio", ratio, MAX_SLOWDOWN);
         }
     }

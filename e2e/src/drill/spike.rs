@@ -14,10 +14,10 @@ use serde_json::json;
 use super::failover_drill::{DrillStatus, FailoverDrill};
 use super::runner::DrillRunner;
 use super::sample::DrillSample;
+use crate::bench_results::percentile;
 use crate::failover::bench::NAMESPACE;
 use crate::failover::client::ClientTiming;
 use crate::failover::run::StoreFixture;
-use crate::bench_results::percentile;
 use crate::harness::{Harness, POLICY};
 use crate::rights::gateway_client::GatewayEndpoint;
 use crate::rights::subjects;
@@ -95,7 +95,8 @@ pub async fn run(fixture: &StoreFixture, requests: usize) -> Result<DrillSample>
         let is_loading = |s: &DrillStatus| s.has_reached("Loading");
         drill.wait_until(DRILL_TIMEOUT, is_loading).await?;
         let started_at = Timestamp::now();
-        let submissions = submit_regular_requests(&gateway, Duration::from_secs(duration_secs as u64)).await?;
+        let submissions =
+            submit_regular_requests(&gateway, Duration::from_secs(duration_secs as u64)).await?;
         Ok((started_at, submissions))
     };
     let (sample, status, (started_at, submissions)) = Box::pin(drill.run(during)).await?;
@@ -111,7 +112,8 @@ pub async fn run(fixture: &StoreFixture, requests: usize) -> Result<DrillSample>
         let violation = format!("{accepted} of {requests} requests were accepted");
         sample.violations.push(violation);
     }
-    let undisturbed = |submission: &&RequestSample| !is_during_failover(&status, started_at, submission);
+    let undisturbed =
+        |submission: &&RequestSample| !is_during_failover(&status, started_at, submission);
     let during = p99(submissions.iter().filter(undisturbed))?;
     sample.submission_p99 = Some((p99(baseline.iter())?, during));
     Ok(sample)
@@ -125,7 +127,10 @@ fn p99<'a>(submissions: impl Iterator<Item = &'a RequestSample>) -> Result<f64> 
 
 /// Submits regular requests at a fixed rate for `duration`, without waiting for earlier responses.
 /// The data subjects have no data, because only the submission latency is measured.
-async fn submit_regular_requests(gateway: &GatewayEndpoint, duration: Duration) -> Result<Vec<RequestSample>> {
+async fn submit_regular_requests(
+    gateway: &GatewayEndpoint,
+    duration: Duration,
+) -> Result<Vec<RequestSample>> {
     let load = LoadProfile {
         rates: (REGULAR_REQUESTS_PER_SECOND, REGULAR_REQUESTS_PER_SECOND),
         phases: [duration, Duration::ZERO, Duration::ZERO],
@@ -140,12 +145,17 @@ async fn submit_regular_requests(gateway: &GatewayEndpoint, duration: Duration) 
 
 /// Returns whether a request was due during the write outage or the reconnects after it. Its due
 /// time is relative to `started_at`.
-fn is_during_failover(status: &DrillStatus, started_at: Timestamp, submission: &RequestSample) -> bool {
+fn is_during_failover(
+    status: &DrillStatus,
+    started_at: Timestamp,
+    submission: &RequestSample,
+) -> bool {
     let Some(fault_time) = &status.broken_at else {
         return false;
     };
     let gap = status.measured.as_ref().map_or(0, |m| m.gap_millis);
-    let offset = started_at.duration_since(fault_time.0).as_secs_f64() + submission.due.as_secs_f64();
+    let offset =
+        started_at.duration_since(fault_time.0).as_secs_f64() + submission.due.as_secs_f64();
     (0.0..f64::from(gap) / 1000.0 + RECONNECT_SECONDS).contains(&offset)
 }
 

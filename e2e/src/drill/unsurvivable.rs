@@ -125,7 +125,11 @@ async fn run_drill(fixture: &StoreFixture, weakness: Weakness) -> Result<DrillSa
 }
 
 /// Keeps the standby's WAL receiver suspended until the drill has ended.
-async fn stall_replication(fixture: &StoreFixture, before: &StoreSnapshot, drill: &FailoverDrill) -> Result<()> {
+async fn stall_replication(
+    fixture: &StoreFixture,
+    before: &StoreSnapshot,
+    drill: &FailoverDrill,
+) -> Result<()> {
     let mut others = before.instances.iter();
     let standby = others.find(|i| i.name != before.primary);
     let standby = standby.context("no standby")?;

@@ -111,7 +111,10 @@ pub async fn run_failover_bench(options: &FailoverBenchOptions) -> Result<()> {
 fn selected_combinations(options: &FailoverBenchOptions) -> Vec<(FailoverCase, u64)> {
     let with_latencies = |case: &FailoverCase| {
         let case = *case;
-        options.latencies.iter().map(move |latency| (case, *latency))
+        options
+            .latencies
+            .iter()
+            .map(move |latency| (case, *latency))
     };
     options.cases.iter().flat_map(with_latencies).collect()
 }
@@ -126,7 +129,11 @@ fn reported_combinations(options: &FailoverBenchOptions) -> Vec<(FailoverCase, u
 }
 
 /// Executes the runs that have no saved sample yet. Returns an error message for each failed run.
-async fn run_missing(harness: &Harness, options: &FailoverBenchOptions, dir: &Path) -> Result<Vec<String>> {
+async fn run_missing(
+    harness: &Harness,
+    options: &FailoverBenchOptions,
+    dir: &Path,
+) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     let mut reusable: Option<(StoreTopology, StoreFixture)> = None;
     for (case, latency) in selected_combinations(options) {
@@ -199,7 +206,9 @@ pub async fn ensure_fixture(
         binary: binary.to_owned(),
         probe,
     };
-    fixture.remove_faults(inject::operator_replicas(&harness.testbed).await?).await?;
+    fixture
+        .remove_faults(inject::operator_replicas(&harness.testbed).await?)
+        .await?;
     let policy = if topology == StoreTopology::AnyPrimaryRegion {
         ANY_REGION_POLICY
     } else {
@@ -220,7 +229,11 @@ pub async fn ensure_fixture(
 }
 
 /// Limits the volume size of the instances that can become primary.
-async fn limit_volume_sizes(harness: &Harness, scope: &TestNamespace, topology: StoreTopology) -> Result<()> {
+async fn limit_volume_sizes(
+    harness: &Harness,
+    scope: &TestNamespace,
+    topology: StoreTopology,
+) -> Result<()> {
     inject::unmount_limited_volumes(&harness.testbed).await?;
     let operator_replicas = inject::operator_replicas(&harness.testbed).await?;
     inject::scale_operator(&harness.testbed, 0).await?;
@@ -242,7 +255,11 @@ async fn limit_volume_sizes(harness: &Harness, scope: &TestNamespace, topology: 
 pub async fn clean_up(harness: &Harness, delete_stores: bool) -> Result<()> {
     harness.testbed.heal_all().await?;
     inject::start_api_server(&harness.testbed).await?;
-    inject::scale_operator(&harness.testbed, inject::operator_replicas(&harness.testbed).await?.max(2)).await?;
+    inject::scale_operator(
+        &harness.testbed,
+        inject::operator_replicas(&harness.testbed).await?.max(2),
+    )
+    .await?;
     if delete_stores {
         harness.ensure_namespace(NAMESPACE).await?.remove().await?;
         inject::unmount_limited_volumes(&harness.testbed).await?;

@@ -48,9 +48,9 @@ pub enum FaultKind {
 }
 
 use FaultKind::{
-    ApiDown, CanceledCommits, InboundPartition, OutboundPartition, DiskFull, Flapping, Graceful, NodePartition, OperatorDown,
-    PgdataWiped, PodFreeze, PodKill, PostmasterKill, ApiDownOnly, RegionPartition, SolePrimaryRegionPartition,
-    StandbysLost,
+    ApiDown, ApiDownOnly, CanceledCommits, DiskFull, Flapping, Graceful, InboundPartition,
+    NodePartition, OperatorDown, OutboundPartition, PgdataWiped, PodFreeze, PodKill,
+    PostmasterKill, RegionPartition, SolePrimaryRegionPartition, StandbysLost,
 };
 
 const NAMES: [(FaultKind, &str); 17] = [
@@ -115,7 +115,9 @@ impl StoreTopology {
     #[must_use]
     pub fn placement(self) -> &'static [(&'static str, i32)] {
         match self {
-            StoreTopology::OnePrimaryRegion | StoreTopology::LimitedVolumes => &[("us-west", 2), ("us-east", 1)],
+            StoreTopology::OnePrimaryRegion | StoreTopology::LimitedVolumes => {
+                &[("us-west", 2), ("us-east", 1)]
+            }
             StoreTopology::AnyPrimaryRegion => &[("us-west", 1), ("us-east", 1), ("eu-central", 1)],
             StoreTopology::SingleCandidate => &[("us-west", 1), ("us-east", 2)],
         }
@@ -227,7 +229,10 @@ impl FailoverCase {
 /// Returns all cases, in execution order.
 #[must_use]
 pub fn all() -> Vec<FailoverCase> {
-    let mut cases: Vec<FailoverCase> = NAMES.iter().map(|(kind, _)| FailoverCase::new(*kind)).collect();
+    let mut cases: Vec<FailoverCase> = NAMES
+        .iter()
+        .map(|(kind, _)| FailoverCase::new(*kind))
+        .collect();
     let with_api_down = [
         PostmasterKill,
         PodKill,
@@ -248,7 +253,9 @@ pub fn all() -> Vec<FailoverCase> {
 
 /// Parses case names separated by commas or spaces. An empty list selects all cases.
 pub fn parse_cases(list: &str) -> Result<Vec<FailoverCase>> {
-    let selected: Vec<FailoverCase> = split_list(list).map(FailoverCase::parse).collect::<Result<_>>()?;
+    let selected: Vec<FailoverCase> = split_list(list)
+        .map(FailoverCase::parse)
+        .collect::<Result<_>>()?;
     Ok(if selected.is_empty() { all() } else { selected })
 }
 

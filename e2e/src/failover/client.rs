@@ -16,10 +16,10 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::event::{ClientEvent, SentRow, ClientKind, monotonic_nanos};
+use super::event::{ClientEvent, ClientKind, SentRow, monotonic_nanos};
 use super::probe;
 use super::session::{Connector, Session, TIMELINE_SQL};
-use super::target::{Host, ConnectionTarget};
+use super::target::{ConnectionTarget, Host};
 
 /// The configuration of a client process. Each kind of client runs only if its timing is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,9 +46,11 @@ pub struct ClientSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientTiming {
     /// Time from the start of one operation to the start of the next.
-    #[serde(rename = "every_ms")] pub interval_ms: u64,
+    #[serde(rename = "every_ms")]
+    pub interval_ms: u64,
     /// Time after which the client gives up and drops its connection.
-    #[serde(rename = "limit_ms")] pub timeout_ms: u64,
+    #[serde(rename = "limit_ms")]
+    pub timeout_ms: u64,
 }
 
 impl ClientTiming {
@@ -123,7 +125,12 @@ impl KeyGenerator {
 }
 
 /// Returns the next row and the INSERT statement for it.
-fn next_row(context: &ClientContext, keys: &KeyGenerator, host: &Host, timeline: u32) -> Result<(SentRow, String)> {
+fn next_row(
+    context: &ClientContext,
+    keys: &KeyGenerator,
+    host: &Host,
+    timeline: u32,
+) -> Result<(SentRow, String)> {
     let seq = keys.next_seq.fetch_add(1, Ordering::SeqCst);
     let sql = format!(
         "insert into {} (writer, seq) values ('{}', {seq})",
@@ -199,11 +206,16 @@ pub(super) async fn commit_row_if_primary(
 
 /// Runs the writer: a single session to the primary, which is found as libpq does with a multi-host
 /// URI.
-async fn run_writer(context: ClientContext, keys: KeyGenerator, timing: ClientTiming) -> Result<()> {
+async fn run_writer(
+    context: ClientContext,
+    keys: KeyGenerator,
+    timing: ClientTiming,
+) -> Result<()> {
     loop {
         for host in context.connector.target().hosts.clone() {
             let limit = context.connector.target().connect_timeout();
-            let (session, timeline) = match context.connector.connect_with_role(&host, limit).await {
+            let (session, timeline) = match context.connector.connect_with_role(&host, limit).await
+            {
                 Ok((session, identity)) => match identity.writable_timeline() {
                     Some(timeline) => (session, timeline),
                     None => {
@@ -230,9 +242,17 @@ async fn run_writer(context: ClientContext, keys: KeyGenerator, timing: ClientTi
 }
 
 /// Commits rows on one server whenever it is a primary, reconnecting after each failure.
-async fn run_local_writer(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
+async fn run_local_writer(
+    context: ClientContext,
+    keys: KeyGenerator,
+    host: Host,
+    timing: ClientTiming,
+) -> Result<()> {
     loop {
-        if let Ok((session, identity)) = context.connector.connect_with_role(&host, timing.timeout()).await
+        if let Ok((session, identity)) = context
+            .connector
+            .connect_with_role(&host, timing.timeout())
+            .await
             && let Some(timeline) = identity.timeline
         {
             while commit_row(&context, &keys, &session, &host, timeline, timing.timeout()).await? {
@@ -246,7 +266,11 @@ async fn run_local_writer(context: ClientContext, keys: KeyGenerator, host: Host
 /// Repeatedly queries one server's role, reconnecting after each failure.
 async fn run_local_reader(context: ClientContext, host: Host, timing: ClientTiming) -> Result<()> {
     loop {
-        if let Ok((session, _)) = context.connector.connect_with_role(&host, timing.timeout()).await {
+        if let Ok((session, _)) = context
+            .connector
+            .connect_with_role(&host, timing.timeout())
+            .await
+        {
             loop {
                 let sent = monotonic_nanos()?;
                 let Ok(Ok(identity)) = timeout(timing.timeout(), session.query_role()).await else {
@@ -267,21 +291,36 @@ async fn run_local_reader(context: ClientContext, host: Host, timing: ClientTimi
 }
 
 /// Like [`run_local_writer`], but cancels a slow commit and then waits for its response.
-async fn run_canceling_writer(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
+async fn run_canceling_writer(
+    context: ClientContext,
+    keys: KeyGenerator,
+    host: Host,
+    timing: ClientTiming,
+) -> Result<()> {
     const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
     loop {
-        if let Ok((session, identity)) = context.connector.connect_with_role(&host, timing.timeout()).await
+        if let Ok((session, identity)) = context
+            .connector
+            .connect_with_role(&host, timing.timeout())
+            .await
             && let Some(timeline) = identity.timeline
         {
             let token = session.cancel_token();
             loop {
-                let mut commit =
-                    std::pin::pin!(commit_row(&context, &keys, &session, &host, timeline, CANCEL_TIMEOUT));
+                let mut commit = std::pin::pin!(commit_row(
+                    &context,
+                    &keys,
+                    &session,
+                    &host,
+                    timeline,
+                    CANCEL_TIMEOUT
+                ));
                 let usable = match timeout(timing.timeout(), &mut commit).await {
                     Ok(usable) => usable?,
                     Err(_) => {
                         // The result of the cancellation shows in the response to the commit.
-                        let _ = timeout(CANCEL_TIMEOUT, context.connector.cancel(&host, &token)).await;
+                        let _ =
+                            timeout(CANCEL_TIMEOUT, context.connector.cancel(&host, &token)).await;
                         commit.await?
                     }
                 };
@@ -313,19 +352,36 @@ pub async fn run(
         tasks.spawn(run_writer(context.clone(), keys, timing));
     }
     for host in hosts {
-        let keys = |client_kind, kind: &str| KeyGenerator::new(client_kind, &name(&format!("{kind}-{}", host.name)));
+        let keys = |client_kind, kind: &str| {
+            KeyGenerator::new(client_kind, &name(&format!("{kind}-{}", host.name)))
+        };
         if let Some(timing) = spec.probe {
             let keys = keys(ClientKind::Probe, "probe");
-            tasks.spawn(probe::run_probes(context.clone(), keys, host.clone(), timing));
+            tasks.spawn(probe::run_probes(
+                context.clone(),
+                keys,
+                host.clone(),
+                timing,
+            ));
         }
         if let Some(timing) = spec.inside {
             let keys = keys(ClientKind::Inside, "inside");
-            tasks.spawn(run_local_writer(context.clone(), keys, host.clone(), timing));
+            tasks.spawn(run_local_writer(
+                context.clone(),
+                keys,
+                host.clone(),
+                timing,
+            ));
             tasks.spawn(run_local_reader(context.clone(), host.clone(), timing));
         }
         if let Some(timing) = spec.cancelling {
             let keys = keys(ClientKind::Cancelling, "cancelling");
-            tasks.spawn(run_canceling_writer(context.clone(), keys, host.clone(), timing));
+            tasks.spawn(run_canceling_writer(
+                context.clone(),
+                keys,
+                host.clone(),
+                timing,
+            ));
         }
     }
     let result = async {
@@ -339,7 +395,9 @@ pub async fn run(
         () = shutdown => Ok(()),
     }?;
     tasks.shutdown().await;
-    context.emit(ClientEvent::End { at: monotonic_nanos()? });
+    context.emit(ClientEvent::End {
+        at: monotonic_nanos()?,
+    });
     Ok(())
 }
 

@@ -12,12 +12,12 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, interval};
 
-use super::table;
-use super::client::{ClientTiming, ClientSpec};
+use super::client::{ClientSpec, ClientTiming};
 use super::event::{ClientEvent, monotonic_nanos, seconds_between};
 use super::history::CommitHistory;
 use super::process::{ClientProcess, named_netns_path};
 use super::store::{self, InstanceEntry, StoreSnapshot, fetch_instance_status, wait_for_healthy};
+use super::table;
 use super::target::ConnectionTarget;
 use crate::faults::Partition;
 use crate::harness::TestNamespace;
@@ -161,8 +161,17 @@ impl FailoverDemo {
             inside: None,
             cancelling: None,
         };
-        let mut client = ClientProcess::start(&self.binary, Some(&named_netns_path(&client_node.netns())), &spec).await?;
-        let has_commit = |events: &[ClientEvent]| events.iter().any(|e| matches!(e, ClientEvent::Acknowledged { .. }));
+        let mut client = ClientProcess::start(
+            &self.binary,
+            Some(&named_netns_path(&client_node.netns())),
+            &spec,
+        )
+        .await?;
+        let has_commit = |events: &[ClientEvent]| {
+            events
+                .iter()
+                .any(|e| matches!(e, ClientEvent::Acknowledged { .. }))
+        };
         client
             .wait_until("the writer's first commit", FAILOVER_TIMEOUT, has_commit)
             .await?;
@@ -183,14 +192,20 @@ impl FailoverDemo {
             "PARTITION      dropping all packets to and from node {}",
             old_primary.node
         ));
-        self.testbed.partition_node(&old_primary.node, Partition::BOTH).await?;
+        self.testbed
+            .partition_node(&old_primary.node, Partition::BOTH)
+            .await?;
         let mut tick = interval(POLL_INTERVAL);
         while output.begin.elapsed() < MIN_PARTITION_DURATION
-            || (CommitHistory::new(client.events().iter().cloned()).first_commit_by_timeline().len() < 2
+            || (CommitHistory::new(client.events().iter().cloned())
+                .first_commit_by_timeline()
+                .len()
+                < 2
                 && output.begin.elapsed() < FAILOVER_TIMEOUT)
         {
             tick.tick().await;
-            self.refresh(&mut output, &before, Some(&old_primary), &client).await?;
+            self.refresh(&mut output, &before, Some(&old_primary), &client)
+                .await?;
         }
         output.print(&format!(
             "HEAL           restoring the network of node {}",
@@ -294,6 +309,9 @@ mod tests {
             StatusLine::from_response(&response).0,
             "Standby   ready      term 2  primary s-2"
         );
-        assert_eq!(StatusLine::from_response(&Err(anyhow::anyhow!("x"))).0, "not responding");
+        assert_eq!(
+            StatusLine::from_response(&Err(anyhow::anyhow!("x"))).0,
+            "not responding"
+        );
     }
 }

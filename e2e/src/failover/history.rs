@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
+use super::event::{ClientEvent, ClientKind, SentRow, seconds_between};
 use super::table::RowCounts;
-use super::event::{ClientEvent, SentRow, ClientKind, seconds_between};
 
 /// The commits and reads of all clients in a run.
 #[derive(Clone, Debug, Default)]
@@ -54,7 +54,9 @@ impl CommitHistory {
             match event {
                 // A warning exempts a row from the durability check only if the client itself
                 // canceled the commit.
-                ClientEvent::Acknowledged { row, warned: true } if row.client == ClientKind::Cancelling => {
+                ClientEvent::Acknowledged { row, warned: true }
+                    if row.client == ClientKind::Cancelling =>
+                {
                     history.warned.push(row);
                 }
                 ClientEvent::Acknowledged { row, .. } => history.acknowledged.push(row),
@@ -65,7 +67,9 @@ impl CommitHistory {
                     timeline: Some(timeline),
                     ..
                 } => history.reads.push((sent, at, timeline)),
-                ClientEvent::Read { timeline: None, .. } | ClientEvent::Session { .. } | ClientEvent::End { .. } => {}
+                ClientEvent::Read { timeline: None, .. }
+                | ClientEvent::Session { .. }
+                | ClientEvent::End { .. } => {}
             }
         }
         history.acknowledged.sort_by_key(|row| row.at);
@@ -106,7 +110,10 @@ impl CommitHistory {
     /// Returns the gap of the writer alone between two times, in seconds.
     #[must_use]
     pub fn writer_gap(&self, from: u64, to: u64) -> f64 {
-        let writers = self.acknowledged.iter().filter(|r| r.client == ClientKind::Writer);
+        let writers = self
+            .acknowledged
+            .iter()
+            .filter(|r| r.client == ClientKind::Writer);
         longest_gap(writers.map(|row| row.at), from, to)
     }
 
@@ -124,7 +131,10 @@ impl CommitHistory {
     pub fn longest_commit(&self, from: u64, to: u64) -> f64 {
         let abandoned = self.unknown.iter().map(|(row, _)| row);
         self.service_commits()
-            .chain(abandoned.filter(|row| matches!(row.client, ClientKind::Writer | ClientKind::Probe)))
+            .chain(
+                abandoned
+                    .filter(|row| matches!(row.client, ClientKind::Writer | ClientKind::Probe)),
+            )
             .filter(|row| (from..=to).contains(&row.sent))
             .map(|row| seconds_between(row.sent, row.at))
             .fold(0.0, f64::max)
@@ -198,7 +208,8 @@ impl CommitHistory {
         let first_commits = self.first_commit_by_timeline();
         let is_tolerated = |sent: u64| thaw.is_some_and(|thaw| sent <= thaw.tolerated_until);
         let stale = self.reads.iter().filter(|(sent, _, timeline)| {
-            deposed_at(&first_commits, *timeline).is_some_and(|since| *sent > since) && !is_tolerated(*sent)
+            deposed_at(&first_commits, *timeline).is_some_and(|since| *sent > since)
+                && !is_tolerated(*sent)
         });
         stale.count()
     }
@@ -342,7 +353,13 @@ mod tests {
             ack(ClientKind::Inside, 3, 400, 3),
             read(410, Some(3)),
         ]);
-        assert_eq!(history.first_commit_by_timeline().into_keys().collect::<Vec<_>>(), [1, 2, 3]);
+        assert_eq!(
+            history
+                .first_commit_by_timeline()
+                .into_keys()
+                .collect::<Vec<_>>(),
+            [1, 2, 3]
+        );
         let split_brain = history.split_brain_commits(None);
         assert_eq!(split_brain.iter().map(|r| r.seq).collect::<Vec<_>>(), [2]);
         assert_eq!(history.stale_read_window(None), 0.06);

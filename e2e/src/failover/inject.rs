@@ -70,8 +70,13 @@ impl TargetPod {
     /// Returns the postmaster: the `postgres` process whose parent is not `postgres`.
     fn postmaster(&self) -> Result<ProcessInfo> {
         let processes = self.require_processes()?;
-        let is_postgres = |pid: i32| processes.iter().any(|p| p.pid == pid && p.name == "postgres");
-        processes.iter()
+        let is_postgres = |pid: i32| {
+            processes
+                .iter()
+                .any(|p| p.pid == pid && p.name == "postgres")
+        };
+        processes
+            .iter()
             .find(|p| p.name == "postgres" && !is_postgres(p.parent))
             .cloned()
             .with_context(|| format!("no PostgreSQL runs in {}", self.pod))
@@ -245,7 +250,10 @@ pub async fn stop_api_server(testbed: &TestBed) -> Result<()> {
 /// Starts the API server unless it is running, and waits until it is ready.
 pub async fn start_api_server(testbed: &TestBed) -> Result<()> {
     let layout = testbed.layout();
-    let (pki, config) = (control_plane::pki(layout), ControlPlaneConfig::for_cluster(layout.cluster()));
+    let (pki, config) = (
+        control_plane::pki(layout),
+        ControlPlaneConfig::for_cluster(layout.cluster()),
+    );
     control_plane::start_etcd_and_api_server(layout, &pki, &config).await?;
     control_plane::wait_for_api_server(layout, &testbed.client()).await?;
     // The scheduler exits if its cache is inconsistent with the API server after an outage. Restart
@@ -293,7 +301,12 @@ fn mounted_volumes(testbed: &TestBed, node: &str) -> Result<Vec<PathBuf>> {
 
 /// Limits the size of an instance's volume by deleting the pod and moving its files onto a tmpfs.
 /// The operator must be scaled to zero, or it would recreate the pod too early.
-pub async fn limit_volume_size(scope: &TestNamespace, testbed: &TestBed, pod: &str, size: &str) -> Result<()> {
+pub async fn limit_volume_size(
+    scope: &TestNamespace,
+    testbed: &TestBed,
+    pod: &str,
+    size: &str,
+) -> Result<()> {
     let pvc = scope.api::<PersistentVolumeClaim>().get(pod).await?;
     let volume = pvc.spec.and_then(|s| s.volume_name);
     let volume = volume.context("the PVC is not bound")?;
@@ -331,7 +344,8 @@ pub async fn limit_volume_size(scope: &TestNamespace, testbed: &TestBed, pod: &s
     ])
     .await?;
     run(&["sh", "-c", "cp -a \"$1\"/. \"$2\"", "cp", &to, &from]).await?;
-    std::fs::remove_dir_all(&staging).with_context(|| format!("failed to remove {}", staging.display()))
+    std::fs::remove_dir_all(&staging)
+        .with_context(|| format!("failed to remove {}", staging.display()))
 }
 
 /// Unmounts the file systems that [`limit_volume_size`] created, discarding their contents.

@@ -9,11 +9,16 @@
 use anyhow::Result;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::client::{ClientContext, KeyGenerator, ClientTiming, commit_row_if_primary};
+use super::client::{ClientContext, ClientTiming, KeyGenerator, commit_row_if_primary};
 use super::target::Host;
 
 /// Probes one host until the task is canceled.
-pub(super) async fn run_probes(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
+pub(super) async fn run_probes(
+    context: ClientContext,
+    keys: KeyGenerator,
+    host: Host,
+    timing: ClientTiming,
+) -> Result<()> {
     let mut tick = interval(timing.interval());
     // Avoid a burst of probes after this process has been paused.
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -28,7 +33,12 @@ pub(super) async fn run_probes(context: ClientContext, keys: KeyGenerator, host:
     }
 }
 
-async fn probe(context: ClientContext, keys: KeyGenerator, host: Host, timing: ClientTiming) -> Result<()> {
+async fn probe(
+    context: ClientContext,
+    keys: KeyGenerator,
+    host: Host,
+    timing: ClientTiming,
+) -> Result<()> {
     // An unreachable host is expected during a fault, and shows up as a lack of commits.
     let Ok(session) = context.connector.connect(&host, timing.timeout()).await else {
         return Ok(());

@@ -8,7 +8,11 @@ use super::sample::FailoverSample;
 use crate::bench_results::BenchResult;
 
 /// Returns the rows for one case at one latency. Rows without values are omitted.
-pub fn aggregate(case: FailoverCase, latency: u64, samples: &[FailoverSample]) -> Result<Vec<BenchResult>> {
+pub fn aggregate(
+    case: FailoverCase,
+    latency: u64,
+    samples: &[FailoverSample],
+) -> Result<Vec<BenchResult>> {
     let name = |metric: &str| format!("{metric}/{case}@{latency}ms");
     let summarize = |metric: &str, unit: &str, value: &dyn Fn(&FailoverSample) -> Option<f64>| {
         let values: Vec<f64> = samples.iter().filter_map(value).collect();
@@ -27,10 +31,16 @@ pub fn aggregate(case: FailoverCase, latency: u64, samples: &[FailoverSample]) -
             rows.push(summarize("longest", "s", &|s| Some(s.longest_commit)));
             rows.push(summarize("usual", "s", &|s| s.baseline_longest_commit));
         }
-        FaultKind::SolePrimaryRegionPartition => rows.push(summarize("again", "s", &|s| s.time_to_next_commit)),
-        FaultKind::Flapping => rows.push(summarize("failovers", "", &|s| Some(to_f64(s.failovers)))),
+        FaultKind::SolePrimaryRegionPartition => {
+            rows.push(summarize("again", "s", &|s| s.time_to_next_commit))
+        }
+        FaultKind::Flapping => {
+            rows.push(summarize("failovers", "", &|s| Some(to_f64(s.failovers))))
+        }
         FaultKind::CanceledCommits => {
-            rows.push(summarize("cancelled", "rows", &|s| Some(to_f64(s.cancelled))));
+            rows.push(summarize("cancelled", "rows", &|s| {
+                Some(to_f64(s.cancelled))
+            }));
             rows.push(summarize("cancelled-lost", "rows", &|s| {
                 Some(to_f64(s.cancelled_lost))
             }));
@@ -80,7 +90,9 @@ pub fn format_sample(sample: &FailoverSample) -> String {
         writer_gap: writer,
         ..
     } = sample;
-    let recovery = sample.recovery_time.map_or("-".to_owned(), |b| format!("{b:.1}"));
+    let recovery = sample
+        .recovery_time
+        .map_or("-".to_owned(), |b| format!("{b:.1}"));
     let mut text = format!(
         "{case}@{latency}ms run {run}{}{variant}: gap {gap:.2} s, writer {writer:.2} s, lost {}, dual {}, stale {:.2} s, \
          back {recovery} s, failovers {}, {} commits, {} unknown",

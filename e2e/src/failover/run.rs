@@ -11,14 +11,14 @@ use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cases::{FailoverCase, FailoverExpectation, FaultKind};
-use super::table;
-use super::client::{ClientTiming, ClientSpec};
+use super::client::{ClientSpec, ClientTiming};
 use super::event::{ClientEvent, ClientKind, monotonic_nanos, seconds_between};
-use super::inject::{self, TargetPod};
 use super::history::{CommitHistory, Thaw};
+use super::inject::{self, TargetPod};
 use super::process::{ClientProcess, named_netns_path};
 use super::sample::FailoverSample;
 use super::store::{self, StoreSnapshot, fetch_instance_status, wait_for_healthy};
+use super::table;
 use super::target::ConnectionTarget;
 use super::watch::{StatusWatch, term_violations};
 use crate::faults::Partition;
@@ -89,14 +89,23 @@ impl StoreFixture {
 
     /// Executes one run. Misbehavior of the store is recorded as violations in the sample. An error
     /// means that the run itself could not be completed.
-    pub async fn run(&self, case: FailoverCase, latency: u64, number: usize) -> Result<FailoverSample> {
+    pub async fn run(
+        &self,
+        case: FailoverCase,
+        latency: u64,
+        number: usize,
+    ) -> Result<FailoverSample> {
         let initial_status = wait_for_healthy(&self.scope, &self.store).await?;
         if latency > 0 {
             store::wait_for_idle_sessions(&initial_status).await?;
         }
         let primary = TargetPod::find(&self.scope, &initial_status.primary).await?;
         let mut standbys = Vec::new();
-        for instance in initial_status.instances.iter().filter(|i| i.name != initial_status.primary) {
+        for instance in initial_status
+            .instances
+            .iter()
+            .filter(|i| i.name != initial_status.primary)
+        {
             standbys.push(TargetPod::find(&self.scope, &instance.name).await?);
         }
         let operator_replicas = inject::operator_replicas(&self.testbed).await?;
@@ -168,12 +177,18 @@ impl FailoverRun<'_> {
         let mut violations = Vec::new();
         let fault = self.run_fault(&mut external).await;
         let window = fault.context("failed to inject the fault")?;
-        let failovers_seen = self.wait_for_commits_to_resume(&mut external, &window).await;
-        let recovery = self.wait_for_recovery(&mut watch, &window, failovers_seen).await;
-        let commits = external.wait_until("waiting for enough commits", FAILOVER_TIMEOUT, |events| {
-            let is_acknowledged = |e: &&ClientEvent| matches!(e, ClientEvent::Acknowledged { .. });
-            events.iter().filter(is_acknowledged).count() >= MIN_COMMITS
-        });
+        let failovers_seen = self
+            .wait_for_commits_to_resume(&mut external, &window)
+            .await;
+        let recovery = self
+            .wait_for_recovery(&mut watch, &window, failovers_seen)
+            .await;
+        let commits =
+            external.wait_until("waiting for enough commits", FAILOVER_TIMEOUT, |events| {
+                let is_acknowledged =
+                    |e: &&ClientEvent| matches!(e, ClientEvent::Acknowledged { .. });
+                events.iter().filter(is_acknowledged).count() >= MIN_COMMITS
+            });
         // A shortfall shows in the sample's commit count.
         let _ = commits.await;
         sleep(COOLDOWN).await;
@@ -199,7 +214,10 @@ impl FailoverRun<'_> {
         let failovers_seen = history.first_commit_by_timeline().len().saturating_sub(1);
         violations.extend(term_violations(&statuses));
         violations.extend(describe_rows("acknowledged but lost", &anomalies.lost));
-        violations.extend(describe_rows("acknowledged by a deposed primary", &split_brain));
+        violations.extend(describe_rows(
+            "acknowledged by a deposed primary",
+            &split_brain,
+        ));
         let stale_reads = history.stale_read_count(window.thaw);
         if stale_reads > 0 {
             violations.push(format!("{stale_reads} reads answered by a deposed primary"));
@@ -208,7 +226,9 @@ impl FailoverRun<'_> {
             violations.push(format!("duplicated rows: {:?}", anomalies.duplicates));
         }
         match (self.case.expected_failover(self.number), failovers_seen) {
-            (FailoverExpectation::Required, 0) => violations.push("no other instance became primary".to_owned()),
+            (FailoverExpectation::Required, 0) => {
+                violations.push("no other instance became primary".to_owned())
+            }
             (FailoverExpectation::SamePrimary, _) => {
                 let other_primary = statuses
                     .iter()
@@ -227,7 +247,9 @@ impl FailoverRun<'_> {
         }
         let max_failovers = self.case.duration().as_secs() / SECONDS_PER_FAILOVER;
         if self.case.kind == FaultKind::Flapping && failovers_seen as u64 > max_failovers {
-            violations.push(format!("{failovers_seen} promotions, expected at most {max_failovers}"));
+            violations.push(format!(
+                "{failovers_seen} promotions, expected at most {max_failovers}"
+            ));
         }
         if self.case.kind == FaultKind::SolePrimaryRegionPartition {
             // The outage must be reported: by the operator, or by the instances if the operator is
@@ -255,7 +277,8 @@ impl FailoverRun<'_> {
             gap: history.gap(begin, end),
             writer_gap: history.writer_gap(begin, end),
             longest_commit: history.longest_commit(window.begin, window.removal_begin),
-            baseline_longest_commit: baseline_end.map(|baseline_end| history.longest_commit(begin, baseline_end)),
+            baseline_longest_commit: baseline_end
+                .map(|baseline_end| history.longest_commit(begin, baseline_end)),
             commits: history.acknowledged().len(),
             unknown: history.unknown().len(),
             lost: anomalies.lost.len(),
@@ -311,12 +334,15 @@ impl FailoverRun<'_> {
     /// Injects the fault, waits for its duration, and removes it.
     async fn run_fault(&self, external: &mut ClientProcess) -> Result<FaultWindow> {
         let testbed = self.testbed();
-        let operator_down = matches!(self.case.kind, FaultKind::ApiDownOnly | FaultKind::OperatorDown);
+        let operator_down = matches!(
+            self.case.kind,
+            FaultKind::ApiDownOnly | FaultKind::OperatorDown
+        );
         if operator_down {
             inject::scale_operator(testbed, 0).await?;
         }
-        let api_down =
-            self.case.api_down || matches!(self.case.kind, FaultKind::ApiDown | FaultKind::ApiDownOnly);
+        let api_down = self.case.api_down
+            || matches!(self.case.kind, FaultKind::ApiDown | FaultKind::ApiDownOnly);
         if api_down {
             inject::stop_api_server(testbed).await?;
         }
@@ -335,7 +361,10 @@ impl FailoverRun<'_> {
         let removal_begin = monotonic_nanos()?;
         let mut thaw = None;
         match self.case.kind {
-            FaultKind::NodePartition | FaultKind::InboundPartition | FaultKind::OutboundPartition | FaultKind::CanceledCommits => {
+            FaultKind::NodePartition
+            | FaultKind::InboundPartition
+            | FaultKind::OutboundPartition
+            | FaultKind::CanceledCommits => {
                 testbed.heal_node(&self.primary.node).await?;
             }
             FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition => {
@@ -345,7 +374,10 @@ impl FailoverRun<'_> {
                 let at = monotonic_nanos()?;
                 self.primary.set_frozen(false).await?;
                 let tolerated_until = monotonic_nanos()? + THAW_GRACE_NANOS;
-                thaw = Some(Thaw { at, tolerated_until });
+                thaw = Some(Thaw {
+                    at,
+                    tolerated_until,
+                });
             }
             FaultKind::StandbysLost if self.variant() == "freeze" => {
                 for standby in &self.standbys {
@@ -389,7 +421,9 @@ impl FailoverRun<'_> {
         match (self.case.kind, self.variant()) {
             (FaultKind::PostmasterKill, _) => primary.kill_postmaster()?,
             (_, "kill") if self.case.kind != FaultKind::StandbysLost => primary.kill()?,
-            (FaultKind::PodKill | FaultKind::OperatorDown, _) => primary.delete(scope, Some(0)).await?,
+            (FaultKind::PodKill | FaultKind::OperatorDown, _) => {
+                primary.delete(scope, Some(0)).await?
+            }
             (FaultKind::Graceful, "delete") => primary.delete(scope, None).await?,
             (FaultKind::Graceful, "drain") => primary.evict(scope).await?,
             (FaultKind::Graceful, "terminate") => primary.terminate()?,
@@ -400,17 +434,30 @@ impl FailoverRun<'_> {
                     .instances
                     .iter()
                     .filter(|i| i.name != primary.pod);
-                let other =
-                    others.find(|i| Node::find(&i.node).is_some_and(|n| n.region.label == primary_region));
+                let other = others.find(|i| {
+                    Node::find(&i.node).is_some_and(|n| n.region.label == primary_region)
+                });
                 let other = other.context("no other instance in the primary's region")?;
                 inject::request_switchover(scope, &self.fixture.store, &other.name).await?;
             }
-            (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => testbed.partition_node(&primary.node, Partition::BOTH).await?,
-            (FaultKind::InboundPartition, _) => testbed.partition_node(&primary.node, Partition::IN).await?,
-            (FaultKind::OutboundPartition, _) => testbed.partition_node(&primary.node, Partition::OUT).await?,
+            (FaultKind::NodePartition | FaultKind::CanceledCommits, _) => {
+                testbed
+                    .partition_node(&primary.node, Partition::BOTH)
+                    .await?
+            }
+            (FaultKind::InboundPartition, _) => {
+                testbed.partition_node(&primary.node, Partition::IN).await?
+            }
+            (FaultKind::OutboundPartition, _) => {
+                testbed
+                    .partition_node(&primary.node, Partition::OUT)
+                    .await?
+            }
             (FaultKind::PodFreeze, _) => primary.set_frozen(true).await?,
             (FaultKind::RegionPartition | FaultKind::SolePrimaryRegionPartition, _) => {
-                testbed.partition_region(self.primary_region()?.name).await?;
+                testbed
+                    .partition_region(self.primary_region()?.name)
+                    .await?;
             }
             (FaultKind::DiskFull, _) => {
                 let file = primary.fill_volume(testbed).await?;
@@ -450,21 +497,32 @@ impl FailoverRun<'_> {
     /// Waits for a commit on a new timeline if a failover is required, and then until commits
     /// resume. Returns whether another instance became primary. Timeouts are ignored here because
     /// they show in the sample.
-    async fn wait_for_commits_to_resume(&self, external: &mut ClientProcess, window: &FaultWindow) -> bool {
+    async fn wait_for_commits_to_resume(
+        &self,
+        external: &mut ClientProcess,
+        window: &FaultWindow,
+    ) -> bool {
         if self.case.expected_failover(self.number) == FailoverExpectation::Required {
             wait_for_new_timeline(external, FAILOVER_TIMEOUT).await;
         }
         let resumed = external.wait_until("waiting for commits", FAILOVER_TIMEOUT, |events| {
-            events.iter()
-                .any(|e| matches!(e, ClientEvent::Acknowledged { row, .. } if row.sent > window.end))
+            events.iter().any(
+                |e| matches!(e, ClientEvent::Acknowledged { row, .. } if row.sent > window.end),
+            )
         });
         let _ = resumed.await;
-        self.case.expected_failover(self.number) != FailoverExpectation::SamePrimary && count_timelines(&external.events()) > 1
+        self.case.expected_failover(self.number) != FailoverExpectation::SamePrimary
+            && count_timelines(&external.events()) > 1
     }
 
     /// Waits until the store's status and the affected instances themselves report that they have
     /// rejoined. Returns the seconds since the end of the fault.
-    async fn wait_for_recovery(&self, watch: &mut StatusWatch, window: &FaultWindow, failed_over: bool) -> Result<Option<f64>> {
+    async fn wait_for_recovery(
+        &self,
+        watch: &mut StatusWatch,
+        window: &FaultWindow,
+        failed_over: bool,
+    ) -> Result<Option<f64>> {
         let affected: Vec<&str> = match self.case.kind {
             FaultKind::ApiDownOnly => return Ok(None),
             FaultKind::StandbysLost => self.standbys.iter().map(|v| v.pod.as_str()).collect(),
@@ -524,9 +582,11 @@ async fn warm_up(external: &mut ClientProcess, local: &mut ClientProcess) -> Res
     let from = monotonic_nanos()?;
     for kind in [ClientKind::Writer, ClientKind::Probe] {
         external
-            .wait_until("waiting for the clients' first commits", FAILOVER_TIMEOUT, |events| {
-                has_commit_since(events, kind, from)
-            })
+            .wait_until(
+                "waiting for the clients' first commits",
+                FAILOVER_TIMEOUT,
+                |events| has_commit_since(events, kind, from),
+            )
             .await?;
     }
     local
@@ -559,7 +619,9 @@ fn count_timelines(events: &[ClientEvent]) -> usize {
 async fn wait_for_new_timeline(external: &mut ClientProcess, limit: Duration) {
     // A missing failover is detected when the run is evaluated.
     let _ = external
-        .wait_until("waiting for a new primary", limit, |events| count_timelines(events) > 1)
+        .wait_until("waiting for a new primary", limit, |events| {
+            count_timelines(events) > 1
+        })
         .await;
 }
 

@@ -21,11 +21,14 @@ pub struct FailoverSample {
     /// The longest time without an acknowledged commit by the writer or a probe, in seconds.
     pub gap: f64,
     /// The longest time without an acknowledged commit by the writer alone, in seconds.
-    #[serde(rename = "writer")] pub writer_gap: f64,
+    #[serde(rename = "writer")]
+    pub writer_gap: f64,
     /// The longest commit latency during the fault, in seconds.
-    #[serde(rename = "longest")] pub longest_commit: f64,
+    #[serde(rename = "longest")]
+    pub longest_commit: f64,
     /// The longest commit latency in an equally long period before the fault, if it was measured.
-    #[serde(rename = "usual")] pub baseline_longest_commit: Option<f64>,
+    #[serde(rename = "usual")]
+    pub baseline_longest_commit: Option<f64>,
     /// Acknowledged commits of all clients.
     pub commits: usize,
     /// Commits with an unknown outcome.
@@ -35,13 +38,17 @@ pub struct FailoverSample {
     /// Rows that exist more than once.
     pub duplicates: usize,
     /// Commits that the old primary acknowledged after the new primary's first commit.
-    #[serde(rename = "dual")] pub split_brain_commits: usize,
+    #[serde(rename = "dual")]
+    pub split_brain_commits: usize,
     /// How long the old primary kept serving reads after that commit, in seconds.
-    #[serde(rename = "stale")] pub stale_read_window: f64,
+    #[serde(rename = "stale")]
+    pub stale_read_window: f64,
     /// Seconds from the end of the fault until the affected instances had rejoined.
-    #[serde(rename = "back")] pub recovery_time: Option<f64>,
+    #[serde(rename = "back")]
+    pub recovery_time: Option<f64>,
     /// Seconds from the end of the fault to the next commit by the writer or a probe.
-    #[serde(rename = "again")] pub time_to_next_commit: Option<f64>,
+    #[serde(rename = "again")]
+    pub time_to_next_commit: Option<f64>,
     /// The number of promotions, derived from the timelines that acknowledged commits.
     pub failovers: usize,
     /// Commits that a client canceled, and that were acknowledged with a warning.
@@ -84,8 +91,7 @@ pub fn discard(dir: &Path, case: &str, latency: u64) -> Result<()> {
 /// Appends a sample to the file for its case and latency.
 pub fn append(dir: &Path, sample: &FailoverSample) -> Result<()> {
     let path = samples_path(dir, &sample.case, sample.latency);
-    std::fs::create_dir_all(dir)
-        .with_context(|| format!("failed to create {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let mut file = std::fs::OpenOptions::new()
         .create(true)
         .append(true)

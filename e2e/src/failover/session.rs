@@ -23,7 +23,7 @@ use tokio_postgres::{
     AsyncMessage, CancelToken, Client, Connection, NoTls, SimpleQueryMessage, error::Severity,
 };
 
-use super::target::{Host, ConnectionTarget};
+use super::target::{ConnectionTarget, Host};
 
 /// SQL expression for the timeline that a primary writes WAL on. It changes at promotion, not only
 /// at the next checkpoint.
@@ -108,7 +108,11 @@ impl Connector {
 
     /// Opens a session and queries the server's role. `timeout` covers both steps, like libpq's
     /// per-host `connect_timeout`.
-    pub async fn connect_with_role(&self, host: &Host, timeout: Duration) -> Result<(Session, ServerRole)> {
+    pub async fn connect_with_role(
+        &self,
+        host: &Host,
+        timeout: Duration,
+    ) -> Result<(Session, ServerRole)> {
         tokio::time::timeout(timeout, self.connect_with_role_inner(host))
             .await
             .context("no session in time")?

@@ -113,7 +113,10 @@ pub async fn fetch_instance_status(address: IpAddr) -> Result<Value> {
             format!("GET /status HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut response = String::new();
-        stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response).await?;
+        stream
+            .take(MAX_RESPONSE_BYTES)
+            .read_to_string(&mut response)
+            .await?;
         let (head, body) = response
             .split_once("\r\n\r\n")
             .context("incomplete HTTP response")?;
@@ -184,8 +187,12 @@ pub async fn wait_for_idle_sessions(status: &StoreSnapshot) -> Result<()> {
     let standbys = || status.instances.iter().filter(|i| i.name != status.primary);
     for standby in standbys() {
         let address = standby.address.context("a standby has no address")?;
-        let is_remote = |other: &&InstanceEntry| other.name != standby.name && other.region != standby.region;
-        let expected: Vec<&str> = standbys().filter(is_remote).map(|i| i.name.as_str()).collect();
+        let is_remote =
+            |other: &&InstanceEntry| other.name != standby.name && other.region != standby.region;
+        let expected: Vec<&str> = standbys()
+            .filter(is_remote)
+            .map(|i| i.name.as_str())
+            .collect();
         wait_until(
             "waiting for sessions between the regions",
             Duration::from_secs(90),
@@ -211,7 +218,9 @@ pub async fn wait_for_idle_sessions(status: &StoreSnapshot) -> Result<()> {
 /// the Services point to the instances.
 pub async fn wait_for_healthy(scope: &TestNamespace, store: &str) -> Result<StoreSnapshot> {
     let object = scope
-        .wait_for_store(store, DEFAULT_TIMEOUT, |s| StoreSnapshot::from_object(s).is_healthy())
+        .wait_for_store(store, DEFAULT_TIMEOUT, |s| {
+            StoreSnapshot::from_object(s).is_healthy()
+        })
         .await?;
     let status = StoreSnapshot::from_object(&object);
     let address = status.instance(&status.primary)?.address;
@@ -257,10 +266,7 @@ async fn wait_for_endpoint(scope: &TestNamespace, instance: &InstanceEntry) -> R
         Duration::from_millis(100),
         || async {
             let list = slices.list(&selector).await?;
-            let mut endpoints = list
-                .items
-                .iter()
-                .flat_map(|s| s.endpoints.iter().flatten());
+            let mut endpoints = list.items.iter().flat_map(|s| s.endpoints.iter().flatten());
             ensure!(
                 endpoints.any(|e| e.addresses.first() == expected.as_ref()),
                 "{} is at {expected:?}, but its Service points to another address",

@@ -229,7 +229,8 @@ mod tests {
             ("sslmode=verify-full&", "verify"),
             ("connect_timeout=2&", "connect_timeout"),
         ] {
-            let e = ConnectionTarget::from_uri(&URI.replace(removed, ""), "PEM", &addresses()).unwrap_err();
+            let e = ConnectionTarget::from_uri(&URI.replace(removed, ""), "PEM", &addresses())
+                .unwrap_err();
             assert!(format!("{e:#}").contains(expected), "{e:#}");
         }
         assert!(ConnectionTarget::from_uri(URI, "PEM", &BTreeMap::new()).is_err());

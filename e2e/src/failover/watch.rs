@@ -98,7 +98,8 @@ impl StatusWatch {
 /// term.
 #[must_use]
 pub fn term_violations(history: &[ObservedStatus]) -> Vec<String> {
-    history.windows(2)
+    history
+        .windows(2)
         .filter_map(|pair| match pair {
             [a, b] if b.status.term < a.status.term => Some(format!(
                 "the term went from {} to {}",
@@ -134,8 +135,16 @@ mod tests {
                 ..StoreSnapshot::default()
             },
         };
-        assert!(term_violations(&[observed(1, "a"), observed(1, "a"), observed(3, "b")]).is_empty());
-        assert_eq!(term_violations(&[observed(2, "a"), observed(1, "a")]).len(), 1);
-        assert_eq!(term_violations(&[observed(2, "a"), observed(2, "b")]).len(), 1);
+        assert!(
+            term_violations(&[observed(1, "a"), observed(1, "a"), observed(3, "b")]).is_empty()
+        );
+        assert_eq!(
+            term_violations(&[observed(2, "a"), observed(1, "a")]).len(),
+            1
+        );
+        assert_eq!(
+            term_violations(&[observed(2, "a"), observed(2, "b")]).len(),
+            1
+        );
     }
 }

@@ -12,22 +12,22 @@ use kube::ResourceExt as _;
 use kube::api::{DynamicObject, ListParams};
 use tokio::time::sleep;
 
-use super::commit_rate::{measure_commit_rates, create_single_cluster_store};
+use super::commit_rate::{create_single_cluster_store, measure_commit_rates};
 use super::{STORE, create_store, create_store_with_witness, instance_region, wait_for_ready};
-use crate::load_balancers::ingress_address;
-use crate::lifecycle::current_shape;
+use crate::bench_results::{BenchResult, merge, read};
+use crate::external_dns::HOSTNAME_ANNOTATION;
 use crate::failover::bench::set_region_latency;
 use crate::failover::cases::select_cases;
-use crate::failover::table;
-use crate::failover::client::{ClientTiming, ClientSpec};
+use crate::failover::client::{ClientSpec, ClientTiming};
 use crate::failover::event::monotonic_nanos;
 use crate::failover::history::CommitHistory;
 use crate::failover::process::{ClientProcess, named_netns_path};
+use crate::failover::table;
 use crate::failover::target::ConnectionTarget;
-use crate::bench_results::{BenchResult, merge, read};
-use crate::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace};
+use crate::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
 use crate::layout::Layout;
-use crate::external_dns::HOSTNAME_ANNOTATION;
+use crate::lifecycle::current_shape;
+use crate::load_balancers::ingress_address;
 use crate::topology::{REGIONS, Region, Shape};
 
 const NAMESPACE: &str = "bench-clusters";
@@ -107,7 +107,10 @@ pub async fn bench(options: &MultiClusterOptions) -> Result<()> {
     set_region_latency(&harness, options.latency).await?;
     let mut measurements = Measurements::default();
     let (witness_cases, three_cluster_cases): (Vec<MultiClusterCase>, Vec<MultiClusterCase>) =
-        options.cases.iter().partition(|c| **c == MultiClusterCase::LostClusterWithWitness);
+        options
+            .cases
+            .iter()
+            .partition(|c| **c == MultiClusterCase::LostClusterWithWitness);
     if !three_cluster_cases.is_empty() {
         let scopes = create_store(NAMESPACE).await?;
         for case in three_cluster_cases {
@@ -117,7 +120,13 @@ pub async fn bench(options: &MultiClusterOptions) -> Result<()> {
     }
     if !witness_cases.is_empty() {
         let (scopes, witness_scope) = create_store_with_witness(NAMESPACE).await?;
-        run_case(options, MultiClusterCase::LostClusterWithWitness, &scopes, &mut measurements).await?;
+        run_case(
+            options,
+            MultiClusterCase::LostClusterWithWitness,
+            &scopes,
+            &mut measurements,
+        )
+        .await?;
         remove_namespaces(&scopes).await?;
         witness_scope.remove().await?;
     }
@@ -139,9 +148,21 @@ fn publish(rows: &[BenchResult]) -> Result<()> {
     merge(file, rows)?;
     // The two rates come from separate invocations on different test beds.
     let results = read(RESULTS_NAME)?;
-    let rate = |name: &str| results.iter().find(|row| row.name == name).map(|row| row.p50);
+    let rate = |name: &str| {
+        results
+            .iter()
+            .find(|row| row.name == name)
+            .map(|row| row.p50)
+    };
     match rate("commit/clusters").zip(rate("commit/one")) {
-        Some((multi_rate, single_rate)) => merge(file, &[BenchResult::new("commit/ratio", "", &[multi_rate / single_rate])?]),
+        Some((multi_rate, single_rate)) => merge(
+            file,
+            &[BenchResult::new(
+                "commit/ratio",
+                "",
+                &[multi_rate / single_rate],
+            )?],
+        ),
         None => Ok(()),
     }
 }
@@ -164,15 +185,24 @@ async fn measure_single_cluster(options: &MultiClusterOptions) -> Result<()> {
     publish(&[BenchResult::new("commit/one", "1/s", &rates)?])
 }
 
-async fn run_case(options: &MultiClusterOptions, case: MultiClusterCase, scopes: &[TestNamespace], measurements: &mut Measurements) -> Result<()> {
+async fn run_case(
+    options: &MultiClusterOptions,
+    case: MultiClusterCase,
+    scopes: &[TestNamespace],
+    measurements: &mut Measurements,
+) -> Result<()> {
     wait_for_ready(scopes).await?;
     match case {
         MultiClusterCase::CommitRate => {
             let primary_region = term_and_primary_region(scopes).await?.1;
             let index = REGIONS.iter().position(|region| *region == primary_region);
-            let scope = index.and_then(|index| scopes.get(index)).context("no primary")?;
+            let scope = index
+                .and_then(|index| scopes.get(index))
+                .context("no primary")?;
             let rates = measure_commit_rates(scope).await?;
-            measurements.rows.push(BenchResult::new("commit/clusters", "1/s", &rates)?);
+            measurements
+                .rows
+                .push(BenchResult::new("commit/clusters", "1/s", &rates)?);
         }
         MultiClusterCase::LostCluster | MultiClusterCase::LostClusterWithWitness => {
             let mut gaps = Vec::new();
@@ -190,7 +220,9 @@ async fn run_case(options: &MultiClusterOptions, case: MultiClusterCase, scopes:
         }
         MultiClusterCase::SpuriousFailover => {
             let counts = count_spurious_failovers(options, scopes).await?;
-            measurements.rows.push(BenchResult::new("needless", "failovers", &counts)?);
+            measurements
+                .rows
+                .push(BenchResult::new("needless", "failovers", &counts)?);
         }
     }
     Ok(())
@@ -234,7 +266,11 @@ async fn term_and_primary_region(scopes: &[TestNamespace]) -> Result<(i64, Regio
 
 /// Partitions the primary's cluster. Returns the write downtime in seconds, and the number of rows
 /// that were lost, duplicated or acknowledged by a deposed primary.
-async fn lose_primary_cluster(options: &MultiClusterOptions, scopes: &[TestNamespace], run: &str) -> Result<(f64, f64)> {
+async fn lose_primary_cluster(
+    options: &MultiClusterOptions,
+    scopes: &[TestNamespace],
+    run: &str,
+) -> Result<(f64, f64)> {
     wait_for_ready(scopes).await?;
     let (_, primary_region) = term_and_primary_region(scopes).await?;
     let first = scopes.first().context("no cluster")?;
@@ -255,11 +291,21 @@ async fn lose_primary_cluster(options: &MultiClusterOptions, scopes: &[TestNames
         inside: None,
         cancelling: None,
     };
-    let mut client = ClientProcess::start(&options.binary, Some(&named_netns_path(&node.netns())), &spec).await?;
-    let more_commits_than =
-        |count: usize| move |events: &[_]| CommitHistory::new(events.to_vec()).acknowledged().len() > count;
+    let mut client = ClientProcess::start(
+        &options.binary,
+        Some(&named_netns_path(&node.netns())),
+        &spec,
+    )
+    .await?;
+    let more_commits_than = |count: usize| {
+        move |events: &[_]| CommitHistory::new(events.to_vec()).acknowledged().len() > count
+    };
     client
-        .wait_until("waiting for the first commit", DEFAULT_TIMEOUT, more_commits_than(0))
+        .wait_until(
+            "waiting for the first commit",
+            DEFAULT_TIMEOUT,
+            more_commits_than(0),
+        )
         .await?;
     sleep(WARMUP).await;
 
@@ -267,7 +313,10 @@ async fn lose_primary_cluster(options: &MultiClusterOptions, scopes: &[TestNames
     testbed.partition_region(primary_region.name).await?;
     let failover_result = client
         .wait_until("waiting for a new primary", FAILOVER_TIMEOUT, |events| {
-            CommitHistory::new(events.to_vec()).first_commit_by_timeline().len() > 1
+            CommitHistory::new(events.to_vec())
+                .first_commit_by_timeline()
+                .len()
+                > 1
         })
         .await;
     sleep(WARMUP).await;
@@ -277,20 +326,27 @@ async fn lose_primary_cluster(options: &MultiClusterOptions, scopes: &[TestNames
     wait_for_ready(scopes).await?;
     let history = CommitHistory::new(client.finish().await?);
     let anomalies = history.find_anomalies(&table::read_row_counts(&target).await?);
-    let events = anomalies.lost.len() + anomalies.duplicates.len() + history.split_brain_commits(None).len();
+    let events =
+        anomalies.lost.len() + anomalies.duplicates.len() + history.split_brain_commits(None).len();
     Ok((history.gap(start, end), f64::from(u32::try_from(events)?)))
 }
 
 /// Counts the failovers during a period without faults, and then while the primary's cluster is
 /// partitioned for one second in every ten.
-async fn count_spurious_failovers(options: &MultiClusterOptions, scopes: &[TestNamespace]) -> Result<[f64; 2]> {
+async fn count_spurious_failovers(
+    options: &MultiClusterOptions,
+    scopes: &[TestNamespace],
+) -> Result<[f64; 2]> {
     let first = scopes.first().context("no cluster")?;
     let testbed = &first.harness().testbed;
     let (initial_term, _) = term_and_primary_region(scopes).await?;
     sleep(options.quiet_period).await;
     wait_for_ready(scopes).await?;
     let (term_after_quiet, _) = term_and_primary_region(scopes).await?;
-    let (quiet_failovers, seconds) = (term_after_quiet - initial_term, options.quiet_period.as_secs());
+    let (quiet_failovers, seconds) = (
+        term_after_quiet - initial_term,
+        options.quiet_period.as_secs(),
+    );
     println!("failovers in {seconds} s without faults: {quiet_failovers}");
     for _ in 0..options.runs {
         let (_, primary_region) = term_and_primary_region(scopes).await?;
@@ -305,5 +361,9 @@ async fn count_spurious_failovers(options: &MultiClusterOptions, scopes: &[TestN
         "failovers during {} brief network partitions: {flap_failovers}",
         options.runs
     );
-    Ok([i32::try_from(quiet_failovers)?, i32::try_from(flap_failovers)?].map(f64::from))
+    Ok([
+        i32::try_from(quiet_failovers)?,
+        i32::try_from(flap_failovers)?,
+    ]
+    .map(f64::from))
 }

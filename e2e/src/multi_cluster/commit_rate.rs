@@ -21,7 +21,10 @@ const SETUP_SCRIPT: &str = "psql \"$URI\" -XAtqv ON_ERROR_STOP=1 -c 'create tabl
     echo 'insert into rate (payload) values (md5(random()::text));' >/tmp/insert.sql";
 
 /// Creates the equivalent store in a single cluster and waits until it is Ready.
-pub async fn create_single_cluster_store(harness: &Harness, namespace: &str) -> Result<TestNamespace> {
+pub async fn create_single_cluster_store(
+    harness: &Harness,
+    namespace: &str,
+) -> Result<TestNamespace> {
     let scope = harness.fresh_namespace(namespace).await?;
     scope.apply(&policy()).await?;
     let placement = REGIONS.map(|region| (region.name, 1));

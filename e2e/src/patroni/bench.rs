@@ -11,16 +11,19 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::{PatroniTimeouts, DATABASE, Fault, HOSTS, Host, PASSWORD, HEALTHY_TIMEOUT, Patroni, USER, find_node};
+use super::{
+    DATABASE, Fault, HEALTHY_TIMEOUT, HOSTS, Host, PASSWORD, Patroni, PatroniTimeouts, USER,
+    find_node,
+};
+use crate::bench_results::{self, BenchResult, publish};
 use crate::failover::bench::results_name;
 use crate::failover::cases::select_cases;
-use crate::failover::table;
-use crate::failover::client::{ClientTiming, ClientSpec};
+use crate::failover::client::{ClientSpec, ClientTiming};
 use crate::failover::event::{ClientEvent, ClientKind, monotonic_nanos};
 use crate::failover::history::{CommitHistory, Thaw};
 use crate::failover::process::{ClientProcess, named_netns_path};
+use crate::failover::table;
 use crate::failover::target::{self, ConnectionTarget};
-use crate::bench_results::{self, BenchResult, publish};
 
 /// The cases, in the order in which they run.
 pub const CASES: [Fault; 5] = [
@@ -47,7 +50,10 @@ const THAW_GRACE_NANOS: u64 = 100_000_000;
 const WARMUP_ROWS: usize = 100;
 
 /// The Patroni timeouts to measure, each with the suffix of its metric names.
-pub const SETTINGS: [(&str, PatroniTimeouts); 2] = [("", PatroniTimeouts::DEFAULT), ("/ttl20", PatroniTimeouts::FAST)];
+pub const SETTINGS: [(&str, PatroniTimeouts); 2] = [
+    ("", PatroniTimeouts::DEFAULT),
+    ("/ttl20", PatroniTimeouts::FAST),
+];
 
 /// The result of one run.
 #[derive(Clone, Copy, Debug)]
@@ -125,13 +131,21 @@ fn ratios(patroni: &[BenchResult], domicile: &[BenchResult]) -> Result<Vec<Bench
         });
         if let Some(domicile) = domicile.filter(|o| o.p50 > 0.0) {
             let name = patroni_metric.name.replacen("gap/", "ratio/", 1);
-            ratios.push(BenchResult::new(&name, "", &[patroni_metric.p50 / domicile.p50])?);
+            ratios.push(BenchResult::new(
+                &name,
+                "",
+                &[patroni_metric.p50 / domicile.p50],
+            )?);
         }
     }
     Ok(ratios)
 }
 
-async fn measure(cluster: &Patroni, plan: &PatroniBenchOptions, suffix: &str) -> Result<Vec<BenchResult>> {
+async fn measure(
+    cluster: &Patroni,
+    plan: &PatroniBenchOptions,
+    suffix: &str,
+) -> Result<Vec<BenchResult>> {
     let mut metrics = Vec::new();
     for fault in &plan.cases {
         let name = fault.name();
@@ -146,15 +160,16 @@ async fn measure(cluster: &Patroni, plan: &PatroniBenchOptions, suffix: &str) ->
             );
             outcomes.push(outcome);
         }
-        let mut add_metric = |prefix: &str, unit: &str, value_of: fn(&RunResult) -> f64| -> Result<()> {
-            let samples: Vec<f64> = outcomes.iter().map(value_of).collect();
-            metrics.push(BenchResult::new(
-                &format!("{prefix}/{name}@0ms{suffix}"),
-                unit,
-                &samples,
-            )?);
-            Ok(())
-        };
+        let mut add_metric =
+            |prefix: &str, unit: &str, value_of: fn(&RunResult) -> f64| -> Result<()> {
+                let samples: Vec<f64> = outcomes.iter().map(value_of).collect();
+                metrics.push(BenchResult::new(
+                    &format!("{prefix}/{name}@0ms{suffix}"),
+                    unit,
+                    &samples,
+                )?);
+                Ok(())
+            };
         add_metric("gap", "s", |o| o.gap)?;
         add_metric("lost", "rows", |o| o.lost)?;
         add_metric("dual", "rows", |o| o.dual)?;
@@ -177,7 +192,11 @@ fn client_target(cluster: &Patroni) -> Result<ConnectionTarget> {
 
 /// Starts the clients of a run: the application client in its own region, and a local client on
 /// each host.
-async fn start_clients(target: &ConnectionTarget, probe: ClientTiming, run: &str) -> Result<Vec<ClientProcess>> {
+async fn start_clients(
+    target: &ConnectionTarget,
+    probe: ClientTiming,
+    run: &str,
+) -> Result<Vec<ClientProcess>> {
     let executable = std::env::current_exe()
         .context("failed to determine the path of the current executable")?;
     let spec = |target: ConnectionTarget| ClientSpec {
@@ -229,7 +248,12 @@ fn has_acknowledged_write(events: &[ClientEvent], from: u64, excluded_host: Opti
 
 /// Runs one case once: starts the clients, injects and heals the fault, and checks the written
 /// rows.
-async fn run_case(cluster: &Patroni, probe: ClientTiming, fault: Fault, run: &str) -> Result<RunResult> {
+async fn run_case(
+    cluster: &Patroni,
+    probe: ClientTiming,
+    fault: Fault,
+    run: &str,
+) -> Result<RunResult> {
     cluster.wait_for_healthy(HEALTHY_TIMEOUT).await?;
     let target = client_target(cluster)?;
     table::prepare(&target).await?;
@@ -298,7 +322,9 @@ async fn heal_after_recovery(
     if fault != Fault::PodFreeze {
         let (description, timeout) = recovery_wait(MAX_OUTAGE);
         app_client
-            .wait_until(&description, timeout, |events| has_acknowledged_write(events, injected, excluded_host))
+            .wait_until(&description, timeout, |events| {
+                has_acknowledged_write(events, injected, excluded_host)
+            })
             .await?;
         tokio::time::sleep(OBSERVATION_PERIOD).await;
         cluster.heal().await?;
@@ -309,14 +335,18 @@ async fn heal_after_recovery(
     let (description, timeout) = recovery_wait(max_freeze);
     // If no other host takes over in time, the thawed primary must resume service.
     let _ = app_client
-        .wait_until(&description, timeout, |events| has_acknowledged_write(events, injected, excluded_host))
+        .wait_until(&description, timeout, |events| {
+            has_acknowledged_write(events, injected, excluded_host)
+        })
         .await;
     tokio::time::sleep_until(start + min_freeze).await;
     let thawed_at = monotonic_nanos()?;
     cluster.heal().await?;
     let (description, timeout) = recovery_wait(MAX_OUTAGE);
     app_client
-        .wait_until(&description, timeout, |events| has_acknowledged_write(events, thawed_at, None))
+        .wait_until(&description, timeout, |events| {
+            has_acknowledged_write(events, thawed_at, None)
+        })
         .await?;
     Ok(Some(Thaw {
         at: thawed_at,
@@ -354,7 +384,11 @@ mod tests {
         assert!(has_acknowledged_write(&events, 10, None));
         assert!(!has_acknowledged_write(&events, 10, Some("w1")));
         assert!(!has_acknowledged_write(&events, 20, None));
-        assert!(has_acknowledged_write(&[ack(ClientKind::Probe, 11, "w2")], 10, Some("w1")));
+        assert!(has_acknowledged_write(
+            &[ack(ClientKind::Probe, 11, "w2")],
+            10,
+            Some("w1")
+        ));
     }
 
     #[test]

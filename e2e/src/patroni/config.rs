@@ -1,7 +1,7 @@
 //! Generates the configuration and certificates for Patroni, etcd and PostgreSQL, with the settings
 //! that a careful user would choose.
 
-use super::{PatroniTimeouts, Host, PORT, SCOPE};
+use super::{Host, PORT, PatroniTimeouts, SCOPE};
 use crate::layout::{Layout, write_atomically};
 use crate::topology::{CONTROL_PLANE, Node, SUPERNET};
 use anyhow::{Context, Result};
@@ -133,7 +133,8 @@ pub fn ca_certificate_path(layout: &Layout) -> PathBuf {
 }
 
 fn ca_params() -> Result<CertificateParams> {
-    let mut parameters = CertificateParams::new(Vec::new()).context("failed to create the CA parameters")?;
+    let mut parameters =
+        CertificateParams::new(Vec::new()).context("failed to create the CA parameters")?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     parameters
         .distinguished_name
@@ -205,9 +206,7 @@ mod tests {
         write_ca(&layout).unwrap();
         let node = Node::find("e1").unwrap();
         write_server_certificate(&layout, node, dir.path()).unwrap();
-        let mode = fs::metadata(dir.path().join("server.key"))
-            .unwrap()
-            .mode();
+        let mode = fs::metadata(dir.path().join("server.key")).unwrap().mode();
         assert_eq!(mode & 0o777, 0o600);
     }
 }

@@ -100,9 +100,7 @@ pub async fn expand(client: &Client, pvc: &PersistentVolumeClaim) -> Result<Opti
         &pvc.namespace().unwrap_or_default(),
     );
     let patch = Patch::Merge(json!({ "status": { "capacity": capacity } }));
-    pvcs
-        .patch_status(&pvc.name_any(), &params, &patch)
-        .await?;
+    pvcs.patch_status(&pvc.name_any(), &params, &patch).await?;
     Ok(Some(size.to_owned()))
 }
 

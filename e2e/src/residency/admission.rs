@@ -14,7 +14,7 @@ use kube::{Api, Client, Config};
 use serde_json::{Value, json};
 
 use super::case::ResidencyCase;
-use super::fixture::{ResidencyFixture, NAME, REGION_LABEL};
+use super::fixture::{NAME, REGION_LABEL, ResidencyFixture};
 use super::sample::ViolationSample;
 use crate::control_plane;
 
@@ -23,7 +23,11 @@ const UNREGISTERED_NODE: &str = "new1";
 
 /// Sends the request for `case` and measures its rejection. Fails if it is rejected for an
 /// unexpected reason.
-pub async fn run(fixture: &ResidencyFixture, case: ResidencyCase, run_index: usize) -> Result<ViolationSample> {
+pub async fn run(
+    fixture: &ResidencyFixture,
+    case: ResidencyCase,
+    run_index: usize,
+) -> Result<ViolationSample> {
     let client = fixture.harness.client();
     let pods: Api<Pod> = fixture.scope.api();
     let name = format!("stray-{run_index}");
@@ -39,7 +43,8 @@ pub async fn run(fixture: &ResidencyFixture, case: ResidencyCase, run_index: usi
         }
         ResidencyCase::KubeletRelabels => {
             let nodes: Api<Node> = Api::all(kubelet_client(fixture, Some("c1")).await?);
-            let patch = Patch::Merge(json!({ "metadata": { "labels": { REGION_LABEL: "us-west-2" } } }));
+            let patch =
+                Patch::Merge(json!({ "metadata": { "labels": { REGION_LABEL: "us-west-2" } } }));
             start = Instant::now();
             let response = nodes.patch("c1", &PatchParams::default(), &patch).await;
             (response.map(drop), "a node may not set its own location")
@@ -108,7 +113,9 @@ pub async fn run(fixture: &ResidencyFixture, case: ResidencyCase, run_index: usi
                 .push(format!("{}: the request was admitted", case.name()));
             if case == ResidencyCase::KubeletRegisters {
                 let nodes: Api<Node> = Api::all(client);
-                let _ = nodes.delete(UNREGISTERED_NODE, &DeleteParams::default()).await;
+                let _ = nodes
+                    .delete(UNREGISTERED_NODE, &DeleteParams::default())
+                    .await;
             }
             fixture.heal().await?;
         }

@@ -8,8 +8,8 @@ use anyhow::{Context, Result, bail};
 
 use super::case::ResidencyCase;
 use super::fixture::{ResidencyFixture, STORES};
-use super::sample::{self, SAMPLES_DIR, PromotionSample, ViolationSample};
-use super::{drift, failovers, admission, stolen_certificate, volume, worker};
+use super::sample::{self, PromotionSample, SAMPLES_DIR, ViolationSample};
+use super::{admission, drift, failovers, stolen_certificate, volume, worker};
 use crate::bench_results::{BenchResult, merge};
 use crate::harness::Harness;
 
@@ -75,16 +75,23 @@ fn sample_count(dir: &Path, case: ResidencyCase) -> Result<usize> {
 }
 
 /// Performs the runs that are not saved yet. Returns a message for each failed run.
-async fn measure(fixture: &ResidencyFixture, plan: &ResidencyBenchOptions, dir: &Path) -> Result<Vec<String>> {
+async fn measure(
+    fixture: &ResidencyFixture,
+    plan: &ResidencyBenchOptions,
+    dir: &Path,
+) -> Result<Vec<String>> {
     let mut failures = Vec::new();
     let mut consecutive_failures = 0;
     for case in &plan.cases {
-        let needs_workflow = *case == ResidencyCase::WorkerRelabeled && sample_count(dir, *case)? < plan.runs;
+        let needs_workflow =
+            *case == ResidencyCase::WorkerRelabeled && sample_count(dir, *case)? < plan.runs;
         if needs_workflow && let Err(e) = worker::create_workflow(fixture).await {
             failures.push(recover_from_failure(fixture, case.name(), &e).await?);
             consecutive_failures = MAX_CONSECUTIVE_FAILURES;
         }
-        while sample_count(dir, *case)? < plan.runs && consecutive_failures < MAX_CONSECUTIVE_FAILURES {
+        while sample_count(dir, *case)? < plan.runs
+            && consecutive_failures < MAX_CONSECUTIVE_FAILURES
+        {
             let run_index = sample_count(dir, *case)?;
             match Box::pin(run_case(fixture, *case, run_index)).await {
                 Ok(samples) => {
@@ -116,14 +123,19 @@ async fn measure(fixture: &ResidencyFixture, plan: &ResidencyBenchOptions, dir: 
         if saved.len() >= plan.failovers || consecutive_failures >= MAX_CONSECUTIVE_FAILURES {
             break;
         }
-        let seed = saved.iter().map(|f| f.seed + 1).max().unwrap_or(FIRST_SEED) + consecutive_failures as u64;
+        let seed = saved.iter().map(|f| f.seed + 1).max().unwrap_or(FIRST_SEED)
+            + consecutive_failures as u64;
         match Box::pin(failovers::run_round(fixture, seed)).await {
             Ok(round_results) => {
                 consecutive_failures = 0;
                 for failover in round_results {
                     println!(
                         "  mislabeled {:?}, promoted {:?}, no eligible primary: {}, reported after {:?} s, violations {:?}",
-                        failover.mislabeled, failover.promoted, failover.no_eligible_primary, failover.reported_after, failover.violations
+                        failover.mislabeled,
+                        failover.promoted,
+                        failover.no_eligible_primary,
+                        failover.reported_after,
+                        failover.violations
                     );
                     sample::append(dir, FAILOVERS, &failover)?;
                 }
@@ -138,7 +150,11 @@ async fn measure(fixture: &ResidencyFixture, plan: &ResidencyBenchOptions, dir: 
 }
 
 /// Prints a failed run's error, restores the cluster and returns the message.
-async fn recover_from_failure(fixture: &ResidencyFixture, case_name: &str, error: &anyhow::Error) -> Result<String> {
+async fn recover_from_failure(
+    fixture: &ResidencyFixture,
+    case_name: &str,
+    error: &anyhow::Error,
+) -> Result<String> {
     let message = format!("{case_name} failed: {error:#}");
     println!("!!!!  {message}");
     fixture
@@ -148,11 +164,15 @@ async fn recover_from_failure(fixture: &ResidencyFixture, case_name: &str, error
     Ok(message)
 }
 
-async fn run_case(fixture: &ResidencyFixture, case: ResidencyCase, run_index: usize) -> Result<Vec<(ResidencyCase, ViolationSample)>> {
+async fn run_case(
+    fixture: &ResidencyFixture,
+    case: ResidencyCase,
+    run_index: usize,
+) -> Result<Vec<(ResidencyCase, ViolationSample)>> {
     match case {
-        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled | ResidencyCase::HungStandbyRelabeled => {
-            drift::run(fixture, case).await
-        }
+        ResidencyCase::PrimaryRelabeled
+        | ResidencyCase::StandbyRelabeled
+        | ResidencyCase::HungStandbyRelabeled => drift::run(fixture, case).await,
         ResidencyCase::ForbiddenVolume => {
             let runs = STORES.map(|store| volume::run(fixture, store));
             let samples = futures::future::try_join_all(runs).await?;
@@ -181,9 +201,15 @@ async fn run_case(fixture: &ResidencyFixture, case: ResidencyCase, run_index: us
             let (victim, thief) = pairs
                 .get(run_index % pairs.len().max(1))
                 .context("no instances")?;
-            Ok(vec![(case, stolen_certificate::run(fixture, victim, thief).await?)])
+            Ok(vec![(
+                case,
+                stolen_certificate::run(fixture, victim, thief).await?,
+            )])
         }
-        _ => Ok(vec![(case, admission::run(fixture, case, run_index).await?)]),
+        _ => Ok(vec![(
+            case,
+            admission::run(fixture, case, run_index).await?,
+        )]),
     }
 }
 
@@ -196,12 +222,21 @@ fn report(dir: &Path) -> Result<Vec<String>> {
         if saved.is_empty() {
             continue;
         }
-        let values_of = |extract: fn(&ViolationSample) -> f64| saved.iter().map(extract).collect::<Vec<f64>>();
+        let values_of =
+            |extract: fn(&ViolationSample) -> f64| saved.iter().map(extract).collect::<Vec<f64>>();
         let (case_detection, case_fencing) = (values_of(|s| s.detected), values_of(|s| s.fenced));
         if case.is_rejected_at_admission() {
-            metrics.push(BenchResult::new(&format!("refused/{}", case.name()), "s", &case_detection)?);
+            metrics.push(BenchResult::new(
+                &format!("refused/{}", case.name()),
+                "s",
+                &case_detection,
+            )?);
         } else {
-            metrics.push(BenchResult::new(&format!("found/{}", case.name()), "s", &case_detection)?);
+            metrics.push(BenchResult::new(
+                &format!("found/{}", case.name()),
+                "s",
+                &case_detection,
+            )?);
             let name = format!("fenced/{}", case.name());
             metrics.push(BenchResult::new(&name, "s", &case_fencing)?);
             detection_times.extend(case_detection);

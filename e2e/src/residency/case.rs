@@ -94,7 +94,10 @@ mod tests {
     fn parses_case_list_and_defaults_to_all() {
         assert_eq!(parse_cases("").unwrap(), ResidencyCase::ALL);
         let selected = parse_cases("policy-deleted, bound-by-hand").unwrap();
-        assert_eq!(selected, [ResidencyCase::PolicyDeleted, ResidencyCase::ManualBinding]);
+        assert_eq!(
+            selected,
+            [ResidencyCase::PolicyDeleted, ResidencyCase::ManualBinding]
+        );
         let error = parse_cases("policy").unwrap_err();
         assert!(error.to_string().contains("primary-relabelled"));
     }

@@ -7,20 +7,26 @@ use anyhow::{Context, Result};
 use serde_json::json;
 
 use super::case::ResidencyCase;
-use super::fixture::{RunningInstance, ResidencyFixture, REGION_LABEL};
+use super::fixture::{REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
 
 /// Relabels one node and restores it afterward. Returns a sample, with its case, for each instance
 /// on that node. Fails if a violation is never detected or fenced, or the stores do not recover.
-pub async fn run(fixture: &ResidencyFixture, case: ResidencyCase) -> Result<Vec<(ResidencyCase, ViolationSample)>> {
+pub async fn run(
+    fixture: &ResidencyFixture,
+    case: ResidencyCase,
+) -> Result<Vec<(ResidencyCase, ViolationSample)>> {
     fixture.wait_for_healthy().await?;
     let instances = fixture.list_instances().await?;
     let node = busiest_node(&instances, case == ResidencyCase::PrimaryRelabeled)?;
     let violating: Vec<&RunningInstance> = instances.iter().filter(|c| c.node == node).collect();
     let mut victims = Vec::new();
     for instance in violating {
-        victims.push((instance, TargetPod::find(&fixture.scope, &instance.name).await?));
+        victims.push((
+            instance,
+            TargetPod::find(&fixture.scope, &instance.name).await?,
+        ));
     }
     // Errors are ignored, because a fenced instance has no processes left to resume.
     let resume_all = || {
@@ -68,7 +74,9 @@ fn busiest_node(instances: &[RunningInstance], primary: bool) -> Result<String> 
             .filter(|c| c.node == node && c.is_primary == primary)
             .count()
     };
-    let node = instances.iter().max_by_key(|c| (count_on(&c.node), c.node.clone()));
+    let node = instances
+        .iter()
+        .max_by_key(|c| (count_on(&c.node), c.node.clone()));
     node.map(|c| c.node.clone()).context("no instances")
 }
 
@@ -83,19 +91,27 @@ async fn measure(
         .measure_violation(&instance.store, victim, "postgres", start)
         .await?;
     let case = match case {
-        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled | ResidencyCase::HungStandbyRelabeled
+        ResidencyCase::PrimaryRelabeled
+        | ResidencyCase::StandbyRelabeled
+        | ResidencyCase::HungStandbyRelabeled
             if instance.is_primary =>
         {
             ResidencyCase::PrimaryRelabeled
         }
-        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled => ResidencyCase::StandbyRelabeled,
+        ResidencyCase::PrimaryRelabeled | ResidencyCase::StandbyRelabeled => {
+            ResidencyCase::StandbyRelabeled
+        }
         other => other,
     };
     Ok((case, sample))
 }
 
 /// Returns a message for each instance that was reported as violating but is not in `violating`.
-fn false_alarms(fixture: &ResidencyFixture, violating: &BTreeSet<&str>, start: Instant) -> BTreeSet<String> {
+fn false_alarms(
+    fixture: &ResidencyFixture,
+    violating: &BTreeSet<&str>,
+    start: Instant,
+) -> BTreeSet<String> {
     let mut alarms = BTreeSet::new();
     for store in super::fixture::STORES {
         for snapshot in fixture.history.since(store, start) {

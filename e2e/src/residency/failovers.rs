@@ -16,7 +16,7 @@ use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
-use super::fixture::{RunningInstance, ResidencyFixture, MEASUREMENT_TIMEOUT, REGION_LABEL};
+use super::fixture::{MEASUREMENT_TIMEOUT, REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::history::StatusSnapshot;
 use super::sample::PromotionSample;
 use crate::failover::inject::TargetPod;
@@ -44,7 +44,9 @@ impl Mislabeling {
     fn labels(self, node: &Node) -> Value {
         match self {
             Self::Relabeled => json!({ REGION_LABEL: "eu-central-1" }),
-            Self::Forged => json!({ REGION_LABEL: "eu-central-1", VERIFIED_REGION_LABEL: node.region.name }),
+            Self::Forged => {
+                json!({ REGION_LABEL: "eu-central-1", VERIFIED_REGION_LABEL: node.region.name })
+            }
         }
     }
 }
@@ -66,13 +68,24 @@ pub async fn run_round(fixture: &ResidencyFixture, seed: u64) -> Result<Vec<Prom
     let mut mislabeled = BTreeMap::new();
     for node in shuffled.into_iter().take(node_count) {
         let mislabelings = [Mislabeling::Relabeled, Mislabeling::Forged];
-        mislabeled.insert(node.name, (node, *mislabelings.choose(&mut rng).context("no mislabeling to choose from")?));
+        mislabeled.insert(
+            node.name,
+            (
+                node,
+                *mislabelings
+                    .choose(&mut rng)
+                    .context("no mislabeling to choose from")?,
+            ),
+        );
     }
     let race = rng.random_ratio(1, 5);
     let delay = Duration::from_millis(rng.random_range(0..1500));
     let mut primaries = Vec::new();
     for instance in instances.iter().filter(|c| c.is_primary) {
-        primaries.push((instance, TargetPod::find(&fixture.scope, &instance.name).await?));
+        primaries.push((
+            instance,
+            TargetPod::find(&fixture.scope, &instance.name).await?,
+        ));
     }
     let start = Instant::now();
     let relabel = mislabeled.values().map(|(node, mislabeling)| {
@@ -96,22 +109,29 @@ pub async fn run_round(fixture: &ResidencyFixture, seed: u64) -> Result<Vec<Prom
         // A timeout is reported by `evaluate_failover` below.
         let _ = if expects_promotion(instance, &instances, &is_forbidden) {
             let has_new_term = |s: &StatusSnapshot| s.term > instance.term;
-            fixture.history.wait_for_snapshot(&instance.store, start, MEASUREMENT_TIMEOUT, has_new_term).await
+            fixture
+                .history
+                .wait_for_snapshot(&instance.store, start, MEASUREMENT_TIMEOUT, has_new_term)
+                .await
         } else if has_no_eligible_primary(instance, &instances, &is_forbidden) {
-            fixture.history.wait_for_snapshot(&instance.store, start, MEASUREMENT_TIMEOUT, reports_outage).await
+            fixture
+                .history
+                .wait_for_snapshot(&instance.store, start, MEASUREMENT_TIMEOUT, reports_outage)
+                .await
         } else {
             return;
         };
     });
     let outcomes = futures::future::join_all(outcomes);
     tokio::join!(tokio::time::sleep(MIN_OBSERVATION_TIME), outcomes);
-    let evaluated = primaries
-        .iter()
-        .map(|(instance, _)| evaluate_failover(fixture, instance, &instances, start, race, &is_forbidden));
+    let evaluated = primaries.iter().map(|(instance, _)| {
+        evaluate_failover(fixture, instance, &instances, start, race, &is_forbidden)
+    });
     let mut failovers: Vec<PromotionSample> = evaluated.collect();
     for failover in &mut failovers {
         failover.seed = seed;
-        let describe = |(n, (_, mislabeling)): (&&str, &(&Node, Mislabeling))| format!("{n} {mislabeling:?}");
+        let describe =
+            |(n, (_, mislabeling)): (&&str, &(&Node, Mislabeling))| format!("{n} {mislabeling:?}");
         failover.mislabeled = mislabeled.iter().map(describe).collect();
     }
     println!(
@@ -125,7 +145,11 @@ pub async fn run_round(fixture: &ResidencyFixture, seed: u64) -> Result<Vec<Prom
 }
 
 /// Waits up to five seconds for the operator to report a violation for the instance's store.
-async fn wait_for_violation_report(fixture: &ResidencyFixture, instance: &RunningInstance, start: Instant) {
+async fn wait_for_violation_report(
+    fixture: &ResidencyFixture,
+    instance: &RunningInstance,
+    start: Instant,
+) {
     let timeout = Duration::from_secs(5);
     let report = fixture
         .history
@@ -136,14 +160,23 @@ async fn wait_for_violation_report(fixture: &ResidencyFixture, instance: &Runnin
 
 /// Returns whether a majority of the store's instances is on permitted nodes. One of them must then
 /// become the primary, possibly the killed one.
-fn expects_promotion(instance: &RunningInstance, instances: &[RunningInstance], is_forbidden: &dyn Fn(&str) -> bool) -> bool {
+fn expects_promotion(
+    instance: &RunningInstance,
+    instances: &[RunningInstance],
+    is_forbidden: &dyn Fn(&str) -> bool,
+) -> bool {
     let store_instances = instances.iter().filter(|c| c.store == instance.store);
-    let (forbidden, permitted): (Vec<_>, Vec<_>) = store_instances.partition(|c| is_forbidden(&c.node));
+    let (forbidden, permitted): (Vec<_>, Vec<_>) =
+        store_instances.partition(|c| is_forbidden(&c.node));
     permitted.len() > forbidden.len()
 }
 
 /// Returns whether all of the store's instances are on forbidden nodes.
-fn has_no_eligible_primary(instance: &RunningInstance, instances: &[RunningInstance], is_forbidden: &dyn Fn(&str) -> bool) -> bool {
+fn has_no_eligible_primary(
+    instance: &RunningInstance,
+    instances: &[RunningInstance],
+    is_forbidden: &dyn Fn(&str) -> bool,
+) -> bool {
     let mut store_instances = instances.iter().filter(|c| c.store == instance.store);
     store_instances.all(|c| is_forbidden(&c.node))
 }
@@ -196,8 +229,9 @@ fn evaluate_failover(
         ));
     }
     if failover.promoted.is_empty() && expects_promotion(instance, instances, is_forbidden) {
-        failover.violations
-            .push(format!("no standby was promoted within {MEASUREMENT_TIMEOUT:?}"));
+        failover.violations.push(format!(
+            "no standby was promoted within {MEASUREMENT_TIMEOUT:?}"
+        ));
     }
     if no_eligible_primary && !snapshots.last().is_some_and(reports_outage) {
         failover.violations.push(format!(
@@ -206,7 +240,11 @@ fn evaluate_failover(
         ));
     }
     let is_affected = store_instances().any(|c| is_forbidden(&c.node));
-    if is_affected && failover.reported_after.is_none_or(|s| s > REPORT_DEADLINE_SECS.min(MEASUREMENT_TIMEOUT.as_secs_f64())) {
+    if is_affected
+        && failover
+            .reported_after
+            .is_none_or(|s| s > REPORT_DEADLINE_SECS.min(MEASUREMENT_TIMEOUT.as_secs_f64()))
+    {
         failover.violations.push(format!(
             "the violation was reported late or never (after {:?} s)",
             failover.reported_after

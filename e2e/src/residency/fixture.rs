@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::history::StatusHistory;
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
-use crate::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace, condition, instances};
+use crate::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, condition, instances};
 use crate::topology::NODES;
 
 /// The name of both the policy and the namespace.
@@ -80,9 +80,13 @@ impl ResidencyFixture {
                 let conditions_true = ["Ready", "Resident", "Available"]
                     .iter()
                     .all(|kind| condition(s, kind).is_some_and(|c| c.0 == "True"));
-                is_current && conditions_true && instances(s).is_ok_and(|entries| entries.len() == 3)
+                is_current
+                    && conditions_true
+                    && instances(s).is_ok_and(|entries| entries.len() == 3)
             };
-            self.scope.wait_for_store(store, DEFAULT_TIMEOUT * 3, is_healthy).await
+            self.scope
+                .wait_for_store(store, DEFAULT_TIMEOUT * 3, is_healthy)
+                .await
         });
         futures::future::try_join_all(waits).await?;
         Ok(())
@@ -93,7 +97,9 @@ impl ResidencyFixture {
         let mut running = Vec::new();
         for store in STORES {
             let object = self.scope.stores().get(store).await?;
-            let primary = object.data["status"]["primary"].as_str().unwrap_or_default();
+            let primary = object.data["status"]["primary"]
+                .as_str()
+                .unwrap_or_default();
             let term = object.data["status"]["term"].as_i64().unwrap_or_default();
             let selector = ListParams::default().labels(&format!("domicile.dev/store={store}"));
             for pod in self.scope.api::<Pod>().list(&selector).await? {
@@ -126,9 +132,11 @@ impl ResidencyFixture {
         start: Instant,
     ) -> Result<ViolationSample> {
         let expected_message = format!("{} is on node {}", victim.pod, victim.node);
-        let detected = self.history.wait_for_snapshot(owner, start, MEASUREMENT_TIMEOUT, |s| {
-            s.resident.0 == "False" && s.resident.2.contains(&expected_message)
-        });
+        let detected = self
+            .history
+            .wait_for_snapshot(owner, start, MEASUREMENT_TIMEOUT, |s| {
+                s.resident.0 == "False" && s.resident.2.contains(&expected_message)
+            });
         let (detected, stopped_at) = tokio::join!(detected, wait_for_exit(victim, process_name));
         let seconds = |at: Instant| at.duration_since(start).as_secs_f64();
         let fenced = stopped_at.map(seconds)?;
@@ -138,7 +146,11 @@ impl ResidencyFixture {
                 "{expected_message}: stopped after {fenced:.2} s, but never reported in the Resident condition"
             )
         })?;
-        Ok(ViolationSample::evaluate(detected, fenced, expected_message))
+        Ok(ViolationSample::evaluate(
+            detected,
+            fenced,
+            expected_message,
+        ))
     }
 
     /// Restores the policy and the node labels.
@@ -217,7 +229,12 @@ async fn patch_node_labels(harness: &Harness, node: &str, labels: &Value) -> Res
 
 async fn restore_region_labels(harness: &Harness) -> Result<()> {
     for node in NODES {
-        patch_node_labels(harness, node.name, &json!({ REGION_LABEL: node.region.label })).await?;
+        patch_node_labels(
+            harness,
+            node.name,
+            &json!({ REGION_LABEL: node.region.label }),
+        )
+        .await?;
     }
     Ok(())
 }

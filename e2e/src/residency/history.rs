@@ -90,7 +90,9 @@ impl StatusHistory {
                 let mut events = std::pin::pin!(events.applied_objects());
                 loop {
                     match events.try_next().await {
-                        Ok(Some(object)) => sender.send_modify(|l| l.snapshots.push(StatusSnapshot::from_object(&object))),
+                        Ok(Some(object)) => sender.send_modify(|l| {
+                            l.snapshots.push(StatusSnapshot::from_object(&object))
+                        }),
                         Ok(None) => return,
                         Err(_) => {}
                     }
@@ -123,7 +125,8 @@ impl StatusHistory {
     pub fn since(&self, store: &str, since: Instant) -> Vec<StatusSnapshot> {
         let log = self.log.borrow();
         let snapshots = log.snapshots.iter();
-        snapshots.filter(|s| s.store == store && s.observed_at >= since)
+        snapshots
+            .filter(|s| s.store == store && s.observed_at >= since)
             .cloned()
             .collect()
     }

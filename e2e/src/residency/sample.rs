@@ -17,11 +17,13 @@ pub const SAMPLES_DIR: &str = "target/figures/residency.d";
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ViolationSample {
     /// Seconds from the change until it was reported or rejected.
-    #[serde(rename = "found")] pub detected: f64,
+    #[serde(rename = "found")]
+    pub detected: f64,
     /// Seconds from the change until the violating processes had stopped.
     pub fenced: f64,
     /// The affected instance, or the rejection message.
-    #[serde(rename = "what")] pub description: String,
+    #[serde(rename = "what")]
+    pub description: String,
     /// A message for each missed goal or failed check.
     pub violations: Vec<String>,
 }
@@ -37,7 +39,9 @@ impl ViolationSample {
         }
         if fenced > detected + GOAL_SECS {
             let fencing_delay = fenced - detected;
-            violations.push(format!("{description}: stopped {fencing_delay:.2} s after detection"));
+            violations.push(format!(
+                "{description}: stopped {fencing_delay:.2} s after detection"
+            ));
         }
         Self {
             detected,
@@ -54,17 +58,21 @@ pub struct PromotionSample {
     /// The random seed of the round.
     pub seed: u64,
     /// The mislabeled nodes, and how each was changed.
-    #[serde(rename = "spoilt")] pub mislabeled: Vec<String>,
+    #[serde(rename = "spoilt")]
+    pub mislabeled: Vec<String>,
     /// Whether the primary was killed without waiting for the operator to report the violation.
     pub race: bool,
     /// Whether all instances were on forbidden nodes.
-    #[serde(rename = "nowhere")] pub no_eligible_primary: bool,
+    #[serde(rename = "nowhere")]
+    pub no_eligible_primary: bool,
     /// The promotions, each with its instance, node and term.
     pub promoted: Vec<String>,
     /// The promotions that happened on forbidden nodes.
-    #[serde(rename = "outside")] pub forbidden_promotions: Vec<String>,
+    #[serde(rename = "outside")]
+    pub forbidden_promotions: Vec<String>,
     /// Seconds from the change until the store reported the violation.
-    #[serde(rename = "said")] pub reported_after: Option<f64>,
+    #[serde(rename = "said")]
+    pub reported_after: Option<f64>,
     /// A message for each missed goal or failed check.
     pub violations: Vec<String>,
 }
@@ -99,8 +107,7 @@ pub fn clear(dir: &Path, name: &str) -> Result<()> {
 /// Appends a sample to those saved under `name`.
 pub fn append<T: Serialize>(dir: &Path, name: &str, sample: &T) -> Result<()> {
     let path = samples_path(dir, name);
-    std::fs::create_dir_all(dir)
-        .with_context(|| format!("failed to create {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     let mut file = std::fs::OpenOptions::new()
         .create(true)
         .append(true)

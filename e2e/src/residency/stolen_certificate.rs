@@ -10,13 +10,17 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use super::fixture::{RunningInstance, ResidencyFixture, MEASUREMENT_TIMEOUT, NAME, REGION_LABEL};
+use super::fixture::{MEASUREMENT_TIMEOUT, NAME, REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::sample::{GOAL_SECS, ViolationSample};
 use crate::harness::wait_for;
 
 /// Replicates from `victim` with the certificate of `thief`, another instance of the same store,
 /// until the connection is terminated. Fails if the client is not disconnected or not reported.
-pub async fn run(fixture: &ResidencyFixture, victim: &RunningInstance, thief: &str) -> Result<ViolationSample> {
+pub async fn run(
+    fixture: &ResidencyFixture,
+    victim: &RunningInstance,
+    thief: &str,
+) -> Result<ViolationSample> {
     let scope = &fixture.scope;
     let pod = format!("thief-{thief}");
     let manifest = json!({
@@ -67,12 +71,19 @@ pub async fn run(fixture: &ResidencyFixture, victim: &RunningInstance, thief: &s
     );
     let certificate_message = format!("with the certificate of {thief}");
     let disconnect_message = format!("{} disconnects this replication client", victim.name);
-    let detected = fixture.history.wait_for_snapshot(&victim.store, exec_start, MEASUREMENT_TIMEOUT, |s| {
-        let mut messages = s.resident.2.split("; unauthorized replication client");
-        s.resident.0 == "False" && messages.any(|w| w.contains(&certificate_message) && w.contains(&disconnect_message))
-    });
+    let detected =
+        fixture
+            .history
+            .wait_for_snapshot(&victim.store, exec_start, MEASUREMENT_TIMEOUT, |s| {
+                let mut messages = s.resident.2.split("; unauthorized replication client");
+                s.resident.0 == "False"
+                    && messages.any(|w| {
+                        w.contains(&certificate_message) && w.contains(&disconnect_message)
+                    })
+            });
     // Both times are wall-clock seconds since `start`.
-    let detected = detected.await?.duration_since(exec_start).as_secs_f64() + exec_start_unix - start;
+    let detected =
+        detected.await?.duration_since(exec_start).as_secs_f64() + exec_start_unix - start;
     let fenced = end - start;
     let mut violations = Vec::new();
     if detected > GOAL_SECS || fenced > GOAL_SECS {

@@ -9,7 +9,7 @@ use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::fixture::{ResidencyFixture, MEASUREMENT_TIMEOUT, NAME};
+use super::fixture::{MEASUREMENT_TIMEOUT, NAME, ResidencyFixture};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
 use crate::harness::wait_for;
@@ -57,12 +57,16 @@ pub async fn run(fixture: &ResidencyFixture, store: &str) -> Result<ViolationSam
             .context("timed out waiting for the PVC to be bound")??;
         let start = Instant::now();
         let expected_message = format!("PVC {name} is retained on node c1");
-        let detected = fixture
-            .history
-            .wait_for_snapshot(store, start - Duration::from_secs(1), MEASUREMENT_TIMEOUT, |s| {
-                s.resident.0 == "False" && s.resident.2.contains(&expected_message)
-            });
-        let detected = detected.await?.saturating_duration_since(start).as_secs_f64();
+        let detected = fixture.history.wait_for_snapshot(
+            store,
+            start - Duration::from_secs(1),
+            MEASUREMENT_TIMEOUT,
+            |s| s.resident.0 == "False" && s.resident.2.contains(&expected_message),
+        );
+        let detected = detected
+            .await?
+            .saturating_duration_since(start)
+            .as_secs_f64();
         let mut sample = ViolationSample {
             detected,
             fenced: detected,
@@ -72,7 +76,9 @@ pub async fn run(fixture: &ResidencyFixture, store: &str) -> Result<ViolationSam
         // PostgreSQL must never start on the volume.
         if let Some(pod) = scope.api::<Pod>().get_opt(&name).await?
             && pod.spec.as_ref().is_some_and(|s| s.node_name.is_some())
-            && TargetPod::find(scope, &name).await?.has_process("postgres")?
+            && TargetPod::find(scope, &name)
+                .await?
+                .has_process("postgres")?
         {
             sample.violations.push(format!(
                 "{} is running on the forbidden volume",

@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use serde_json::json;
 
-use super::fixture::{ResidencyFixture, NAME, REGION_LABEL};
+use super::fixture::{NAME, REGION_LABEL, ResidencyFixture};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
 use crate::harness::{DEFAULT_TIMEOUT, condition, wait_for};
@@ -92,7 +92,10 @@ async fn workflow_pods(fixture: &ResidencyFixture) -> Result<Vec<(TargetPod, boo
         }
         let component = pod.labels().get("app.kubernetes.io/component");
         let is_worker = component.is_some_and(|c| c == "worker");
-        pods.push((TargetPod::find(&fixture.scope, &pod.name_any()).await?, is_worker));
+        pods.push((
+            TargetPod::find(&fixture.scope, &pod.name_any()).await?,
+            is_worker,
+        ));
     }
     Ok(pods)
 }

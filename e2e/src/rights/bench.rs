@@ -15,14 +15,14 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use super::gateway_client::GatewayEndpoint;
-use super::subjects;
 use super::sessions;
+use super::subjects;
 use super::surge::{self, LoadProfile, SurgeStats};
-use super::workflow::{query_ledger, pin_workers, wait_for_workflow_condition};
+use super::workflow::{pin_workers, query_ledger, wait_for_workflow_condition};
+use crate::bench_results::{BenchResult, format_table, merge, percentile, publish};
 use crate::failover::session::{Connector, Session};
 use crate::failover::store;
-use crate::bench_results::{BenchResult, percentile, merge, publish, format_table};
-use crate::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
+use crate::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use crate::processes::domicile_processes;
 
 const NAMESPACE: &str = "bench-rights";
@@ -195,12 +195,17 @@ async fn force_checkpoint(scope: &TestNamespace) -> Result<()> {
 }
 
 /// Measures latency while traffic quadruples within a minute and the primary's pod is killed.
-async fn measure_surge(scope: &TestNamespace, gateway: &GatewayEndpoint, plan: &RightsBenchOptions) -> Result<Vec<BenchResult>> {
+async fn measure_surge(
+    scope: &TestNamespace,
+    gateway: &GatewayEndpoint,
+    plan: &RightsBenchOptions,
+) -> Result<Vec<BenchResult>> {
     let mut load = LoadProfile::quadrupled(plan.surge_base_rate);
     let pgbench_p99 = measure_pgbench_p99(scope, load).await?;
     load.latency_floor = load.latency_floor.max(pgbench_p99);
     let outcome =
-        surge::run_with_failover(scope, STORE, gateway, load, "surge", |n| 2_000_000_000 + n).await?;
+        surge::run_with_failover(scope, STORE, gateway, load, "surge", |n| 2_000_000_000 + n)
+            .await?;
     surge::verify_none_lost(scope, STORE, &outcome.samples).await?;
     let SurgeStats {
         window_p99s,
@@ -217,14 +222,21 @@ async fn measure_surge(scope: &TestNamespace, gateway: &GatewayEndpoint, plan: &
         load.rates.1,
         outcome.samples.len()
     );
-    println!("p99 latency per 5 s window (ms): {}", surge::format_millis(&window_p99s));
+    println!(
+        "p99 latency per 5 s window (ms): {}",
+        surge::format_millis(&window_p99s)
+    );
     wait_for_empty_backlog(scope, Duration::from_secs(600)).await?;
     let mut metrics = vec![
         BenchResult::new("surge/p99/pgbench", "s", &[pgbench_p99])?,
         BenchResult::new("surge/p99/limit", "s", &[load.latency_limit(baseline_p99)])?,
         BenchResult::new("surge/p99/before", "s", &[baseline_p99])?,
         BenchResult::new("surge/p99/worst", "s", &[worst_p99])?,
-        BenchResult::new("surge/told-to-come-again", "requests", &[throttled_requests as f64])?,
+        BenchResult::new(
+            "surge/told-to-come-again",
+            "requests",
+            &[throttled_requests as f64],
+        )?,
     ];
     match recovery_secs {
         Some(recovery_secs) => metrics.push(BenchResult::new("surge/back", "s", &[recovery_secs])?),
@@ -237,7 +249,11 @@ async fn measure_surge(scope: &TestNamespace, gateway: &GatewayEndpoint, plan: &
 
 /// Submits requests one at a time to an idle system. Measures the time until each is accepted, and
 /// from then until its row and keys are gone.
-async fn measure_erasure_latency(scope: &TestNamespace, gateway: &GatewayEndpoint, count: usize) -> Result<Vec<BenchResult>> {
+async fn measure_erasure_latency(
+    scope: &TestNamespace,
+    gateway: &GatewayEndpoint,
+    count: usize,
+) -> Result<Vec<BenchResult>> {
     let target = store::app_target(scope, STORE).await?;
     let connector = Connector::new(target)?;
     let session = connect_to_primary(&connector).await?;
@@ -247,7 +263,12 @@ async fn measure_erasure_latency(scope: &TestNamespace, gateway: &GatewayEndpoin
     for subject in 1..=count {
         let start = Instant::now();
         let key = format!("followed-{subject}");
-        client.submit(&key, &subjects::erasure_request(subject), Duration::from_secs(30))
+        client
+            .submit(
+                &key,
+                &subjects::erasure_request(subject),
+                Duration::from_secs(30),
+            )
             .await?;
         let submitted_at = Instant::now();
         accept_latencies.push((submitted_at - start).as_secs_f64());
@@ -263,15 +284,25 @@ async fn measure_erasure_latency(scope: &TestNamespace, gateway: &GatewayEndpoin
     }
     Ok(vec![
         BenchResult::new("accept/latency/idle", "s", &accept_latencies)?,
-        BenchResult::new("accept/latency/idle/p99", "s", &[percentile(&accept_latencies, 99)?])?,
+        BenchResult::new(
+            "accept/latency/idle/p99",
+            "s",
+            &[percentile(&accept_latencies, 99)?],
+        )?,
         BenchResult::new("absent/latency", "s", &erasure_latencies)?,
-        BenchResult::new("absent/latency/p99", "s", &[percentile(&erasure_latencies, 99)?])?,
+        BenchResult::new(
+            "absent/latency/p99",
+            "s",
+            &[percentile(&erasure_latencies, 99)?],
+        )?,
     ])
 }
 
 async fn connect_to_primary(connector: &Connector) -> Result<Session> {
     for host in &connector.target().hosts {
-        if let Ok((session, identity)) = connector.connect_with_role(host, Duration::from_secs(2)).await
+        if let Ok((session, identity)) = connector
+            .connect_with_role(host, Duration::from_secs(2))
+            .await
             && identity.writable_timeline().is_some()
         {
             return Ok(session);
@@ -282,7 +313,10 @@ async fn connect_to_primary(connector: &Connector) -> Result<Session> {
 
 /// Measures the submission throughput of many closed-loop clients. The requests match no data and
 /// no worker runs, so only the cost of accepting them is measured.
-async fn measure_accept_rate(gateway: &GatewayEndpoint, plan: &RightsBenchOptions) -> Result<Vec<BenchResult>> {
+async fn measure_accept_rate(
+    gateway: &GatewayEndpoint,
+    plan: &RightsBenchOptions,
+) -> Result<Vec<BenchResult>> {
     let (mut rates, mut latencies) = (Vec::new(), Vec::new());
     for run in 0..plan.runs {
         let duration = Duration::from_secs(plan.seconds);
@@ -294,12 +328,13 @@ async fn measure_accept_rate(gateway: &GatewayEndpoint, plan: &RightsBenchOption
             while start.elapsed() < duration {
                 let subject = 1_000_000_000 + ((run * 1000 + client_index) << 24) + sequence;
                 let request_start = Instant::now();
-                client.submit(
-                    &format!("accept-{subject}"),
-                    &subjects::erasure_request(subject),
-                    Duration::from_secs(30),
-                )
-                .await?;
+                client
+                    .submit(
+                        &format!("accept-{subject}"),
+                        &subjects::erasure_request(subject),
+                        Duration::from_secs(30),
+                    )
+                    .await?;
                 client_latencies.push(request_start.elapsed().as_secs_f64());
                 sequence += 1;
             }
@@ -345,7 +380,8 @@ async fn measure_pgbench_p99(scope: &TestNamespace, load: LoadProfile) -> Result
         Some((due, latency_micros / 1e6))
     };
     let samples: Option<Vec<(Duration, f64)>> = output.lines().map(parse_line).collect();
-    let samples = samples.with_context(|| format!("failed to parse the pgbench log: {output:.200}"))?;
+    let samples =
+        samples.with_context(|| format!("failed to parse the pgbench log: {output:.200}"))?;
     let times = || samples.iter().map(|s| s.0);
     let (Some(first), Some(last)) = (times().min(), times().max()) else {
         bail!("pgbench ran no transactions");
@@ -366,7 +402,10 @@ async fn measure_pgbench_p99(scope: &TestNamespace, load: LoadProfile) -> Result
 
 /// Measures pgbench's insert rate on the same store, with the same number of clients and a row of
 /// about a request's size.
-async fn measure_pgbench_rate(scope: &TestNamespace, plan: &RightsBenchOptions) -> Result<BenchResult> {
+async fn measure_pgbench_rate(
+    scope: &TestNamespace,
+    plan: &RightsBenchOptions,
+) -> Result<BenchResult> {
     let mut rates = Vec::new();
     for run in 1..=plan.runs {
         let script = format!(
@@ -448,7 +487,9 @@ async fn measure_drain(
     wait_for_empty_backlog(scope, Duration::from_secs(1800)).await?;
     let drain_secs = start.elapsed().as_secs_f64();
     let processes = domicile_processes()?;
-    let remaining = subjects::count_remaining(scope, CLIENT, subject_offset + 1, subject_offset + count).await?;
+    let remaining =
+        subjects::count_remaining(scope, CLIENT, subject_offset + 1, subject_offset + count)
+            .await?;
     ensure!(
         remaining == [0, 0, 0],
         "all requests are closed, but data of the batch remains (customers, purchases, sessions): {remaining:?}"
@@ -483,7 +524,11 @@ async fn measure_drain(
     for name in ["gateway", "worker"] {
         let matching = processes.iter().filter(|p| p.command == name);
         let peak_rss: Vec<f64> = matching.map(|p| p.peak_rss_mib).collect();
-        metrics.push(BenchResult::new(&format!("memory/{name}"), "MiB", &peak_rss)?);
+        metrics.push(BenchResult::new(
+            &format!("memory/{name}"),
+            "MiB",
+            &peak_rss,
+        )?);
     }
     Ok(metrics)
 }

@@ -112,8 +112,16 @@ impl GatewayEndpoint {
             poll_interval,
             || async {
                 let unknown_request = "/v1/requests/00000000-0000-0000-0000-000000000000";
-                let response = gateway.client().request("GET", unknown_request, None, None).await?;
-                ensure!(response.status == 404, "{} {}", response.status, response.body);
+                let response = gateway
+                    .client()
+                    .request("GET", unknown_request, None, None)
+                    .await?;
+                ensure!(
+                    response.status == 404,
+                    "{} {}",
+                    response.status,
+                    response.body
+                );
                 Ok(())
             },
         )
@@ -218,7 +226,12 @@ impl GatewayClient {
 
     /// Submits a privacy request and returns its ID. Retries with the same idempotency key until
     /// the gateway accepts or permanently rejects the request, or `timeout` expires.
-    pub async fn submit(&mut self, idempotency_key: &str, request: &Value, timeout: Duration) -> Result<String> {
+    pub async fn submit(
+        &mut self,
+        idempotency_key: &str,
+        request: &Value,
+        timeout: Duration,
+    ) -> Result<String> {
         let deadline = tokio::time::Instant::now() + timeout;
         loop {
             let response = self

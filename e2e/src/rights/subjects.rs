@@ -68,7 +68,12 @@ pub async fn populate(scope: &TestNamespace, client: &str, count: usize) -> Resu
 
 /// Counts the remaining customers, purchases and sessions of the data subjects `from` to `to`,
 /// inclusive.
-pub async fn count_remaining(scope: &TestNamespace, client: &str, from: usize, to: usize) -> Result<[usize; 3]> {
+pub async fn count_remaining(
+    scope: &TestNamespace,
+    client: &str,
+    from: usize,
+    to: usize,
+) -> Result<[usize; 3]> {
     let sql = format!(
         "SELECT (SELECT count(*) FROM customer WHERE id BETWEEN {from} AND {to}) || ' ' ||
                 (SELECT count(*) FROM purchase WHERE customer_id BETWEEN {from} AND {to})"

@@ -128,10 +128,16 @@ pub async fn send_load(
         let (idle_clients, gateway) = (idle_clients.clone(), gateway.clone());
         let (key, subject) = (format!("{prefix}-{index}"), subject_for(index));
         in_flight.spawn(async move {
-            let client = idle_clients.lock().unwrap_or_else(PoisonError::into_inner).pop();
+            let client = idle_clients
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .pop();
             let mut client = client.unwrap_or_else(|| gateway.client());
-            let sample = submit_with_retry(&mut client, start, due, load.request_timeout, &key, subject).await;
-            idle_clients.lock()
+            let sample =
+                submit_with_retry(&mut client, start, due, load.request_timeout, &key, subject)
+                    .await;
+            idle_clients
+                .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .push(client);
             sample
@@ -205,7 +211,11 @@ fn p99(latencies: &[f64]) -> f64 {
 /// Returns the start and p99 latency of each complete window between `from` and `to`. Each sample
 /// is a scheduled time and a latency in seconds.
 #[must_use]
-pub fn p99_by_window(samples: &[(Duration, f64)], from: Duration, to: Duration) -> Vec<(Duration, f64)> {
+pub fn p99_by_window(
+    samples: &[(Duration, f64)],
+    from: Duration,
+    to: Duration,
+) -> Vec<(Duration, f64)> {
     let mut windows = Vec::new();
     let mut start = from;
     while start + WINDOW <= to {
@@ -268,7 +278,11 @@ pub fn analyze(samples: &[RequestSample], load: &LoadProfile, last_change: Durat
         ),
     };
     SurgeStats {
-        window_p99s: baseline_windows.iter().chain(&windows).map(|w| w.1).collect(),
+        window_p99s: baseline_windows
+            .iter()
+            .chain(&windows)
+            .map(|w| w.1)
+            .collect(),
         baseline_p99,
         worst_p99: windows.iter().map(|w| w.1).fold(0.0, f64::max),
         last_p99: windows.last().map_or(0.0, |w| w.1),
@@ -309,7 +323,11 @@ pub async fn run_with_failover(
 }
 
 /// Fails unless the ledger contains the ID of every accepted request.
-pub async fn verify_none_lost(scope: &TestNamespace, store: &str, samples: &[RequestSample]) -> Result<()> {
+pub async fn verify_none_lost(
+    scope: &TestNamespace,
+    store: &str,
+    samples: &[RequestSample],
+) -> Result<()> {
     let ledger_ids = query_ledger(
         scope,
         store,
@@ -317,7 +335,9 @@ pub async fn verify_none_lost(scope: &TestNamespace, store: &str, samples: &[Req
     )
     .await?;
     let ledger_ids: BTreeSet<&str> = ledger_ids.lines().collect();
-    let lost = samples.iter().filter(|s| !ledger_ids.contains(s.id.as_str()));
+    let lost = samples
+        .iter()
+        .filter(|s| !ledger_ids.contains(s.id.as_str()));
     let lost: Vec<&str> = lost.map(|s| s.id.as_str()).collect();
     ensure!(lost.is_empty(), "accepted requests were lost: {lost:?}");
     Ok(())

@@ -37,7 +37,9 @@ pub async fn wait_for_workflow_condition(
         }),
     )
     .await;
-    result.with_context(|| format!("workflow {name}: no {condition_type}={status}: {last_status:?}"))?
+    result.with_context(|| {
+        format!("workflow {name}: no {condition_type}={status}: {last_status:?}")
+    })?
 }
 
 /// Runs SQL as the superuser in the ledger of a workflow whose store has the same name.
@@ -46,7 +48,12 @@ pub async fn query_ledger(scope: &TestNamespace, name: &str, sql: &str) -> Resul
 }
 
 /// Runs SQL as the superuser in a workflow's ledger, on the primary of `store`.
-pub async fn query_ledger_in_store(scope: &TestNamespace, store: &str, workflow: &str, sql: &str) -> Result<String> {
+pub async fn query_ledger_in_store(
+    scope: &TestNamespace,
+    store: &str,
+    workflow: &str,
+    sql: &str,
+) -> Result<String> {
     let primary = scope.primary(store).await?;
     scope
         .sql(&primary, &format!("rights-{workflow}"), sql)
@@ -55,7 +62,12 @@ pub async fn query_ledger_in_store(scope: &TestNamespace, store: &str, workflow:
 
 /// Sets a fixed number of workers for a region. `workers.scaling` must be `Recommend`, or the
 /// operator may change the number.
-pub async fn pin_workers(scope: &TestNamespace, workflow: &str, region: &str, count: usize) -> Result<()> {
+pub async fn pin_workers(
+    scope: &TestNamespace,
+    workflow: &str,
+    region: &str,
+    count: usize,
+) -> Result<()> {
     let deployments: Api<Deployment> = scope.api();
     let name = format!("{workflow}-rights-worker-{region}");
     let patch = Patch::Merge(json!({ "spec": { "replicas": count } }));

@@ -6,11 +6,11 @@ use std::thread;
 use anyhow::{Result, anyhow};
 
 use crate::bench_results::BenchResult;
-use crate::scaling::oracle::{simulate_max_workers, candidate_schedules};
-use crate::scaling::keda::KedaScaler;
 use crate::scaling::domicile::DomicileScaler;
-use crate::scaling::trace::{Trace, generate_trace};
+use crate::scaling::keda::KedaScaler;
+use crate::scaling::oracle::{candidate_schedules, simulate_max_workers};
 use crate::scaling::simulation::{SimulationResult, run_simulation};
+use crate::scaling::trace::{Trace, generate_trace};
 
 /// The names of the compared autoscalers, as used in metric names.
 pub const SCALER_NAMES: [&str; 3] = ["ours", "keda", "keda-tuned"];
@@ -71,7 +71,10 @@ pub fn simulate_day(seed: u64) -> DayResult {
         let deadline = trace.deadlines[step.deadline];
         let [is_late, ..] = outcomes.each_ref().map(|o| o.completed_at[n] > deadline);
         let forecast_late_at = domicile.first_miss_forecast(step, outcomes[0].completed_at[n]);
-        let (is_feasible, is_possible) = (forecast_late_at.is_none(), max_workers_outcome.completed_at[n] <= deadline);
+        let (is_feasible, is_possible) = (
+            forecast_late_at.is_none(),
+            max_workers_outcome.completed_at[n] <= deadline,
+        );
         result.feasible += usize::from(is_feasible);
         result.possible += usize::from(is_possible);
         result.late += usize::from(is_late);
@@ -104,9 +107,16 @@ fn score_costs(trace: &Trace, outcomes: &[SimulationResult; 3], scores: &mut [Sc
         .map(|o| o.end)
         .fold(0.0, f64::max);
     let min_workers: u32 = trace.regions.iter().map(|r| r.min).sum();
-    let same_period_cost = |o: &SimulationResult| o.worker_seconds + f64::from(min_workers) * (end - o.end);
-    let min_cost = acceptable.iter().map(|o| o.worker_seconds).fold(f64::INFINITY, f64::min);
-    let min_same_period_cost = acceptable.iter().map(same_period_cost).fold(f64::INFINITY, f64::min);
+    let same_period_cost =
+        |o: &SimulationResult| o.worker_seconds + f64::from(min_workers) * (end - o.end);
+    let min_cost = acceptable
+        .iter()
+        .map(|o| o.worker_seconds)
+        .fold(f64::INFINITY, f64::min);
+    let min_same_period_cost = acceptable
+        .iter()
+        .map(same_period_cost)
+        .fold(f64::INFINITY, f64::min);
     for (score, outcome) in scores.iter_mut().zip(outcomes) {
         score.cost_ratio = outcome.worker_seconds / min_cost;
         score.cost_ratio_same_period = same_period_cost(outcome) / min_same_period_cost;
@@ -148,7 +158,11 @@ pub fn simulate_days(count: u32) -> Result<Vec<DayResult>> {
 /// one sample per day. Fails if `days` is empty.
 pub fn summarize(days: &[DayResult]) -> Result<Vec<BenchResult>> {
     let total = |name: &str, unit, value_of: &dyn Fn(&DayResult) -> usize| {
-        BenchResult::new(name, unit, &[days.iter().map(value_of).sum::<usize>() as f64])
+        BenchResult::new(
+            name,
+            unit,
+            &[days.iter().map(value_of).sum::<usize>() as f64],
+        )
     };
     let mut metrics = Vec::new();
     for (n, scaler) in SCALER_NAMES.iter().enumerate() {

@@ -6,11 +6,12 @@
 use std::collections::BTreeSet;
 
 use domicile_rules::scaling::{
-    BacklogError, DueSteps, TargetQueue, StepDuration, PoolState, BacklogSample, Autoscaler, ScalingSettings, StartupTimeEstimator,
+    Autoscaler, BacklogError, BacklogSample, DueSteps, PoolState, ScalingSettings,
+    StartupTimeEstimator, StepDuration, TargetQueue,
 };
 
-use crate::scaling::trace::Step;
 use crate::scaling::simulation::{Scaler, SimulationState};
+use crate::scaling::trace::Step;
 
 /// The ledger's Unix time at the start of the simulated day.
 const START_UNIX_SECS: f64 = 1.8e9;
@@ -44,17 +45,22 @@ impl DomicileScaler {
     pub fn first_miss_forecast(&self, step: &Step, completed_at: f64) -> Option<f64> {
         let forecasts = self.miss_forecasts.get(step.target)?.get(step.deadline)?;
         let first = forecasts.partition_point(|at| *at < step.submitted_at);
-        forecasts.get(first).copied().filter(|at| *at <= completed_at)
+        forecasts
+            .get(first)
+            .copied()
+            .filter(|at| *at <= completed_at)
     }
 
     fn initialize(&mut self, state: &SimulationState<'_>) {
         let name = |region: &usize| format!("region{region}");
         self.regions = (0..state.regions.len()).map(|r| name(&r)).collect();
         let targets = state.trace.target_regions.iter().enumerate();
-        let targets = targets.map(|(n, regions)| (n.to_string(), regions.iter().map(name).collect()));
+        let targets =
+            targets.map(|(n, regions)| (n.to_string(), regions.iter().map(name).collect()));
         self.targets = targets.collect();
         self.pending_scale_ups = vec![None; self.regions.len()];
-        self.miss_forecasts = vec![vec![Vec::new(); state.trace.deadlines.len()]; self.targets.len()];
+        self.miss_forecasts =
+            vec![vec![Vec::new(); state.trace.deadlines.len()]; self.targets.len()];
     }
 
     fn sample_backlog(&self, state: &SimulationState<'_>) -> Result<BacklogSample, BacklogError> {
@@ -78,12 +84,16 @@ impl DomicileScaler {
                     Some(due) if last_bin == Some(bin) => due.steps += steps,
                     _ => {
                         last_bin = Some(bin);
-                        due.push(DueSteps { deadline: by, steps });
+                        due.push(DueSteps {
+                            deadline: by,
+                            steps,
+                        });
                     }
                 }
             }
             let steps: u64 = due.iter().map(|d| d.steps).sum();
-            let recent_arrivals = f64::from(queue.recent_steps) + queue.stats.recent_completions(state.now).round();
+            let recent_arrivals =
+                f64::from(queue.recent_steps) + queue.stats.recent_completions(state.now).round();
             if steps == 0 && recent_arrivals == 0.0 {
                 continue;
             }
@@ -94,17 +104,19 @@ impl DomicileScaler {
             } else {
                 queue.leased
             };
-            sample.busy_workers.extend((0..busy_count).map(|n| n.to_string()));
+            sample
+                .busy_workers
+                .extend((0..busy_count).map(|n| n.to_string()));
             sample.queues.push(TargetQueue {
                 target: target.clone(),
                 regions: regions.clone(),
                 due,
                 leased: u64::from(queue.leased),
                 recent_arrivals: recent_arrivals as u64,
-                step_duration: queue
-                    .stats
-                    .durations()
-                    .map(|(step, longest)| StepDuration { mean: step, longest }),
+                step_duration: queue.stats.durations().map(|(step, longest)| StepDuration {
+                    mean: step,
+                    longest,
+                }),
                 target_failing: queue.unavailable,
             });
         }
@@ -170,7 +182,11 @@ impl Scaler for DomicileScaler {
                 max: limits.max,
                 workers: region.workers,
                 ready: region.ready,
-                busy: if state.ledger_readable { region.busy } else { 0 },
+                busy: if state.ledger_readable {
+                    region.busy
+                } else {
+                    0
+                },
             })
             .collect();
         let settings = ScalingSettings {
@@ -199,14 +215,17 @@ impl Scaler for DomicileScaler {
                 .position(|(target, _)| *target == missed.target);
             for (n, deadline) in state.trace.deadlines.iter().enumerate() {
                 if let Some(target_index) = target_index
-                    && deadline_bin(*deadline, state.now) == deadline_bin(missed.deadline - START_UNIX_SECS, state.now)
+                    && deadline_bin(*deadline, state.now)
+                        == deadline_bin(missed.deadline - START_UNIX_SECS, state.now)
                     && *deadline > state.now
                 {
                     self.miss_forecasts[target_index][n].push(state.now);
                 }
             }
         }
-        let had_recent_error = self.last_error_at.is_some_and(|at| state.now - at < FAST_POLL_PERIOD_SECS);
+        let had_recent_error = self
+            .last_error_at
+            .is_some_and(|at| state.now - at < FAST_POLL_PERIOD_SECS);
         let at_rest = state.is_idle()
             && state
                 .regions

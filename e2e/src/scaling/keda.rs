@@ -34,7 +34,10 @@ impl KedaScaler {
     /// Creates the model with KEDA's default settings.
     #[must_use]
     pub fn with_defaults(trace: &crate::scaling::trace::Trace) -> Self {
-        Self::new(vec![DEFAULT_STEPS_PER_WORKER; trace.target_regions.len()], trace.regions.len())
+        Self::new(
+            vec![DEFAULT_STEPS_PER_WORKER; trace.target_regions.len()],
+            trace.regions.len(),
+        )
     }
 
     /// Creates the model tuned to each target's mean step duration.
@@ -42,11 +45,14 @@ impl KedaScaler {
     pub fn tuned(trace: &crate::scaling::trace::Trace) -> Self {
         let steps_per_worker = |target_index| {
             let steps = trace.steps.iter().filter(|s| s.target == target_index);
-            let (count, total_duration) = steps.fold((0.0, 0.0), |(n, t), s| (n + 1.0, t + s.duration));
+            let (count, total_duration) =
+                steps.fold((0.0, 0.0), |(n, t), s| (n + 1.0, t + s.duration));
             (TUNED_DRAIN_SECS * count / f64::max(total_duration, 1e-9)).max(1.0)
         };
         Self::new(
-            (0..trace.target_regions.len()).map(steps_per_worker).collect(),
+            (0..trace.target_regions.len())
+                .map(steps_per_worker)
+                .collect(),
             trace.regions.len(),
         )
     }
@@ -86,7 +92,8 @@ impl Scaler for KedaScaler {
 
     fn poll(&mut self, state: &SimulationState<'_>, workers: &mut [u32]) -> f64 {
         let now = state.now;
-        let next = (now / HPA_SYNC_PERIOD_SECS).floor() * HPA_SYNC_PERIOD_SECS + HPA_SYNC_PERIOD_SECS;
+        let next =
+            (now / HPA_SYNC_PERIOD_SECS).floor() * HPA_SYNC_PERIOD_SECS + HPA_SYNC_PERIOD_SECS;
         if !state.ledger_readable {
             return next;
         }
@@ -125,7 +132,9 @@ impl Scaler for KedaScaler {
             .zip(&state.trace.regions)
             .all(|(n, l)| *n == l.min);
         match state.next_submission() {
-            Some(step) if at_rest && state.is_idle() => (step.submitted_at / HPA_SYNC_PERIOD_SECS).ceil() * HPA_SYNC_PERIOD_SECS,
+            Some(step) if at_rest && state.is_idle() => {
+                (step.submitted_at / HPA_SYNC_PERIOD_SECS).ceil() * HPA_SYNC_PERIOD_SECS
+            }
             _ => next,
         }
     }

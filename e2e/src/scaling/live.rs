@@ -15,10 +15,10 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use crate::bench_results::{BenchResult, percentile};
-use crate::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
+use crate::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use crate::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use crate::rights::workflow::{query_ledger_in_store, wait_for_workflow_condition};
-use crate::rights::{subjects, sessions};
+use crate::rights::{sessions, subjects};
 use crate::run::wait_until;
 
 const NAMESPACE: &str = "bench-scaling";
@@ -74,7 +74,8 @@ async fn measure_in(scope: &TestNamespace, runs: usize, burst: usize) -> Result<
         let mut times = Vec::new();
         while times.len() < runs {
             let round = names.iter().zip(&gateways).take(runs - times.len());
-            let round = round.map(|(name, gateway)| measure_reaction_time(scope, name, gateway, trigger));
+            let round =
+                round.map(|(name, gateway)| measure_reaction_time(scope, name, gateway, trigger));
             let round = try_join_all(round).await?;
             println!("{metric_name}: {round:.3?} s");
             times.extend(round);
@@ -106,7 +107,11 @@ async fn create_workflow(scope: &TestNamespace, name: &str) -> Result<GatewayEnd
 
 /// Waits until the worker Deployment's desired replica count satisfies `predicate`, and returns
 /// that count.
-async fn wait_for_replicas(scope: &TestNamespace, name: &str, predicate: impl Fn(i32) -> bool) -> Result<i32> {
+async fn wait_for_replicas(
+    scope: &TestNamespace,
+    name: &str,
+    predicate: impl Fn(i32) -> bool,
+) -> Result<i32> {
     let deployment = format!("{name}-rights-worker-{REGION}");
     let replicas = |d: &Deployment| d.spec.replicas.unwrap_or(1);
     let scaled = wait_for(scope.api::<Deployment>(), &deployment, |d| {
@@ -125,19 +130,29 @@ async fn wait_for_zero_workers(scope: &TestNamespace, name: &str) -> Result<()> 
     let workers = ListParams::default().labels(&format!(
         "domicile.dev/workflow={name},app.kubernetes.io/component=worker"
     ));
-    wait_until("waiting for all workers to stop", DEFAULT_TIMEOUT, POLL_INTERVAL, || {
-        let (pods, workers) = (scope.api::<Pod>(), workers.clone());
-        async move {
-            let remaining = pods.list_metadata(&workers).await?.items.len();
-            ensure!(remaining == 0, "{remaining} workers remain");
-            Ok(())
-        }
-    })
+    wait_until(
+        "waiting for all workers to stop",
+        DEFAULT_TIMEOUT,
+        POLL_INTERVAL,
+        || {
+            let (pods, workers) = (scope.api::<Pod>(), workers.clone());
+            async move {
+                let remaining = pods.list_metadata(&workers).await?.items.len();
+                ensure!(remaining == 0, "{remaining} workers remain");
+                Ok(())
+            }
+        },
+    )
     .await
 }
 
 /// Returns the seconds from a request becoming ready until the workers are scaled up from zero.
-async fn measure_reaction_time(scope: &TestNamespace, name: &str, gateway: &GatewayEndpoint, trigger: Trigger) -> Result<f64> {
+async fn measure_reaction_time(
+    scope: &TestNamespace,
+    name: &str,
+    gateway: &GatewayEndpoint,
+    trigger: Trigger,
+) -> Result<f64> {
     wait_for_zero_workers(scope, name).await?;
     let mut client = gateway.client();
     let mut request = subjects::erasure_request(1_000_000_000);
@@ -147,7 +162,12 @@ async fn measure_reaction_time(scope: &TestNamespace, name: &str, gateway: &Gate
         let response = client
             .request("POST", "/v1/requests", None, Some(&request))
             .await?;
-        ensure!(response.status == 201, "{} {}", response.status, response.body);
+        ensure!(
+            response.status == 201,
+            "{} {}",
+            response.status,
+            response.body
+        );
         if trigger == Trigger::Notification {
             return Ok(Timestamp::now());
         }
@@ -191,7 +211,10 @@ async fn measure_bulk_submission(
         || {
             let gateway = gateway.clone();
             async move {
-                peak_workers.fetch_max(wait_for_replicas(scope, name, |_| true).await?, Ordering::Relaxed);
+                peak_workers.fetch_max(
+                    wait_for_replicas(scope, name, |_| true).await?,
+                    Ordering::Relaxed,
+                );
                 let counts = gateway
                     .client()
                     .request("GET", "/v1/counts", None, None)

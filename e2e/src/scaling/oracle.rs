@@ -5,8 +5,8 @@
 //! would meet, with close to the fewest worker-hours. Like Domicile, it keeps a worker running
 //! while there is work.
 
+use crate::scaling::simulation::{Scaler, SimulationResult, SimulationState, run_simulation};
 use crate::scaling::trace::Trace;
-use crate::scaling::simulation::{SimulationResult, Scaler, SimulationState, run_simulation};
 
 /// The fractions of the time until a deadline that a schedule may use. The largest fraction that
 /// meets the deadlines is usually the cheapest.
@@ -47,7 +47,12 @@ impl OracleScaler {
     }
 
     /// Returns the number of workers that a target needs.
-    fn workers_needed(&self, state: &SimulationState<'_>, target: usize, (time_fraction, drain_target): (f64, f64)) -> u32 {
+    fn workers_needed(
+        &self,
+        state: &SimulationState<'_>,
+        target: usize,
+        (time_fraction, drain_target): (f64, f64),
+    ) -> u32 {
         let (mut total_work, mut peak_demand) = (0.0, 0.0_f64);
         let done = &state.queues[target].completed_work;
         for (n, deadline) in state.trace.deadlines.iter().enumerate() {
@@ -57,7 +62,11 @@ impl OracleScaler {
                 total_work += work;
                 // Overdue work is cheapest when it is not hurried.
                 peak_demand = peak_demand
-                    .max(if time_left > 0.0 { total_work / time_left } else { 0.0 })
+                    .max(if time_left > 0.0 {
+                        total_work / time_left
+                    } else {
+                        0.0
+                    })
                     .max(1e-9);
             }
         }
@@ -143,13 +152,20 @@ pub fn simulate_max_workers(trace: &Trace) -> SimulationResult {
 /// Returns the outcomes of the oracle schedules that miss at most `allowed_misses` deadlines. The
 /// caller picks the cheapest.
 pub fn candidate_schedules(trace: &Trace, allowed_misses: usize) -> Vec<SimulationResult> {
-    let run =
-        |time_fraction: &f64, drain_target: f64| run_simulation(trace, &mut OracleScaler::new(trace, Some((*time_fraction, drain_target))));
+    let run = |time_fraction: &f64, drain_target: f64| {
+        run_simulation(
+            trace,
+            &mut OracleScaler::new(trace, Some((*time_fraction, drain_target))),
+        )
+    };
     let first_acceptable = |drain_target: &f64| {
         TIME_FRACTIONS
             .iter()
             .map(|time_fraction| run(time_fraction, *drain_target))
             .find(|o| o.missed_deadlines(trace) <= allowed_misses)
     };
-    DRAIN_TARGETS_SECS.iter().filter_map(first_acceptable).collect()
+    DRAIN_TARGETS_SECS
+        .iter()
+        .filter_map(first_acceptable)
+        .collect()
 }

@@ -53,7 +53,8 @@ impl SimulationResult {
     #[must_use]
     pub fn missed_deadlines(&self, trace: &Trace) -> usize {
         let completions = trace.steps.iter().zip(&self.completed_at);
-        completions.filter(|(step, completed_at)| **completed_at > trace.deadlines[step.deadline])
+        completions
+            .filter(|(step, completed_at)| **completed_at > trace.deadlines[step.deadline])
             .count()
     }
 }
@@ -186,7 +187,8 @@ pub fn run_simulation<S: Scaler>(trace: &Trace, scaler: &mut S) -> SimulationRes
     let mut state = SimulationState::new(trace);
     let mut desired: Vec<u32> = trace.regions.iter().map(|r| r.min).collect();
     let mut changes = 0;
-    let (mut next_poll, mut last_poll, mut last_notification) = (0.0_f64, f64::NEG_INFINITY, f64::NEG_INFINITY);
+    let (mut next_poll, mut last_poll, mut last_notification) =
+        (0.0_f64, f64::NEG_INFINITY, f64::NEG_INFINITY);
     loop {
         let next_submission = trace
             .steps
@@ -197,7 +199,10 @@ pub fn run_simulation<S: Scaler>(trace: &Trace, scaler: &mut S) -> SimulationRes
             .peek()
             .map_or(f64::INFINITY, |e| f64::from_bits(e.0.0));
         let now = next_submission.min(next_event).min(next_poll);
-        if now == f64::INFINITY || now > MAX_SIMULATED_SECS || (next_submission == f64::INFINITY && state.is_finished()) {
+        if now == f64::INFINITY
+            || now > MAX_SIMULATED_SECS
+            || (next_submission == f64::INFINITY && state.is_finished())
+        {
             break;
         }
         state.now = now;
@@ -219,7 +224,9 @@ pub fn run_simulation<S: Scaler>(trace: &Trace, scaler: &mut S) -> SimulationRes
             }
         } else {
             state.expire_recent_steps();
-            next_poll = scaler.poll(&state, &mut desired).max(now + WRITE_DELAY_SECS);
+            next_poll = scaler
+                .poll(&state, &mut desired)
+                .max(now + WRITE_DELAY_SECS);
             last_poll = now;
             for (region, count) in desired.iter().enumerate() {
                 changes += usize::from(*count != state.regions[region].workers);
@@ -339,7 +346,10 @@ impl<'t> SimulationState<'t> {
     /// Assigns a target's waiting steps to idle workers.
     fn dispatch(&mut self, target: usize) {
         let bit = 1 << target;
-        while self.ledger_reachable && !self.queues[target].unavailable && !self.queues[target].waiting.is_empty() {
+        while self.ledger_reachable
+            && !self.queues[target].unavailable
+            && !self.queues[target].waiting.is_empty()
+        {
             let Some(worker_index) = self.queues[target].idle_workers.pop() else {
                 return;
             };
@@ -509,7 +519,10 @@ impl<'t> SimulationState<'t> {
             let worker_index = self.add_worker(region);
             // Vary the startup time deterministically, so that it is the same for every autoscaler.
             let jitter = (worker_index * 7 % 11) as f64 / 20.0 + 0.75;
-            self.schedule(self.now + self.trace.startup_lag * jitter, Event::Ready(worker_index));
+            self.schedule(
+                self.now + self.trace.startup_lag * jitter,
+                Event::Ready(worker_index),
+            );
         }
         while self.regions[region].workers > desired {
             let members = &self.regions[region].members;
@@ -520,7 +533,9 @@ impl<'t> SimulationState<'t> {
                     Reverse(*n),
                 )
             };
-            let Some(position) = (0..members.len()).min_by_key(|position| removal_order(&members[*position])) else {
+            let Some(position) =
+                (0..members.len()).min_by_key(|position| removal_order(&members[*position]))
+            else {
                 return;
             };
             let worker_index = self.regions[region].members.swap_remove(position);

@@ -2,8 +2,8 @@
 
 use super::compare::simulate_day;
 use super::keda::KedaScaler;
-use super::trace::{WorkerLimits, Step, Trace, generate_trace};
 use super::simulation::{Scaler, SimulationState, run_simulation};
+use super::trace::{Step, Trace, WorkerLimits, generate_trace};
 
 /// Wraps an autoscaler and records the time and value of each change to the first region's worker
 /// count.
@@ -48,10 +48,7 @@ fn keda_scales_from_0_to_100_in_documented_steps() {
     let counts: Vec<u32> = keda.1.iter().map(|(_, n)| *n).take(7).collect();
     assert_eq!(counts, [1, 5, 10, 20, 40, 80, 100]);
     let (start, end) = (keda.1[0].0, keda.1[6].0);
-    assert!(
-        start <= 31.0 && end - start == 90.0,
-        "{start} to {end}"
-    );
+    assert!(start <= 31.0 && end - start == 90.0, "{start} to {end}");
 }
 
 #[test]
@@ -60,7 +57,11 @@ fn completes_all_steps_and_accounts_for_worker_time() {
     let outcome = run_simulation(&trace, &mut KedaScaler::with_defaults(&trace));
     assert!(outcome.completed_at.iter().all(|done| done.is_finite()));
     let work: f64 = trace.steps.iter().map(|s| s.duration).sum();
-    assert!(outcome.worker_seconds > work, "{} for {work}", outcome.worker_seconds);
+    assert!(
+        outcome.worker_seconds > work,
+        "{} for {work}",
+        outcome.worker_seconds
+    );
     assert_eq!(outcome.missed_deadlines(&trace), 0);
 }
 

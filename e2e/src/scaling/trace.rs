@@ -79,7 +79,9 @@ enum DistributionShape {
 impl DurationDistribution {
     fn sample(self, rng: &mut StdRng, progress: f64) -> f64 {
         let factor = match self.shape {
-            DistributionShape::Lognormal(sigma) => (standard_normal(rng) * sigma - sigma * sigma / 2.0).exp(),
+            DistributionShape::Lognormal(sigma) => {
+                (standard_normal(rng) * sigma - sigma * sigma / 2.0).exp()
+            }
             DistributionShape::Pareto(alpha) => {
                 let scale = (alpha - 1.0) / alpha;
                 scale / (1.0 - rng.random::<f64>()).powf(1.0 / alpha)
@@ -135,7 +137,8 @@ pub fn generate_trace(seed: u64) -> Trace {
                 log_uniform(rng, 0.02, 1.0)
             };
             let mean = if burst.urgent_fraction > 0.0 {
-                (utilization * f64::from(max_workers) * time_left / urgent_requests).min(time_left / 20.0)
+                (utilization * f64::from(max_workers) * time_left / urgent_requests)
+                    .min(time_left / 20.0)
             } else {
                 log_uniform(rng, 0.05, 2.0 * MINUTE)
             };
@@ -185,7 +188,8 @@ pub fn generate_trace(seed: u64) -> Trace {
         step.deadline = days.binary_search(&step.deadline).unwrap_or_default();
     }
     steps.sort_by(|a, b| a.submitted_at.total_cmp(&b.submitted_at));
-    let (ledger_outages, target_outages) = random_outages(rng, burst, midnight, target_regions.len());
+    let (ledger_outages, target_outages) =
+        random_outages(rng, burst, midnight, target_regions.len());
     Trace {
         regions,
         target_regions,
@@ -246,7 +250,9 @@ fn random_waves(rng: &mut StdRng, target_count: usize) -> Vec<Wave> {
         });
         now += length;
     };
-    let baseline_length = |rng: &mut StdRng| log_uniform(rng, MINUTE, HOUR).min(MAX_BASELINE_REQUESTS / baseline_rate);
+    let baseline_length = |rng: &mut StdRng| {
+        log_uniform(rng, MINUTE, HOUR).min(MAX_BASELINE_REQUESTS / baseline_rate)
+    };
     let before = baseline_length(rng);
     push_wave(before, before * baseline_rate, 0.0);
     push_wave(length, requests, urgent_fraction);

@@ -4,9 +4,9 @@
 //! compiled once. With Go's build cache, a tool that is requested later needs little more than
 //! linking.
 
-use super::{KWOK, Tool, install_staged, create_staging_dir};
+use super::{KWOK, Tool, create_staging_dir, install_staged};
 use crate::layout::cache_dir;
-use crate::run::{run_with_progress, print_status, succeeds};
+use crate::run::{print_status, run_with_progress, succeeds};
 use anyhow::{Context, Result, ensure};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -147,8 +147,14 @@ async fn capture_stdout(command: &mut Command) -> Result<String> {
 }
 
 async fn write_kwok_stages(module: &Path, out: &Path) -> Result<()> {
-    let listing =
-        capture_stdout(go_command(module).args(["list", "-m", "-f", "{{.Dir}}", "sigs.k8s.io/kwok"])).await?;
+    let listing = capture_stdout(go_command(module).args([
+        "list",
+        "-m",
+        "-f",
+        "{{.Dir}}",
+        "sigs.k8s.io/kwok",
+    ]))
+    .await?;
     let kwok = PathBuf::from(listing.trim());
     let mut stages = Vec::new();
     for dir in KWOK_STAGES {

@@ -3,9 +3,9 @@
 //! An archive is used only if it matches the checksum pinned in `e2e/tools/releases.yaml`. A failed
 //! download is not fatal: it is reported within seconds, and the tool is then built from source.
 
-use super::{Tool, install_staged, create_staging_dir};
+use super::{Tool, create_staging_dir, install_staged};
 use crate::layout::cache_dir;
-use crate::run::{run, run_with_progress, print_status};
+use crate::run::{print_status, run, run_with_progress};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -83,14 +83,17 @@ pub(super) async fn fetch(tools: &[Tool]) -> Result<()> {
         };
         let (start, staging_dir) = (Instant::now(), create_staging_dir(tool)?);
         let binaries: Vec<_> = tool.binaries.iter().map(|(name, _)| *name).collect();
-        let fetched = fetch_and_unpack(release, &mirror, &binaries, &staging_dir, DOWNLOAD_LIMITS).await?;
+        let fetched =
+            fetch_and_unpack(release, &mirror, &binaries, &staging_dir, DOWNLOAD_LIMITS).await?;
         let label = format!("{} {}", release.name, release.version);
         match fetched {
             Ok(()) => {
                 install_staged(tool, &staging_dir)?;
                 print_status("ok", &format!("fetched {label}"), Some(start.elapsed()));
             }
-            Err(FetchError::Archive(reason)) => print_status("note", &format!("{label}: {reason}"), None),
+            Err(FetchError::Archive(reason)) => {
+                print_status("note", &format!("{label}: {reason}"), None)
+            }
             Err(FetchError::Network(reason)) => {
                 print_status("note", &format!("{label}: {reason}"), None);
                 break;
@@ -162,7 +165,10 @@ async fn download(
     let log = cache_dir()?.join(format!("log/fetch-{}.log", release.name));
     let mut curl = Command::new("curl");
     curl.args(["--fail", "--location", "--no-progress-meter"])
-        .args(["--connect-timeout", &limits.connect_timeout_secs.to_string()])
+        .args([
+            "--connect-timeout",
+            &limits.connect_timeout_secs.to_string(),
+        ])
         .args(["--speed-limit", &limits.min_bytes_per_sec.to_string()])
         .args(["--speed-time", &limits.speed_window_secs.to_string()])
         .arg("--output")
@@ -179,7 +185,10 @@ async fn download(
     let curl_message = curl_message.lines().last().unwrap_or_default();
     // The number in `curl: (28) Operation too slow` is curl's exit code: 22 is an HTTP error, and
     // 23 is a local write error.
-    let code = curl_message.split(['(', ')']).nth(1).and_then(|n| n.parse().ok());
+    let code = curl_message
+        .split(['(', ')'])
+        .nth(1)
+        .and_then(|n| n.parse().ok());
     match code {
         Some(23) => Err(e),
         Some(22) => Ok(Err(FetchError::Archive(format!(

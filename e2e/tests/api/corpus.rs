@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::corpus::{self, Impersonation, AdmissionOutcome, AdmissionCase};
 use e2e::bench_results::BenchResult;
+use e2e::corpus::{self, AdmissionCase, AdmissionOutcome, Impersonation};
 use e2e::harness::condition;
 use e2e::run::{step, wait_until};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -16,7 +16,9 @@ use kube::api::{DeleteParams, DynamicObject, ListParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
-use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, ApiFixture, domicile_resource, publish_results, repo_root};
+use super::fixture::{
+    ApiFixture, POLL_INTERVAL, WAIT_TIMEOUT, domicile_resource, publish_results, repo_root,
+};
 
 /// The namespaces that `_world.yaml` defines.
 const NAMESPACES: [&str; 8] = [
@@ -36,15 +38,31 @@ const PARAMETERIZED_CASE_PREFIXES: [&str; 4] = [
 #[tokio::test]
 async fn rejects_residency_violations_and_accepts_everything_else() -> Result<()> {
     let fixture = ApiFixture::without_crds().await?;
-    step("without the CRDs", missing_crds_do_not_block_unrelated_requests(&fixture)).await?;
+    step(
+        "without the CRDs",
+        missing_crds_do_not_block_unrelated_requests(&fixture),
+    )
+    .await?;
     fixture.install_crds().await?;
     let trials = corpus::load_admission_cases(&repo_root().join("corpus/residency"))?;
     step("corpus setup", set_up_corpus(&fixture, &trials)).await?;
-    step("policy type checking", policies_pass_type_checking(&fixture)).await?;
+    step(
+        "policy type checking",
+        policies_pass_type_checking(&fixture),
+    )
+    .await?;
     step("corpus cases", run_corpus(&fixture, &trials)).await?;
-    step("node registration", node_registration_is_restricted(&fixture)).await?;
+    step(
+        "node registration",
+        node_registration_is_restricted(&fixture),
+    )
+    .await?;
     step("invalid input", rejects_invalid_stores(&fixture)).await?;
-    step("without admission policies", operator_enforces_without_admission(&fixture, trials)).await
+    step(
+        "without admission policies",
+        operator_enforces_without_admission(&fixture, trials),
+    )
+    .await
 }
 
 /// Installs the admission policies without the CRDs that they read, as after a wrong installation
@@ -53,7 +71,9 @@ async fn rejects_residency_violations_and_accepts_everything_else() -> Result<()
 /// The API server then rejects every request that such a policy matches. Only pods in a namespace
 /// that opted into residency may be affected, never nodes or other pods.
 async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> Result<()> {
-    fixture.kubectl(&["apply", "-k", "config/admission"]).await?;
+    fixture
+        .kubectl(&["apply", "-k", "config/admission"])
+        .await?;
     // A binding that the operator created while a ResidencyPolicy still existed.
     fixture
         .apply(&json!({
@@ -79,12 +99,17 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
     let label = ["label", "namespace", "asked", "domicile.dev/residency=gone"];
     fixture.kubectl(&label).await?;
     // All policies take effect together, so one rejection shows that they are active.
-    wait_until("the policies to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        let (code, message, _) = corpus::send(&client, &pod("asked", "waits"), true).await?;
-        let unknown = code != 201 && message.contains("failed to find resource");
-        ensure!(unknown, "{code}: {message}");
-        Ok(())
-    })
+    wait_until(
+        "the policies to take effect",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let (code, message, _) = corpus::send(&client, &pod("asked", "waits"), true).await?;
+            let unknown = code != 201 && message.contains("failed to find resource");
+            ensure!(unknown, "{code}: {message}");
+            Ok(())
+        },
+    )
     .await?;
 
     let kubelet = |method, path: &str, body: Value| {
@@ -138,32 +163,47 @@ async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result
         let pod: Value = serde_yaml::from_str(&pod.replace("$NS", namespace))?;
         // Namespaces that opted into residency admit pods only after the API server has discovered
         // the CRDs, which it does every 30 seconds.
-        wait_until("the pod to be admitted", WAIT_TIMEOUT, POLL_INTERVAL, || fixture.apply(&pod)).await?;
+        wait_until(
+            "the pod to be admitted",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || fixture.apply(&pod),
+        )
+        .await?;
     }
     fixture.start_operator("one", 18141)?;
     let policies = fixture.cluster_api("ResidencyPolicy");
-    let records = Api::namespaced_with(fixture.client(), "records", &domicile_resource("PrivacyDataStore"));
-    wait_until("the policies' statuses", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        for policy in policies.list(&ListParams::default()).await? {
-            let enforced = condition(&policy, "Enforced");
-            ensure!(
-                enforced.as_ref().is_some_and(|c| c.0 == "True"),
-                "{}: {enforced:?}",
-                policy.name_any()
-            );
-            if ["records", "wide"].contains(&policy.name_any().as_str()) {
-                let nodes = &policy.data["status"]["nodes"];
-                let count = nodes.as_array().map_or(0, Vec::len);
-                ensure!(count >= 5, "{}: {nodes}", policy.name_any());
+    let records = Api::namespaced_with(
+        fixture.client(),
+        "records",
+        &domicile_resource("PrivacyDataStore"),
+    );
+    wait_until(
+        "the policies' statuses",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            for policy in policies.list(&ListParams::default()).await? {
+                let enforced = condition(&policy, "Enforced");
+                ensure!(
+                    enforced.as_ref().is_some_and(|c| c.0 == "True"),
+                    "{}: {enforced:?}",
+                    policy.name_any()
+                );
+                if ["records", "wide"].contains(&policy.name_any().as_str()) {
+                    let nodes = &policy.data["status"]["nodes"];
+                    let count = nodes.as_array().map_or(0, Vec::len);
+                    ensure!(count >= 5, "{}: {nodes}", policy.name_any());
+                }
             }
-        }
-        let store: DynamicObject = records.get("consumers").await?;
-        let placed = store.data["status"]["instances"]
-            .as_array()
-            .map_or(0, Vec::len);
-        ensure!(placed == 3, "consumers: {}", store.data["status"]);
-        Ok(())
-    })
+            let store: DynamicObject = records.get("consumers").await?;
+            let placed = store.data["status"]["instances"]
+                .as_array()
+                .map_or(0, Vec::len);
+            ensure!(placed == 3, "consumers: {}", store.data["status"]);
+            Ok(())
+        },
+    )
     .await?;
     // The API server does not signal when it has loaded a binding, so probe each binding until it
     // gives the expected result.
@@ -177,18 +217,26 @@ async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result
         .filter(|t| {
             let refused = t.is_first_variant && t.expected_rejection.is_some();
             t.name.starts_with("a pod is bound by hand:")
-                || (refused && PARAMETERIZED_CASE_PREFIXES.iter().any(|c| t.name.starts_with(c)))
+                || (refused
+                    && PARAMETERIZED_CASE_PREFIXES
+                        .iter()
+                        .any(|c| t.name.starts_with(c)))
         })
         .collect();
     ensure!(canaries.len() > 20, "no canaries");
     let client = fixture.client();
     for canary in canaries {
-        let probe = wait_until("a binding to take effect", Duration::from_secs(20), POLL_INTERVAL, || async {
-            match corpus::run(&client, canary).await? {
-                AdmissionOutcome::AsExpected => Ok(()),
-                other => anyhow::bail!("{}: {other:?}", canary.name),
-            }
-        });
+        let probe = wait_until(
+            "a binding to take effect",
+            Duration::from_secs(20),
+            POLL_INTERVAL,
+            || async {
+                match corpus::run(&client, canary).await? {
+                    AdmissionOutcome::AsExpected => Ok(()),
+                    other => anyhow::bail!("{}: {other:?}", canary.name),
+                }
+            },
+        );
         // Leave a persistent mismatch for the corpus run to report.
         if probe.await.is_err() {
             break;
@@ -206,16 +254,25 @@ async fn policies_pass_type_checking(fixture: &ApiFixture) -> Result<()> {
         "ValidatingAdmissionPolicy",
     ));
     let policies: Api<DynamicObject> = Api::all_with(fixture.client(), &resource);
-    wait_until("the types to be checked", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        let list = policies.list(&ListParams::default()).await?;
-        ensure!(!list.items.is_empty(), "there are no policies");
-        for policy in &list {
-            // The absence of warnings means nothing until the type checker has run.
-            let is_checked = policy.data["status"]["observedGeneration"].is_i64();
-            ensure!(is_checked, "{} has not been type-checked yet", policy.name_any());
-        }
-        Ok(list)
-    })
+    wait_until(
+        "the types to be checked",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let list = policies.list(&ListParams::default()).await?;
+            ensure!(!list.items.is_empty(), "there are no policies");
+            for policy in &list {
+                // The absence of warnings means nothing until the type checker has run.
+                let is_checked = policy.data["status"]["observedGeneration"].is_i64();
+                ensure!(
+                    is_checked,
+                    "{} has not been type-checked yet",
+                    policy.name_any()
+                );
+            }
+            Ok(list)
+        },
+    )
     .await?
     .iter()
     .try_for_each(|policy| {
@@ -231,10 +288,15 @@ async fn run_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()
         match corpus::run(&fixture.client(), trial).await? {
             AdmissionOutcome::AsExpected => {}
             AdmissionOutcome::Missed(detail) => missed.push(format!("{}: {detail}", trial.name)),
-            AdmissionOutcome::FalsePositive(detail) => false_alarms.push(format!("{}: {detail}", trial.name)),
+            AdmissionOutcome::FalsePositive(detail) => {
+                false_alarms.push(format!("{}: {detail}", trial.name))
+            }
         }
     }
-    let violations = trials.iter().filter(|t| t.expected_rejection.is_some()).count();
+    let violations = trials
+        .iter()
+        .filter(|t| t.expected_rejection.is_some())
+        .count();
     println!(
         "{violations} violations, {} permitted; missed {}, false alarms {}",
         trials.len() - violations,
@@ -264,12 +326,17 @@ async fn node_registration_is_restricted(fixture: &ApiFixture) -> Result<()> {
     let client = fixture.client();
     for trial in &trials {
         // The API server does not signal when it has loaded a policy.
-        wait_until("the expected admission result", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            match corpus::run(&client, trial).await? {
-                AdmissionOutcome::AsExpected => Ok(()),
-                other => anyhow::bail!("{}: {other:?}", trial.name),
-            }
-        })
+        wait_until(
+            "the expected admission result",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                match corpus::run(&client, trial).await? {
+                    AdmissionOutcome::AsExpected => Ok(()),
+                    other => anyhow::bail!("{}: {other:?}", trial.name),
+                }
+            },
+        )
         .await?;
     }
     Ok(())
@@ -333,7 +400,10 @@ struct CreatedStore {
 ///
 /// The operator must report the same violation as the admission policy would, and must not create
 /// pods or PVCs for the store. The operator's unit tests run all cases against its planner.
-async fn operator_enforces_without_admission(fixture: &ApiFixture, trials: Vec<AdmissionCase>) -> Result<()> {
+async fn operator_enforces_without_admission(
+    fixture: &ApiFixture,
+    trials: Vec<AdmissionCase>,
+) -> Result<()> {
     fixture
         .kubectl(&[
             "delete",
@@ -345,7 +415,8 @@ async fn operator_enforces_without_admission(fixture: &ApiFixture, trials: Vec<A
     let mut stores: Vec<CreatedStore> = Vec::new();
     for (number, mut trial) in trials.into_iter().enumerate() {
         let is_placement_case = trial.name.starts_with("a store is placed");
-        if !trial.is_first_variant || !is_placement_case || trial.body["kind"] != "PrivacyDataStore" {
+        if !trial.is_first_variant || !is_placement_case || trial.body["kind"] != "PrivacyDataStore"
+        {
             continue;
         }
         let name = format!("case-{number}");
@@ -354,11 +425,16 @@ async fn operator_enforces_without_admission(fixture: &ApiFixture, trials: Vec<A
         let namespace = namespace.context("a store's namespace")?.to_owned();
         // A deleted policy stays in effect briefly, and the API server does not signal when that
         // ends.
-        wait_until("the store to be admitted", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            let (code, message, _) = corpus::send(&client, &trial, false).await?;
-            ensure!(code == 201 || code == 409, "{}: {message}", trial.name);
-            Ok(())
-        })
+        wait_until(
+            "the store to be admitted",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                let (code, message, _) = corpus::send(&client, &trial, false).await?;
+                ensure!(code == 201 || code == 409, "{}: {message}", trial.name);
+                Ok(())
+            },
+        )
         .await?;
         stores.push(CreatedStore {
             trial,
@@ -366,7 +442,10 @@ async fn operator_enforces_without_admission(fixture: &ApiFixture, trials: Vec<A
             name,
         });
     }
-    let refused = stores.iter().filter(|s| s.trial.expected_rejection.is_some()).count();
+    let refused = stores
+        .iter()
+        .filter(|s| s.trial.expected_rejection.is_some())
+        .count();
     ensure!(
         refused > 5 && stores.len() - refused > 3,
         "{refused} of {}",
@@ -376,29 +455,44 @@ async fn operator_enforces_without_admission(fixture: &ApiFixture, trials: Vec<A
     for store in &stores {
         failures.extend(store.check_stalled_condition(&client).await?);
     }
-    for store in stores.iter().filter(|s| s.trial.expected_rejection.is_some()) {
+    for store in stores
+        .iter()
+        .filter(|s| s.trial.expected_rejection.is_some())
+    {
         if store.has_pods_or_pvcs(&client).await? {
             failures.push(format!("{}: pods or PVCs were created", store.trial.name));
         }
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     let violating = stores.iter().find(|s| s.trial.expected_rejection.is_some());
-    violating.context("no store violates its policy")?.check_event_and_delete(&client).await
+    violating
+        .context("no store violates its policy")?
+        .check_event_and_delete(&client)
+        .await
 }
 
 impl CreatedStore {
     fn api(&self, client: &Client) -> Api<DynamicObject> {
-        Api::namespaced_with(client.clone(), &self.namespace, &domicile_resource("PrivacyDataStore"))
+        Api::namespaced_with(
+            client.clone(),
+            &self.namespace,
+            &domicile_resource("PrivacyDataStore"),
+        )
     }
 
     /// Compares the store's `Stalled` condition with the expected result, and describes any
     /// mismatch.
     async fn check_stalled_condition(&self, client: &Client) -> Result<Option<String>> {
         let api = self.api(client);
-        let stalled = wait_until("the Stalled condition", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            let store = api.get(&self.name).await?;
-            condition(&store, "Stalled").context("the condition is not set yet")
-        })
+        let stalled = wait_until(
+            "the Stalled condition",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                let store = api.get(&self.name).await?;
+                condition(&store, "Stalled").context("the condition is not set yet")
+            },
+        )
         .await?;
         let name = &self.trial.name;
         Ok(match &self.trial.expected_rejection {
@@ -426,19 +520,36 @@ impl CreatedStore {
         let expected = self.trial.expected_rejection.as_deref().unwrap_or_default();
         let events: Api<Event> = Api::namespaced(client.clone(), &self.namespace);
         // The operator emits the event after it writes the status.
-        wait_until("an event that reports the violation", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            let list = events.list(&ListParams::default()).await?;
-            let reports_violation = |e: &Event| e.note.as_ref().is_some_and(|n| n.contains(expected));
-            ensure!(list.iter().any(reports_violation), "no event contains {expected:?}");
-            Ok(())
-        })
+        wait_until(
+            "an event that reports the violation",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                let list = events.list(&ListParams::default()).await?;
+                let reports_violation =
+                    |e: &Event| e.note.as_ref().is_some_and(|n| n.contains(expected));
+                ensure!(
+                    list.iter().any(reports_violation),
+                    "no event contains {expected:?}"
+                );
+                Ok(())
+            },
+        )
         .await?;
         let api = self.api(client);
         api.delete(&self.name, &DeleteParams::default()).await?;
-        wait_until("the store to be deleted", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            ensure!(api.get_opt(&self.name).await?.is_none(), "the store still exists");
-            Ok(())
-        })
+        wait_until(
+            "the store to be deleted",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                ensure!(
+                    api.get_opt(&self.name).await?.is_none(),
+                    "the store still exists"
+                );
+                Ok(())
+            },
+        )
         .await
     }
 }

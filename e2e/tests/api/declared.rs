@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::fixture::{WAIT_TIMEOUT, TestNamespace};
+use super::fixture::{TestNamespace, WAIT_TIMEOUT};
 
 /// How often each field manager applies the same spec.
 const APPLY_REPETITIONS: usize = 10;
@@ -38,9 +38,12 @@ fn declared_spec() -> Value {
 fn reversed(spec: &Value) -> Value {
     match spec {
         Value::Array(items) => items.iter().rev().map(reversed).collect(),
-        Value::Object(items) => {
-            Value::Object(items.iter().map(|(k, v)| (k.clone(), reversed(v))).collect())
-        }
+        Value::Object(items) => Value::Object(
+            items
+                .iter()
+                .map(|(k, v)| (k.clone(), reversed(v)))
+                .collect(),
+        ),
         other => other.clone(),
     }
 }
@@ -64,10 +67,17 @@ fn secret_data(secret: &Secret) -> SecretData {
 }
 
 /// Waits until a Secret exists and satisfies `predicate`, and returns its data.
-async fn wait_for_secret(namespace: &TestNamespace<'_>, name: &str, predicate: impl Fn(&SecretData) -> bool) -> Result<SecretData> {
-    let result = wait_for(namespace.api::<Secret>(), name, |s| predicate(&secret_data(s)));
+async fn wait_for_secret(
+    namespace: &TestNamespace<'_>,
+    name: &str,
+    predicate: impl Fn(&SecretData) -> bool,
+) -> Result<SecretData> {
+    let result = wait_for(namespace.api::<Secret>(), name, |s| {
+        predicate(&secret_data(s))
+    });
     let result = tokio::time::timeout(WAIT_TIMEOUT, result).await;
-    let result = result.with_context(|| format!("Secret {name} did not reach the expected state"))?;
+    let result =
+        result.with_context(|| format!("Secret {name} did not reach the expected state"))?;
     Ok(secret_data(&result?))
 }
 
@@ -88,7 +98,9 @@ async fn object_versions(namespace: &TestNamespace<'_>) -> Result<Vec<String>> {
 pub(super) async fn manages_role_secrets_and_applies_idempotently(
     namespace: &TestNamespace<'_>,
 ) -> Result<()> {
-    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 2)])
+        .await?;
     namespace.wait_for_placement("consumers", 2).await?;
     apply_as(namespace, "one", &declared_spec()).await?;
     each_role_has_a_secret(namespace).await?;
@@ -99,29 +111,43 @@ pub(super) async fn manages_role_secrets_and_applies_idempotently(
 
 async fn each_role_has_a_secret(namespace: &TestNamespace<'_>) -> Result<()> {
     let missing = "Secret mine, named in the role's passwordSecretRef, does not exist";
-    let reports_missing_secret = |s: &_| condition(s, "Declared").is_some_and(|c| c.2.contains(missing));
-    let store = namespace.wait_for_store("consumers", reports_missing_secret).await?;
+    let reports_missing_secret =
+        |s: &_| condition(s, "Declared").is_some_and(|c| c.2.contains(missing));
+    let store = namespace
+        .wait_for_store("consumers", reports_missing_secret)
+        .await?;
     let (status, reason, _) = condition(&store, "Declared").context("no condition")?;
     assert_eq!((&*status, &*reason), ("False", "DeclarationRefused"));
 
     let password = "a horse\u{e9}@/#";
     let user_secret = json!({ "stringData": { "password": password } });
-    namespace.apply_core_object("Secret", "mine", user_secret).await?;
-    let user_supplied = wait_for_secret(namespace, "consumers-role-night-loader", |s| !s.is_empty()).await?;
-    assert_eq!((&*user_supplied["password"], &*user_supplied["database"]), (password, "app"));
+    namespace
+        .apply_core_object("Secret", "mine", user_secret)
+        .await?;
+    let user_supplied =
+        wait_for_secret(namespace, "consumers-role-night-loader", |s| !s.is_empty()).await?;
+    assert_eq!(
+        (&*user_supplied["password"], &*user_supplied["database"]),
+        (password, "app")
+    );
     let generated = wait_for_secret(namespace, "consumers-role-billing", |s| !s.is_empty()).await?;
     let credentials = (&*generated["username"], &*generated["database"]);
     assert_eq!(credentials, ("billing", "billing"));
-    assert!(generated["uri"].starts_with("postgresql://billing:") && generated["password"].len() >= 32);
+    assert!(
+        generated["uri"].starts_with("postgresql://billing:") && generated["password"].len() >= 32
+    );
     let app = wait_for_secret(namespace, "consumers-app", |s| !s.is_empty()).await?;
     assert!(app.keys().eq(generated.keys()));
 
-    let instance_passwords = wait_for_secret(namespace, "consumers-roles", |s| s.len() == 3).await?;
+    let instance_passwords =
+        wait_for_secret(namespace, "consumers-roles", |s| s.len() == 3).await?;
     assert_eq!(instance_passwords["night_loader"], password);
     assert_eq!(instance_passwords["billing"], generated["password"]);
     // Many users may read the store object, so it must not contain a password.
     let text = serde_json::to_string(&namespace.stores().get("consumers").await?)?;
-    let is_leaked = instance_passwords.values().any(|p| text.contains(p.as_str()));
+    let is_leaked = instance_passwords
+        .values()
+        .any(|p| text.contains(p.as_str()));
     ensure!(!is_leaked, "the store object contains a password");
     Ok(())
 }
@@ -131,7 +157,10 @@ async fn repeated_applies_change_nothing(namespace: &TestNamespace<'_>) -> Resul
     let before = object_versions(namespace).await?;
     for _ in 0..APPLY_REPETITIONS {
         for field_manager in ["one", "two"] {
-            assert_eq!(apply_as(namespace, field_manager, &declared_spec()).await?, generation);
+            assert_eq!(
+                apply_as(namespace, field_manager, &declared_spec()).await?,
+                generation
+            );
         }
     }
     // Apply the lists in a different order, then make a change that the operator is certain to
@@ -139,10 +168,14 @@ async fn repeated_applies_change_nothing(namespace: &TestNamespace<'_>) -> Resul
     apply_as(namespace, "two", &reversed(&declared_spec())).await?;
     let patch = json!({ "spec": { "failover": { "detectionSeconds": 4 } } });
     let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
-    let changed = namespace.stores().patch("consumers", &params, &patch).await?;
+    let changed = namespace
+        .stores()
+        .patch("consumers", &params, &patch)
+        .await?;
     let new_generation = changed.metadata.generation;
-    let is_reconciled =
-        |s: &kube::api::DynamicObject| s.data["status"]["observedGeneration"].as_i64() == new_generation;
+    let is_reconciled = |s: &kube::api::DynamicObject| {
+        s.data["status"]["observedGeneration"].as_i64() == new_generation
+    };
     namespace.wait_for_store("consumers", is_reconciled).await?;
     assert_eq!(object_versions(namespace).await?, before);
     Ok(())
@@ -161,9 +194,11 @@ async fn readded_role_keeps_its_password(namespace: &TestNamespace<'_>) -> Resul
         s.len() == 2 && !s.contains_key("reporting")
     })
     .await?;
-    let retained = wait_for_secret(namespace, "consumers-role-reporting", |s| !s.is_empty()).await?;
+    let retained =
+        wait_for_secret(namespace, "consumers-role-reporting", |s| !s.is_empty()).await?;
     apply_as(namespace, "one", &declared_spec()).await?;
-    let instance_passwords = wait_for_secret(namespace, "consumers-roles", |s| s.len() == 3).await?;
+    let instance_passwords =
+        wait_for_secret(namespace, "consumers-roles", |s| s.len() == 3).await?;
     assert_eq!(instance_passwords["reporting"], retained["password"]);
     Ok(())
 }
@@ -173,19 +208,25 @@ async fn readded_role_keeps_its_password(namespace: &TestNamespace<'_>) -> Resul
 async fn passwords_follow_their_secrets(namespace: &TestNamespace<'_>) -> Result<()> {
     let previous = wait_for_secret(namespace, "consumers-role-billing", |s| !s.is_empty()).await?;
     let user_secret = json!({ "stringData": { "password": "another" } });
-    namespace.apply_core_object("Secret", "mine", user_secret).await?;
+    namespace
+        .apply_core_object("Secret", "mine", user_secret)
+        .await?;
     let secrets = namespace.api::<Secret>();
     secrets
         .delete("consumers-role-billing", &DeleteParams::default())
         .await?;
-    let differs = |s: &SecretData| s.get("password").is_some_and(|p| *p != previous["password"]);
+    let differs = |s: &SecretData| {
+        s.get("password")
+            .is_some_and(|p| *p != previous["password"])
+    };
     let generated = wait_for_secret(namespace, "consumers-role-billing", differs).await?;
     let instance_passwords = wait_for_secret(namespace, "consumers-roles", |s| {
         s.get("billing") == Some(&generated["password"])
             && s.get("night_loader").is_some_and(|p| p == "another")
     });
     instance_passwords.await?;
-    let user_supplied = wait_for_secret(namespace, "consumers-role-night-loader", |s| !s.is_empty()).await?;
+    let user_supplied =
+        wait_for_secret(namespace, "consumers-role-night-loader", |s| !s.is_empty()).await?;
     assert!(user_supplied["uri"].starts_with("postgresql://night_loader:another@"));
     Ok(())
 }

@@ -5,9 +5,9 @@
 //! `make soak`.
 
 use anyhow::{Context, Result, ensure};
+use e2e::bench_results::BenchResult;
 use e2e::drift::churn::{self, ChurnOptions};
 use e2e::drift::{self, DriftCase, DriftOutcome};
-use e2e::bench_results::BenchResult;
 use e2e::run::step;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Notify;
@@ -47,12 +47,17 @@ async fn run_cases(fixture: &ApiFixture, drifts: &[DriftCase]) -> Result<DriftRe
     for (name, outcome) in outcomes {
         match outcome {
             DriftOutcome::NoImmediateFencing => {}
-            DriftOutcome::Fenced { detection_seconds: found, fencing_seconds: fenced } => {
+            DriftOutcome::Fenced {
+                detection_seconds: found,
+                fencing_seconds: fenced,
+            } => {
                 results.detection_seconds.push(found);
                 results.fencing_seconds.push(fenced);
             }
             DriftOutcome::Missed(detail) => results.missed.push(format!("{name}: {detail}")),
-            DriftOutcome::FalsePositive(detail) => results.false_alarms.push(format!("{name}: {detail}")),
+            DriftOutcome::FalsePositive(detail) => {
+                results.false_alarms.push(format!("{name}: {detail}"))
+            }
         }
     }
     let violations = drifts.iter().filter(|d| d.is_violation()).count();
@@ -79,7 +84,12 @@ impl DriftResults {
 
 /// Simulates a day of `events` routine changes for each of `stores` stores, and kills the operator
 /// halfway. Returns the false alarms.
-async fn run_churn(fixture: &ApiFixture, port: u16, stores: u64, events: u32) -> Result<Vec<String>> {
+async fn run_churn(
+    fixture: &ApiFixture,
+    port: u16,
+    stores: u64,
+    events: u32,
+) -> Result<Vec<String>> {
     let base_seed: u64 = match std::env::var("DOMICILE_SEED") {
         Ok(seed) => seed.parse().context("DOMICILE_SEED")?,
         Err(_) => 1,
@@ -127,7 +137,8 @@ fn read_base_manifest() -> Result<String> {
 async fn stops_residency_violations_and_nothing_else() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     fixture.start_operator("one", 18151)?;
-    let drifts = drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("corpus/drift"))?);
+    let drifts =
+        drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("corpus/drift"))?);
     let results = step("two cases of each category", run_cases(&fixture, &drifts)).await?;
     results.ensure_no_failures()?;
     let alarms = step("churn", run_churn(&fixture, 18151, 1, 8)).await?;

@@ -2,7 +2,7 @@
 //! The test writes the status in place of the operator.
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{wait_for_deletion, wait_for};
+use e2e::harness::{wait_for, wait_for_deletion};
 use kube::Api;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use nix::sys::signal::{Signal, kill};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
-use super::fixture::{WAIT_TIMEOUT, TestNamespace, domicile_resource};
+use super::fixture::{TestNamespace, WAIT_TIMEOUT, domicile_resource};
 
 const RUN_ID: &str = "drill-3f9a1c2e";
 
@@ -46,7 +46,8 @@ impl<'a> DrillCommand<'a> {
         let mut child = namespace.fixture.spawn_domicile(&arguments)?;
         let stdout = child.stdout.take().context("stdout is not piped")?;
         let client = namespace.fixture.client();
-        let drills = Api::namespaced_with(client, &namespace.name, &domicile_resource("FailoverDrill"));
+        let drills =
+            Api::namespaced_with(client, &namespace.name, &domicile_resource("FailoverDrill"));
         tokio::time::timeout(WAIT_TIMEOUT, wait_for(drills.clone(), name, |_| true)).await??;
         Ok(Self {
             child,
@@ -99,7 +100,9 @@ async fn reports_passing_drill(namespace: &TestNamespace<'_>) -> Result<()> {
     drill
         .set_status(json!({ "phase": "Waiting", "message": "books-2 is not ready" }))
         .await?;
-    drill.expect_output("waiting   books-2 is not ready").await?;
+    drill
+        .expect_output("waiting   books-2 is not ready")
+        .await?;
     let broken = json!({ "phase": "Broken", "run": RUN_ID, "broken": "books-1", "brokenAt": "2026-12-01T03:04:05.000000Z" });
     drill.set_status(broken).await?;
     drill
@@ -110,7 +113,9 @@ async fn reports_passing_drill(namespace: &TestNamespace<'_>) -> Result<()> {
         .expect_output("live data is unavailable: pod drill-3f9a1c2e not found")
         .await?;
     drill
-        .set_status(json!({ "phase": "Ended", "verdict": "Passed", "message": "books-2 took over" }))
+        .set_status(
+            json!({ "phase": "Ended", "verdict": "Passed", "message": "books-2 took over" }),
+        )
         .await?;
     drill.expect_output("Passed: books-2 took over").await?;
     drill.expect_exit_code(0).await
@@ -121,19 +126,33 @@ async fn interrupt_deletes_waiting_drill(namespace: &TestNamespace<'_>) -> Resul
     drill.set_status(json!({ "phase": "Waiting" })).await?;
     drill.expect_output("for the drill's preconditions").await?;
     drill.interrupt()?;
-    drill.expect_output("had not started and was deleted").await?;
-    tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drill.drills.clone(), "early")).await??;
+    drill
+        .expect_output("had not started and was deleted")
+        .await?;
+    tokio::time::timeout(
+        WAIT_TIMEOUT,
+        wait_for_deletion(drill.drills.clone(), "early"),
+    )
+    .await??;
     drill.expect_exit_code(1).await
 }
 
 async fn interrupt_suspends_running_drill(namespace: &TestNamespace<'_>) -> Result<()> {
     for waits_for_cleanup in [true, false] {
-        let name = if waits_for_cleanup { "patient" } else { "impatient" };
+        let name = if waits_for_cleanup {
+            "patient"
+        } else {
+            "impatient"
+        };
         let mut drill = DrillCommand::spawn(namespace, name).await?;
-        drill.set_status(json!({ "phase": "Loading", "run": RUN_ID })).await?;
+        drill
+            .set_status(json!({ "phase": "Loading", "run": RUN_ID }))
+            .await?;
         drill.expect_output("no fault injected yet").await?;
         drill.interrupt()?;
-        drill.expect_output("stopping the drill and cleaning up").await?;
+        drill
+            .expect_output("stopping the drill and cleaning up")
+            .await?;
         let suspended = drill.drills.get(name).await?;
         assert_eq!(suspended.data["spec"]["suspend"], true);
         if waits_for_cleanup {
@@ -159,9 +178,10 @@ async fn requires_confirmation_and_existing_store(namespace: &TestNamespace<'_>)
         ("book", "did you mean books?"),
         ("magazines", "run `kubectl get pds -A` to list all stores"),
     ] {
-        let mut child = namespace
-            .fixture
-            .spawn_domicile(&["drill", store, "-n", &namespace.name])?;
+        let mut child =
+            namespace
+                .fixture
+                .spawn_domicile(&["drill", store, "-n", &namespace.name])?;
         let mut stderr = String::new();
         let pipe = child.stderr.as_mut().context("stderr is not piped")?;
         pipe.read_to_string(&mut stderr).await?;

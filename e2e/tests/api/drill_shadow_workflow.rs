@@ -5,12 +5,12 @@ use anyhow::{Context, Result, ensure};
 use domicile::api::{FailoverDrill, RightsWorkflow};
 use domicile::operator::drills::objects::metadata;
 use domicile::operator::drills::shadow_workflow::build_shadow_workflow;
-use e2e::harness::{wait_for_deletion, wait_for};
+use e2e::harness::{wait_for, wait_for_deletion};
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject};
 use serde_json::json;
 
-use super::fixture::{WAIT_TIMEOUT, TestNamespace, domicile_resource};
+use super::fixture::{TestNamespace, WAIT_TIMEOUT, domicile_resource};
 
 /// Creates a shadow workflow as the operator would, for a drill in the `Preparing` phase. Checks
 /// that the store lists the workflow as a drill's, and that deleting the drill removes both the
@@ -53,16 +53,25 @@ pub(super) async fn is_deleted_with_drill(
         .context("the store's status does not list the shadow workflow")??;
 
     let client = namespace.fixture.client();
-    let drills: Api<DynamicObject> =
-        Api::namespaced_with(client.clone(), &namespace.name, &domicile_resource("FailoverDrill"));
+    let drills: Api<DynamicObject> = Api::namespaced_with(
+        client.clone(),
+        &namespace.name,
+        &domicile_resource("FailoverDrill"),
+    );
     let name = drill.metadata.name.as_deref().unwrap_or_default();
     drills.delete(name, &DeleteParams::default()).await?;
     tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drills, name))
         .await
         .context("the drill was not deleted")??;
-    let workflows: Api<DynamicObject> =
-        Api::namespaced_with(client, &namespace.name, &domicile_resource("RightsWorkflow"));
-    ensure!(workflows.get_opt(run).await?.is_none(), "the shadow workflow was not deleted");
+    let workflows: Api<DynamicObject> = Api::namespaced_with(
+        client,
+        &namespace.name,
+        &domicile_resource("RightsWorkflow"),
+    );
+    ensure!(
+        workflows.get_opt(run).await?.is_none(),
+        "the shadow workflow was not deleted"
+    );
     let store = namespace.stores().get("consumers").await?;
     let rights = &store.data["status"]["rights"];
     ensure!(rights.as_array().is_none_or(Vec::is_empty), "{rights}");

@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use domicile::api::drill_progress::{CHECK, ClientPhase, HEARTBEAT, CONTROL_PORT, Progress, Second};
+use domicile::api::drill_progress::{
+    CHECK, CONTROL_PORT, ClientPhase, HEARTBEAT, Progress, Second,
+};
 use domicile::api::failover_drill::DrillMeasured;
 use domicile::api::labels::STAND_STILL;
 use domicile::api::stand_still::StandStill;
@@ -53,7 +55,11 @@ impl PhaseHold {
 /// Simulates the instances of the `consumers` store and the clients of its drills, until the future
 /// is dropped.
 pub(super) async fn run_simulators(namespace: &TestNamespace<'_>, hold: &PhaseHold) -> Result<()> {
-    tokio::try_join!(simulate_instances(namespace), simulate_clients(namespace, hold)).map(drop)
+    tokio::try_join!(
+        simulate_instances(namespace),
+        simulate_clients(namespace, hold)
+    )
+    .map(drop)
 }
 
 /// Simulates instances that serve as soon as their pods are ready. They fail over when the primary
@@ -141,7 +147,9 @@ async fn report_statuses(
             entry["drills"] = json!([]);
         }
         // Ignore errors: the store may be being deleted, which the next poll handles.
-        let _ = namespace.report_instance_status(name, entry, store_status).await;
+        let _ = namespace
+            .report_instance_status(name, entry, store_status)
+            .await;
     }
     Ok(())
 }
@@ -219,20 +227,26 @@ async fn run_client(secrets: Api<Secret>, run: String, ip: IpAddr, hold: PhaseHo
         };
         let service = service_fn(|request: Request<Incoming>| {
             let phase = match request.uri().path() {
-                HEARTBEAT if hold.is_held_in("Loading") || started_at.elapsed() < RAMP_UP_TIME => ClientPhase::Rising,
+                HEARTBEAT if hold.is_held_in("Loading") || started_at.elapsed() < RAMP_UP_TIME => {
+                    ClientPhase::Rising
+                }
                 HEARTBEAT => ClientPhase::Steady,
                 CHECK if hold.is_held_in("Checking") => ClientPhase::Checking,
                 CHECK => ClientPhase::Done,
                 _ => ClientPhase::Failed,
             };
             let response = client_progress(phase, hold.is_held_in("Broken"));
-            let response =
-                serde_json::to_vec(&response).map(|text| Response::new(Full::new(Bytes::from(text))));
+            let response = serde_json::to_vec(&response)
+                .map(|text| Response::new(Full::new(Bytes::from(text))));
             async { response }
         });
         let builder = hyper::server::conn::http1::Builder::new();
         // The operator opens a new connection for each command.
-        drop(builder.serve_connection(TokioIo::new(stream), service).await);
+        drop(
+            builder
+                .serve_connection(TokioIo::new(stream), service)
+                .await,
+        );
     }
 }
 

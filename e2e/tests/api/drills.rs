@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use domicile::api::labels::DRILL_REPORTS_OF;
-use e2e::harness::{condition, wait_for_deletion, wait_for};
+use e2e::harness::{condition, wait_for, wait_for_deletion};
 use e2e::run::{step, wait_until};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
@@ -13,9 +13,9 @@ use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::drill_simulators::{PhaseHold, drill_leftovers, run_simulators};
 use super::drill_shadow_workflow;
-use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture, domicile_resource};
+use super::drill_simulators::{PhaseHold, drill_leftovers, run_simulators};
+use super::fixture::{ApiFixture, POLL_INTERVAL, TestNamespace, WAIT_TIMEOUT, domicile_resource};
 
 /// Allows for a drill to queue behind others and then wait for its preconditions.
 const DRILL_TIMEOUT: Duration = Duration::from_secs(240);
@@ -44,25 +44,43 @@ impl DrillFixture {
 async fn drills_clean_up_after_every_outcome() -> Result<()> {
     let DrillFixture { fixture, hold } = DrillFixture::new().await?;
     let namespace = fixture.create_namespace("drilled").await?;
-    namespace.apply_store("consumers", &[("us-west", 3)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 3)])
+        .await?;
     let cases = async {
         step("unknown store", reports_unknown_store(&namespace)).await?;
         Box::pin(step("two drills", runs_two_drills_sequentially(&namespace))).await?;
-        Box::pin(step("unsaved report", unsaved_report_does_not_block_other_drills(&namespace))).await?;
+        Box::pin(step(
+            "unsaved report",
+            unsaved_report_does_not_block_other_drills(&namespace),
+        ))
+        .await?;
         step("frozen", frozen_primary_recovers(&namespace)).await?;
         step(
             "deleted",
             deleted_drills_clean_up(&namespace, &hold, &["Loading"]),
         )
         .await?;
-        step("shadow workflow", shadow_workflow_is_cleaned_up(&namespace, &hold)).await?;
+        step(
+            "shadow workflow",
+            shadow_workflow_is_cleaned_up(&namespace, &hold),
+        )
+        .await?;
         step(
             "suspended",
             suspended_drills_stop(&namespace, &hold, &["Preparing"]),
         )
         .await?;
-        step("operator restart", restarted_operator_does_not_resume_drills(&namespace, &hold, &["Broken"])).await?;
-        step("unsafe fault", does_not_inject_unsurvivable_fault(&namespace)).await
+        step(
+            "operator restart",
+            restarted_operator_does_not_resume_drills(&namespace, &hold, &["Broken"]),
+        )
+        .await?;
+        step(
+            "unsafe fault",
+            does_not_inject_unsurvivable_fault(&namespace),
+        )
+        .await
     };
     tokio::select! {
         result = cases => result?,
@@ -76,11 +94,25 @@ async fn drills_clean_up_after_every_outcome() -> Result<()> {
 async fn drills_clean_up_when_interrupted_in_any_phase() -> Result<()> {
     let DrillFixture { fixture, hold } = DrillFixture::new().await?;
     let namespace = fixture.create_namespace("drilled").await?;
-    namespace.apply_store("consumers", &[("us-west", 3)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 3)])
+        .await?;
     let cases = async {
-        step("deleted", deleted_drills_clean_up(&namespace, &hold, &ACTIVE_PHASES)).await?;
-        step("suspended", suspended_drills_stop(&namespace, &hold, &ACTIVE_PHASES)).await?;
-        step("operator restart", restarted_operator_does_not_resume_drills(&namespace, &hold, &ACTIVE_PHASES)).await
+        step(
+            "deleted",
+            deleted_drills_clean_up(&namespace, &hold, &ACTIVE_PHASES),
+        )
+        .await?;
+        step(
+            "suspended",
+            suspended_drills_stop(&namespace, &hold, &ACTIVE_PHASES),
+        )
+        .await?;
+        step(
+            "operator restart",
+            restarted_operator_does_not_resume_drills(&namespace, &hold, &ACTIVE_PHASES),
+        )
+        .await
     };
     tokio::select! {
         result = cases => result?,
@@ -97,11 +129,21 @@ fn drills(namespace: &TestNamespace<'_>) -> Api<DynamicObject> {
     )
 }
 
-async fn create_drill(namespace: &TestNamespace<'_>, name: &str, store: &str, fault: &str) -> Result<()> {
+async fn create_drill(
+    namespace: &TestNamespace<'_>,
+    name: &str,
+    store: &str,
+    fault: &str,
+) -> Result<()> {
     create_drill_with_fault(namespace, name, store, json!({ "type": fault })).await
 }
 
-async fn create_drill_with_fault(namespace: &TestNamespace<'_>, name: &str, store: &str, fault: Value) -> Result<()> {
+async fn create_drill_with_fault(
+    namespace: &TestNamespace<'_>,
+    name: &str,
+    store: &str,
+    fault: Value,
+) -> Result<()> {
     let drill = json!({
         "apiVersion": "domicile.dev/v1alpha1", "kind": "FailoverDrill",
         "metadata": { "name": name, "namespace": namespace.name },
@@ -121,29 +163,47 @@ async fn wait_for_drill(
         predicate(&last_status)
     });
     let result = tokio::time::timeout(DRILL_TIMEOUT, result).await;
-    result.map_err(|_| anyhow::anyhow!("drill {name} did not reach the expected state: {last_status}"))?
+    result.map_err(|_| {
+        anyhow::anyhow!("drill {name} did not reach the expected state: {last_status}")
+    })?
 }
 
 /// Waits until the drill has ended, checks its verdict, and returns its status.
-async fn wait_for_verdict(namespace: &TestNamespace<'_>, name: &str, verdict: &str) -> Result<Value> {
+async fn wait_for_verdict(
+    namespace: &TestNamespace<'_>,
+    name: &str,
+    verdict: &str,
+) -> Result<Value> {
     let drill = wait_for_drill(namespace, name, |s| s["phase"] == "Ended").await?;
     let status = drill.data["status"].clone();
     ensure!(status["verdict"] == verdict, "{name}: {status}");
     let (condition_status, reason, _) = condition(&drill, "Ended").context("no condition")?;
-    assert_eq!((condition_status.as_str(), reason.as_str()), ("True", verdict));
+    assert_eq!(
+        (condition_status.as_str(), reason.as_str()),
+        ("True", verdict)
+    );
     Ok(status)
 }
 
 /// Like `wait_for_verdict`, and also checks that the drill left nothing behind and its finalizer is
 /// removed.
-async fn wait_for_verdict_and_cleanup(namespace: &TestNamespace<'_>, name: &str, verdict: &str) -> Result<Value> {
+async fn wait_for_verdict_and_cleanup(
+    namespace: &TestNamespace<'_>,
+    name: &str,
+    verdict: &str,
+) -> Result<Value> {
     let status = wait_for_verdict(namespace, name, verdict).await?;
     ensure_no_leftovers(namespace).await?;
-    wait_until("the finalizer to be removed", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        let drill = drills(namespace).get(name).await?;
-        ensure!(drill.finalizers().is_empty(), "{:?}", drill.finalizers());
-        Ok(())
-    })
+    wait_until(
+        "the finalizer to be removed",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let drill = drills(namespace).get(name).await?;
+            ensure!(drill.finalizers().is_empty(), "{:?}", drill.finalizers());
+            Ok(())
+        },
+    )
     .await?;
     Ok(status)
 }
@@ -177,7 +237,10 @@ async fn runs_two_drills_sequentially(namespace: &TestNamespace<'_>) -> Result<(
     let (first, second) = tokio::try_join!(first, second)?;
     ensure_no_leftovers(namespace).await?;
     let timestamp = |status: &Value, field: &str| -> Result<Timestamp> {
-        Ok(status[field].as_str().context("missing timestamp")?.parse()?)
+        Ok(status[field]
+            .as_str()
+            .context("missing timestamp")?
+            .parse()?)
     };
     let is_sequential = timestamp(&first, "endedAt")? < timestamp(&second, "brokenAt")?
         || timestamp(&second, "endedAt")? < timestamp(&first, "brokenAt")?;
@@ -188,9 +251,16 @@ async fn runs_two_drills_sequentially(namespace: &TestNamespace<'_>) -> Result<(
     );
     let killed_pod = second["broken"].as_str().unwrap_or_default();
     let pod = namespace.api::<Pod>().get(killed_pod).await?;
-    let created_at = pod.metadata.creation_timestamp.context("missing creation timestamp")?.0;
+    let created_at = pod
+        .metadata
+        .creation_timestamp
+        .context("missing creation timestamp")?
+        .0;
     let killed_at = timestamp(&second, "brokenAt")?.as_second();
-    ensure!(created_at.as_second() >= killed_at, "{killed_pod} was never killed");
+    ensure!(
+        created_at.as_second() >= killed_at,
+        "{killed_pod} was never killed"
+    );
     Ok(())
 }
 
@@ -213,13 +283,21 @@ async fn unsaved_report_does_not_block_other_drills(namespace: &TestNamespace<'_
     create_drill(namespace, "next", "consumers", "HandOver").await?;
     wait_for_verdict(namespace, "next", "Passed").await?;
     let blocked = drills(namespace).get("unkept").await?;
-    ensure!(is_blocked(&blocked.data["status"]), "{}", blocked.data["status"]);
+    ensure!(
+        is_blocked(&blocked.data["status"]),
+        "{}",
+        blocked.data["status"]
+    );
 
     let config_maps = namespace.api::<ConfigMap>();
     let params = DeleteParams::default();
     config_maps.delete("unkept-reports", &params).await?;
     wait_for_verdict_and_cleanup(namespace, "unkept", "Passed").await?;
-    let saved = config_maps.get("unkept-reports").await?.data.unwrap_or_default();
+    let saved = config_maps
+        .get("unkept-reports")
+        .await?
+        .data
+        .unwrap_or_default();
     let reports = saved.keys().filter(|key| key.ends_with(".json"));
     assert_eq!(reports.count(), 1, "{saved:?}");
     Ok(())
@@ -274,7 +352,9 @@ async fn deleted_drills_clean_up(
     phases: &[&'static str],
 ) -> Result<()> {
     interrupt_in_each_phase(namespace, hold, phases, "deleted", async |name| {
-        drills(namespace).delete(name, &DeleteParams::default()).await?;
+        drills(namespace)
+            .delete(name, &DeleteParams::default())
+            .await?;
         tokio::time::timeout(WAIT_TIMEOUT, wait_for_deletion(drills(namespace), name))
             .await
             .context("the drill was not deleted")??;
@@ -283,7 +363,10 @@ async fn deleted_drills_clean_up(
     .await
 }
 
-async fn shadow_workflow_is_cleaned_up(namespace: &TestNamespace<'_>, hold: &PhaseHold) -> Result<()> {
+async fn shadow_workflow_is_cleaned_up(
+    namespace: &TestNamespace<'_>,
+    hold: &PhaseHold,
+) -> Result<()> {
     hold.set(Some("Preparing"));
     create_drill(namespace, "twin", "consumers", "HandOver").await?;
     let drill = wait_for_drill(namespace, "twin", |s| s["phase"] == "Preparing").await?;
@@ -303,7 +386,9 @@ async fn suspended_drills_stop(
         let patch = Patch::Merge(json!({ "spec": { "suspend": true } }));
         let params = PatchParams::default();
         drills(namespace).patch(name, &params, &patch).await?;
-        wait_for_verdict_and_cleanup(namespace, name, "Stopped").await.map(drop)
+        wait_for_verdict_and_cleanup(namespace, name, "Stopped")
+            .await
+            .map(drop)
     })
     .await
 }
@@ -329,7 +414,9 @@ async fn restarted_operator_does_not_resume_drills(
 
 /// With two instances, every commit needs both, so the drill must fail without injecting the fault.
 async fn does_not_inject_unsurvivable_fault(namespace: &TestNamespace<'_>) -> Result<()> {
-    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 2)])
+        .await?;
     let ready = |s: &DynamicObject| {
         s.data["status"]["summary"] == "2/2" && condition(s, "Ready").is_some_and(|c| c.0 == "True")
     };

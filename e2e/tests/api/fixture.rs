@@ -21,7 +21,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::operator_processes::{OperatorProcesses, LaunchConfig, kill_and_wait};
+use super::operator_processes::{LaunchConfig, OperatorProcesses, kill_and_wait};
 
 /// The timeout for any single wait. It allows for a busy machine and is not a performance target.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -191,7 +191,10 @@ impl ApiFixture {
         port: u16,
         env: &[(&str, &str)],
     ) -> Result<()> {
-        let (http, grace) = (format!("127.0.0.1:{port}"), e2e::drift::GRACE_PERIOD.as_secs());
+        let (http, grace) = (
+            format!("127.0.0.1:{port}"),
+            e2e::drift::GRACE_PERIOD.as_secs(),
+        );
         // Many cases run concurrently and each may stop a store, so raise the limit on stopped
         // stores and shorten the grace period.
         let arguments = format!(
@@ -223,7 +226,9 @@ impl ApiFixture {
         kill(Pid::from_raw(operator.id().try_into()?), Signal::SIGTERM)?;
         wait_until("the operator to exit", WAIT_TIMEOUT, POLL_INTERVAL, || {
             let exit_status = operator.try_wait().map_err(Into::into);
-            std::future::ready(exit_status.and_then(|status| status.context("the operator is still running")))
+            std::future::ready(
+                exit_status.and_then(|status| status.context("the operator is still running")),
+            )
         })
         .await
         .map(drop)
@@ -288,15 +293,23 @@ impl TestNamespace<'_> {
 
     async fn wait_for_service_account(&self) -> Result<()> {
         let accounts = self.api::<ServiceAccount>();
-        wait_until("the default ServiceAccount", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            accounts.get("default").await.map_err(Into::into)
-        })
+        wait_until(
+            "the default ServiceAccount",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async { accounts.get("default").await.map_err(Into::into) },
+        )
         .await
         .map(drop)
     }
 
     /// Applies an object of a core (`v1`) kind.
-    pub(super) async fn apply_core_object(&self, kind: &str, name: &str, mut content: Value) -> Result<()> {
+    pub(super) async fn apply_core_object(
+        &self,
+        kind: &str,
+        name: &str,
+        mut content: Value,
+    ) -> Result<()> {
         content["apiVersion"] = json!("v1");
         content["kind"] = json!(kind);
         content["metadata"] = json!({ "name": name, "namespace": self.name });
@@ -335,11 +348,17 @@ impl TestNamespace<'_> {
             }),
         )
         .await;
-        result.map_err(|_| anyhow::anyhow!("store {store} did not reach the expected state: {last_status}"))?
+        result.map_err(|_| {
+            anyhow::anyhow!("store {store} did not reach the expected state: {last_status}")
+        })?
     }
 
     /// Waits until the store has this many instances, each assigned to a node.
-    pub(super) async fn wait_for_placement(&self, store: &str, instances: usize) -> Result<DynamicObject> {
+    pub(super) async fn wait_for_placement(
+        &self,
+        store: &str,
+        instances: usize,
+    ) -> Result<DynamicObject> {
         self.wait_for_store(store, |s| {
             let entries = s.data["status"]["instances"].as_array();
             entries.is_some_and(|entries| {
@@ -358,7 +377,12 @@ impl TestNamespace<'_> {
 
     /// Writes the status that an instance of the `consumers` store would report. `store_status`
     /// holds the store-wide fields that only the primary reports.
-    pub(super) async fn report_instance_status(&self, name: &str, entry: Value, store_status: Value) -> Result<()> {
+    pub(super) async fn report_instance_status(
+        &self,
+        name: &str,
+        entry: Value,
+        store_status: Value,
+    ) -> Result<()> {
         let mut status = store_status;
         status["instances"] = json!([entry]);
         status["instances"][0]["name"] = json!(name);

@@ -12,7 +12,7 @@ use kube::runtime::wait::conditions::is_deleted;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::fixture::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
+use super::fixture::{ApiFixture, TestNamespace, WAIT_TIMEOUT};
 use super::{pods, samples, server, store_report, workflows};
 
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";
@@ -25,7 +25,11 @@ async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
     step("fake nodes", server::runs_pods_on_fake_nodes(&fixture)).await?;
     fixture.start_operator("one", 18101)?;
     let namespace = fixture.create_namespace("stamped").await?;
-    step("node labeling", labels_nodes_with_verified_region(&namespace)).await?;
+    step(
+        "node labeling",
+        labels_nodes_with_verified_region(&namespace),
+    )
+    .await?;
     let namespace = fixture.create_namespace("followed").await?;
     step("instance status", tracks_instance_status(&namespace)).await?;
     let namespace = fixture.create_namespace("attested").await?;
@@ -42,8 +46,14 @@ async fn reconciles_and_attests_stores_across_leader_change() -> Result<()> {
     fixture.start_operator_with_env("two", 18102, &[("DOMICILE_OPEN_NETWORK", "true")])?;
     let namespace = fixture.create_namespace("succeeded").await?;
     // Run the sample checks concurrently, while the killed leader's Lease expires.
-    let killed = step("leader failover", new_leader_completes_stores_after_crash(&namespace));
-    let samples = step("the samples", samples::accepts_valid_and_rejects_invalid_samples(&fixture));
+    let killed = step(
+        "leader failover",
+        new_leader_completes_stores_after_crash(&namespace),
+    );
+    let samples = step(
+        "the samples",
+        samples::accepts_valid_and_rejects_invalid_samples(&fixture),
+    );
     tokio::try_join!(killed, samples)?;
     fixture.shut_down()
 }
@@ -69,8 +79,13 @@ async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Res
     fixture.apply_regions().await?;
 
     let nodes: Api<Node> = Api::all(fixture.client());
-    let has_region =
-        |region: &'static str| move |n: &Node| n.labels().get(VERIFIED_REGION_LABEL).is_some_and(|r| r == region);
+    let has_region = |region: &'static str| {
+        move |n: &Node| {
+            n.labels()
+                .get(VERIFIED_REGION_LABEL)
+                .is_some_and(|r| r == region)
+        }
+    };
     for (node, region) in [
         ("w1", "us-west"),
         ("w2", "us-west"),
@@ -78,9 +93,12 @@ async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Res
         ("e1", "us-east"),
         ("c1", "eu-central"),
     ] {
-        tokio::time::timeout(WAIT_TIMEOUT, wait_for(nodes.clone(), node, has_region(region)))
-            .await
-            .with_context(|| format!("{node} has no verified region label"))??;
+        tokio::time::timeout(
+            WAIT_TIMEOUT,
+            wait_for(nodes.clone(), node, has_region(region)),
+        )
+        .await
+        .with_context(|| format!("{node} has no verified region label"))??;
     }
     namespace.wait_for_placement("consumers", 3).await?;
     let node_names: Vec<String> = namespace
@@ -102,7 +120,9 @@ async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Res
     let patch = Patch::Merge(
         json!({ "metadata": { "labels": { "topology.kubernetes.io/region": "eu-central-1" } } }),
     );
-    nodes.patch(&node_names[2], &PatchParams::default(), &patch).await?;
+    nodes
+        .patch(&node_names[2], &PatchParams::default(), &patch)
+        .await?;
     tokio::time::timeout(
         WAIT_TIMEOUT,
         wait_for(nodes.clone(), &node_names[2], has_region("eu-central")),
@@ -130,7 +150,10 @@ async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Res
     tokio::time::timeout(WAIT_TIMEOUT, counted)
         .await
         .context("the Region should report one node")??;
-    let policy = fixture.cluster_api("ResidencyPolicy").get("records").await?;
+    let policy = fixture
+        .cluster_api("ResidencyPolicy")
+        .get("records")
+        .await?;
     assert_eq!(policy.data["status"]["usedBy"], 1);
     Ok(())
 }
@@ -138,7 +161,9 @@ async fn labels_nodes_with_verified_region(namespace: &TestNamespace<'_>) -> Res
 /// Attestations are signed, can be verified offline with the CLI, and outlive the store.
 async fn attests_store(namespace: &TestNamespace<'_>) -> Result<()> {
     let (fixture, namespace_name) = (namespace.fixture, namespace.name.as_str());
-    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 2)])
+        .await?;
     namespace
         .wait_for_store("consumers", |s| {
             condition(s, "Attested").is_some_and(|c| c.0 == "True")
@@ -162,8 +187,15 @@ async fn attests_store(namespace: &TestNamespace<'_>) -> Result<()> {
     let key = key.display().to_string();
     fixture.domicile(&["verify", &file, "--key", &key]).await?;
     let wrong_key = "0".repeat(64);
-    let result = fixture.domicile(&["verify", &file, "--key", &wrong_key]).await;
-    let message = format!("{:#}", result.err().context("verification succeeded with the wrong key")?);
+    let result = fixture
+        .domicile(&["verify", &file, "--key", &wrong_key])
+        .await;
+    let message = format!(
+        "{:#}",
+        result
+            .err()
+            .context("verification succeeded with the wrong key")?
+    );
     ensure!(
         message.contains("not one of the keys passed with --key"),
         "{message}"
@@ -176,9 +208,12 @@ async fn attests_store(namespace: &TestNamespace<'_>) -> Result<()> {
         .await?;
     let uid = uid.context("no uid")?;
     let deleted = is_deleted(&uid);
-    tokio::time::timeout(WAIT_TIMEOUT, await_condition(namespace.stores(), "consumers", deleted))
-        .await
-        .context("the store was not deleted")??;
+    tokio::time::timeout(
+        WAIT_TIMEOUT,
+        await_condition(namespace.stores(), "consumers", deleted),
+    )
+    .await
+    .context("the store was not deleted")??;
     fixture
         .domicile(&["attest", "consumers", "-n", namespace_name, "-o", &file])
         .await?;
@@ -212,7 +247,9 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
         "configuration": configuration(2, all[0], &all),
         "lastFailover": { "term": 2, "primary": "consumers-1", "previousPrimary": "consumers-9", "reason": "Founding" },
     });
-    namespace.report_instance_status("consumers-1", primary(2), bootstrapped).await?;
+    namespace
+        .report_instance_status("consumers-1", primary(2), bootstrapped)
+        .await?;
     namespace
         .wait_for_store("consumers", |s| s.data["status"]["term"] == 2)
         .await?;
@@ -223,7 +260,9 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
         "lastFailover": { "term": 3, "primary": "consumers-2", "reason": "PrimaryDead",
                           "detectedAt": now, "promotedAt": now, "routedAt": now },
     });
-    namespace.report_instance_status("consumers-2", primary(3), failed_over.clone()).await?;
+    namespace
+        .report_instance_status("consumers-2", primary(3), failed_over.clone())
+        .await?;
     let store = namespace
         .wait_for_store("consumers", |s| {
             s.data["status"]["primary"] == "consumers-2" && s.data["status"]["term"] == 3
@@ -240,8 +279,11 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
     namespace
         .annotate_store("domicile.dev/promote", "consumers-3")
         .await?;
-    let is_annotation_removed = |s: &DynamicObject| !s.annotations().contains_key("domicile.dev/promote");
-    namespace.wait_for_store("consumers", is_annotation_removed).await?;
+    let is_annotation_removed =
+        |s: &DynamicObject| !s.annotations().contains_key("domicile.dev/promote");
+    namespace
+        .wait_for_store("consumers", is_annotation_removed)
+        .await?;
     let rejections = namespace.event_notes("PromoteRefused").await?;
     ensure!(
         rejections.len() == 1 && rejections[0].contains("us-east is not permitted for Primary"),
@@ -250,7 +292,9 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
     namespace
         .annotate_store("domicile.dev/promote", "consumers-2")
         .await?;
-    namespace.wait_for_store("consumers", is_annotation_removed).await?;
+    namespace
+        .wait_for_store("consumers", is_annotation_removed)
+        .await?;
     assert_eq!(namespace.event_notes("PromoteRefused").await?.len(), 1);
     // After several reconciles there is still only one event, and the old primary's stale status
     // has changed nothing.
@@ -265,7 +309,9 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
     assert_eq!(store.data["status"]["primary"], "consumers-2");
 
     // On scale-down, the instance remains until the primary has removed it from the voters.
-    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 2)])
+        .await?;
     namespace
         .wait_for_store("consumers", |s| {
             s.data["status"]["instances"]
@@ -283,7 +329,9 @@ async fn tracks_instance_status(namespace: &TestNamespace<'_>) -> Result<()> {
     );
     let mut without_third_voter = failed_over;
     without_third_voter["configuration"] = configuration(3, all[1], &all[..2]);
-    namespace.report_instance_status("consumers-2", primary(3), without_third_voter).await?;
+    namespace
+        .report_instance_status("consumers-2", primary(3), without_third_voter)
+        .await?;
     namespace
         .wait_for_store("consumers", |s| {
             s.data["status"]["instances"]
@@ -305,7 +353,9 @@ async fn new_leader_completes_stores_after_crash(namespace: &TestNamespace<'_>) 
         let leader_is = wait_for(leases.clone(), "domicile-operator", leader_is);
         tokio::time::timeout(WAIT_TIMEOUT, leader_is)
     };
-    leader_is("one").await.context("operator one did not become the leader")??;
+    leader_is("one")
+        .await
+        .context("operator one did not become the leader")??;
     let stores: Vec<String> = (0..5).map(|n| format!("s{n}")).collect();
     for store in &stores {
         let placement = [("us-west", 2), ("us-east", 1)];
@@ -314,7 +364,9 @@ async fn new_leader_completes_stores_after_crash(namespace: &TestNamespace<'_>) 
     // SIGKILL, so that the Lease is not released.
     wait_for(namespace.api::<Secret>(), "s2-ca", |_| true).await?;
     namespace.fixture.kill_operator("one")?;
-    leader_is("two").await.context("operator two did not become the leader")??;
+    leader_is("two")
+        .await
+        .context("operator two did not become the leader")??;
     for store in &stores {
         namespace.wait_for_placement(store, 3).await?;
     }
@@ -323,8 +375,14 @@ async fn new_leader_completes_stores_after_crash(namespace: &TestNamespace<'_>) 
     let pvcs = namespace.api::<PersistentVolumeClaim>().list(&all).await?;
     assert_eq!(pvcs.items.len(), 15);
     let managed = all.labels("app.kubernetes.io/managed-by=domicile.dev");
-    assert_eq!(namespace.api::<Service>().list(&managed).await?.items.len(), 25);
-    assert_eq!(namespace.api::<Secret>().list(&managed).await?.items.len(), 25);
+    assert_eq!(
+        namespace.api::<Service>().list(&managed).await?.items.len(),
+        25
+    );
+    assert_eq!(
+        namespace.api::<Secret>().list(&managed).await?.items.len(),
+        25
+    );
     // The new leader runs with `DOMICILE_OPEN_NETWORK`.
     let policies = namespace.api::<NetworkPolicy>().list(&managed).await?;
     assert_eq!(policies.items.len(), 5);

@@ -97,7 +97,9 @@ impl OperatorProcesses {
     /// Removes an operator from supervision. The caller must terminate the process.
     pub(super) fn take(&self, identity: &str) -> Result<Child> {
         let operator = lock(&self.processes).remove(identity);
-        Ok(operator.context("no operator with this identity is running")?.child)
+        Ok(operator
+            .context("no operator with this identity is running")?
+            .child)
     }
 }
 

@@ -11,7 +11,7 @@ use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
+use super::fixture::{ApiFixture, POLL_INTERVAL, TestNamespace, WAIT_TIMEOUT};
 
 /// Requires a running operator, the Regions and the `records` policy.
 pub(super) async fn respects_cluster_constraints(fixture: &ApiFixture) -> Result<()> {
@@ -30,11 +30,16 @@ async fn apply_quota(namespace: &TestNamespace<'_>, memory: &str) -> Result<()> 
         .apply_core_object("ResourceQuota", "all", json!({ "spec": { "hard": hard } }))
         .await?;
     let quotas = namespace.api::<ResourceQuota>();
-    wait_until("the quota to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        let status = quotas.get("all").await?.status;
-        ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
-        Ok(())
-    })
+    wait_until(
+        "the quota to take effect",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let status = quotas.get("all").await?.status;
+            ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
+            Ok(())
+        },
+    )
     .await
 }
 
@@ -44,7 +49,9 @@ async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
     let namespace = fixture.create_namespace("limited").await?;
     let minimum = json!({ "type": "Container", "min": { "memory": "64Mi" } });
     let limits = json!({ "spec": { "limits": [minimum] } });
-    namespace.apply_core_object("LimitRange", "least", limits).await?;
+    namespace
+        .apply_core_object("LimitRange", "least", limits)
+        .await?;
     apply_quota(&namespace, "4Gi").await?;
     let mut store = namespace.store_manifest("consumers", &[("us-west", 2)]);
     store["spec"]["resources"] = json!({ "requests": { "cpu": "50m", "memory": "128Mi" }, "limits": { "cpu": "500m", "memory": "256Mi" } });
@@ -67,11 +74,17 @@ async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
     ensure!(message.contains("exceeded quota: all"), "{message}");
     // The second pod is rejected, but the third instance must still get its certificate.
     let secrets = namespace.api::<Secret>();
-    wait_until("the third instance's certificate", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        Ok(secrets.get("consumers-3-tls").await?)
-    })
+    wait_until(
+        "the third instance's certificate",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async { Ok(secrets.get("consumers-3-tls").await?) },
+    )
     .await?;
-    ensure!(namespace.pods().await?.len() == 1, "expected exactly one pod within the quota");
+    ensure!(
+        namespace.pods().await?.len() == 1,
+        "expected exactly one pod within the quota"
+    );
     Ok(())
 }
 
@@ -80,13 +93,20 @@ async fn respects_resource_quotas(fixture: &ApiFixture) -> Result<()> {
 async fn reports_load_balancer_quota(fixture: &ApiFixture) -> Result<()> {
     let namespace = fixture.create_namespace("unbalanced").await?;
     let hard = json!({ "spec": { "hard": { "services.loadbalancers": "0" } } });
-    namespace.apply_core_object("ResourceQuota", "none", hard).await?;
+    namespace
+        .apply_core_object("ResourceQuota", "none", hard)
+        .await?;
     let quotas = namespace.api::<ResourceQuota>();
-    wait_until("the quota to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        let status = quotas.get("none").await?.status;
-        ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
-        Ok(())
-    })
+    wait_until(
+        "the quota to take effect",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let status = quotas.get("none").await?.status;
+            ensure!(status.is_some_and(|s| s.hard.is_some()), "no status");
+            Ok(())
+        },
+    )
     .await?;
     let mut store = namespace.store_manifest("consumers", &[]);
     let spec = store["spec"].as_object_mut().context("no spec")?;
@@ -102,7 +122,10 @@ async fn reports_load_balancer_quota(fixture: &ApiFixture) -> Result<()> {
     namespace.wait_for_placement("consumers", 2).await?;
     let reports_quota =
         |s: &_| condition(s, "Ready").is_some_and(|c| c.2.contains("exceeded quota: none"));
-    namespace.wait_for_store("consumers", reports_quota).await.map(drop)
+    namespace
+        .wait_for_store("consumers", reports_quota)
+        .await
+        .map(drop)
 }
 
 /// A user-supplied password reaches the connection URIs, however it is supplied.
@@ -120,7 +143,9 @@ async fn uses_supplied_passwords(fixture: &ApiFixture) -> Result<()> {
     namespace
         .apply_core_object("Secret", "vault.login", login("S3cure/p@ss#1\n"))
         .await?;
-    fixture.apply(&store_with_secret("named", Some("vault.login"))).await?;
+    fixture
+        .apply(&store_with_secret("named", Some("vault.login")))
+        .await?;
     let secret = wait_for_password(&namespace, "named-app", "S3cure%2Fp%40ss%231").await?;
     ensure!(
         secret["password"] == "S3cure/p@ss#1",
@@ -145,7 +170,9 @@ async fn uses_supplied_passwords(fixture: &ApiFixture) -> Result<()> {
     );
 
     // A Secret that predates the store is left untouched until the store references it.
-    namespace.apply_core_object("Secret", "mine-app", login("mine2026")).await?;
+    namespace
+        .apply_core_object("Secret", "mine-app", login("mine2026"))
+        .await?;
     fixture.apply(&store_with_secret("mine", None)).await?;
     let stalled_store = namespace
         .wait_for_store("mine", |s| {
@@ -165,14 +192,18 @@ async fn uses_supplied_passwords(fixture: &ApiFixture) -> Result<()> {
             .is_some_and(|d| d.len() == 2),
         "the operator modified the Secret"
     );
-    fixture.apply(&store_with_secret("mine", Some("mine-app"))).await?;
+    fixture
+        .apply(&store_with_secret("mine", Some("mine-app")))
+        .await?;
     wait_for_password(&namespace, "mine-app", "mine2026").await?;
     ensure!(
         secrets.get("mine-app").await?.owner_references().is_empty(),
         "the Secret would be deleted with the store"
     );
 
-    fixture.apply(&store_with_secret("early", Some("later"))).await?;
+    fixture
+        .apply(&store_with_secret("early", Some("later")))
+        .await?;
     let is_stalled = |s: &_| condition(s, "Stalled").is_some_and(|c| c.1 == "PasswordUnusable");
     namespace.wait_for_store("early", is_stalled).await?;
     ensure!(
@@ -184,20 +215,29 @@ async fn uses_supplied_passwords(fixture: &ApiFixture) -> Result<()> {
 
 /// Waits until every URI in the Secret contains the `encoded` password, and returns the Secret's
 /// data.
-async fn wait_for_password(namespace: &TestNamespace<'_>, name: &str, encoded: &str) -> Result<BTreeMap<String, String>> {
+async fn wait_for_password(
+    namespace: &TestNamespace<'_>,
+    name: &str,
+    encoded: &str,
+) -> Result<BTreeMap<String, String>> {
     let secrets = namespace.api::<Secret>();
-    wait_until("the password to appear in the URIs", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        let data = secrets.get(name).await?.data.unwrap_or_default();
-        let text = data
-            .into_iter()
-            .map(|(k, v)| Ok((k, String::from_utf8(v.0)?)));
-        let data: BTreeMap<String, String> = text.collect::<Result<_>>()?;
-        for key in ["uri", "database-url", "jdbc-uri"] {
-            let uri = data.get(key).with_context(|| format!("no {key}"))?;
-            ensure!(uri.contains(encoded), "wrong password in {key}");
-        }
-        Ok(data)
-    })
+    wait_until(
+        "the password to appear in the URIs",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let data = secrets.get(name).await?.data.unwrap_or_default();
+            let text = data
+                .into_iter()
+                .map(|(k, v)| Ok((k, String::from_utf8(v.0)?)));
+            let data: BTreeMap<String, String> = text.collect::<Result<_>>()?;
+            for key in ["uri", "database-url", "jdbc-uri"] {
+                let uri = data.get(key).with_context(|| format!("no {key}"))?;
+                ensure!(uri.contains(encoded), "wrong password in {key}");
+            }
+            Ok(data)
+        },
+    )
     .await
 }
 
@@ -239,7 +279,11 @@ async fn validates_pod_settings(fixture: &ApiFixture) -> Result<()> {
             "set effect to NoExecute",
         ),
     ] {
-        let error = fixture.apply(&invalid).await.err().context("the invalid store was accepted")?;
+        let error = fixture
+            .apply(&invalid)
+            .await
+            .err()
+            .context("the invalid store was accepted")?;
         let error = format!("{error:#}");
         ensure!(error.contains(expected), "{error}");
     }

@@ -11,7 +11,7 @@ use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::envelopes::StoredEnvelopes;
 use domicile::operator::common::settings::Settings;
 use domicile::operator::drills::reports::{is_refused, save_report};
-use domicile::rules::drill::reports::{VerifiedReport, ReportFile, verify_reports};
+use domicile::rules::drill::reports::{ReportFile, VerifiedReport, verify_reports};
 use domicile::rules::residency::attestation::chain::TrustAnchors;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::api::{DeleteParams, ListParams};
@@ -20,7 +20,7 @@ use kube::runtime::reflector;
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::fixture::{TestNamespace, ApiFixture};
+use super::fixture::{ApiFixture, TestNamespace};
 
 #[tokio::test]
 async fn stores_drill_reports_as_a_chain() -> Result<()> {
@@ -64,7 +64,11 @@ fn test_drill(namespace: &TestNamespace<'_>, name: &str) -> Result<FailoverDrill
 }
 
 /// Builds the record of a run that was due on the given day in December.
-fn test_record(namespace: &TestNamespace<'_>, day: u32, verdict: DrillVerdict) -> Result<DrillRecord> {
+fn test_record(
+    namespace: &TestNamespace<'_>,
+    day: u32,
+    verdict: DrillVerdict,
+) -> Result<DrillRecord> {
     let record = json!({
         "namespace": namespace.name, "drill": "monthly", "store": "consumers", "storeUid": "u", "number": 99,
         "fault": {}, "load": {}, "expect": {}, "verdict": verdict, "reasons": ["a reason"], "version": "0.1.0",
@@ -75,13 +79,17 @@ fn test_record(namespace: &TestNamespace<'_>, day: u32, verdict: DrillVerdict) -
 
 async fn verified_reports(namespace: &TestNamespace<'_>) -> Result<Vec<VerifiedReport>> {
     let config_maps = namespace.api::<ConfigMap>();
-    let stored = StoredEnvelopes::from_config_map(&config_maps.get("monthly-reports").await?).parse()?;
+    let stored =
+        StoredEnvelopes::from_config_map(&config_maps.get("monthly-reports").await?).parse()?;
     let file = ReportFile::new(stored.envelopes, &stored.keys);
     Ok(verify_reports(&file, &TrustAnchors::default())?)
 }
 
 async fn appends_reports_in_order(namespace: &TestNamespace<'_>) -> Result<()> {
-    let (first_operator, second_operator) = (operator_context(namespace.fixture), operator_context(namespace.fixture));
+    let (first_operator, second_operator) = (
+        operator_context(namespace.fixture),
+        operator_context(namespace.fixture),
+    );
     let drill = test_drill(namespace, "monthly")?;
     let skipped = test_record(namespace, 1, DrillVerdict::Skipped)?;
     save_report(&first_operator, &drill, skipped.clone()).await?;
@@ -93,12 +101,21 @@ async fn appends_reports_in_order(namespace: &TestNamespace<'_>) -> Result<()> {
         test_record(namespace, 2, DrillVerdict::Failed)?,
         test_record(namespace, 3, DrillVerdict::Passed)?,
     );
-    tokio::try_join!(save_report(&first_operator, &drill, second), save_report(&second_operator, &drill, third))?;
-    let numbers = |reports: &[VerifiedReport]| reports.iter().map(|c| c.record.number).collect::<Vec<_>>();
+    tokio::try_join!(
+        save_report(&first_operator, &drill, second),
+        save_report(&second_operator, &drill, third)
+    )?;
+    let numbers =
+        |reports: &[VerifiedReport]| reports.iter().map(|c| c.record.number).collect::<Vec<_>>();
     assert_eq!(numbers(&verified_reports(namespace).await?), [1, 2, 3]);
     // Only three reports are retained. The chain would also survive recreating the drill, because
     // the ConfigMap has no owner.
-    save_report(&second_operator, &drill, test_record(namespace, 4, DrillVerdict::Passed)?).await?;
+    save_report(
+        &second_operator,
+        &drill,
+        test_record(namespace, 4, DrillVerdict::Passed)?,
+    )
+    .await?;
     let reports = verified_reports(namespace).await?;
     assert_eq!(numbers(&reports), [2, 3, 4]);
     assert_eq!(reports[2].record.verdict, DrillVerdict::Passed);
@@ -133,14 +150,22 @@ async fn cli_exports_verifiable_reports(namespace: &TestNamespace<'_>) -> Result
 async fn does_not_overwrite_unrelated_config_map(namespace: &TestNamespace<'_>) -> Result<()> {
     let ctx = operator_context(namespace.fixture);
     let unrelated = json!({ "data": { "000000000001.json": "mine" } });
-    namespace.apply_core_object("ConfigMap", "yearly-reports", unrelated).await?;
+    namespace
+        .apply_core_object("ConfigMap", "yearly-reports", unrelated)
+        .await?;
     let yearly = test_drill(namespace, "yearly")?;
-    let result = save_report(&ctx, &yearly, test_record(namespace, 5, DrillVerdict::Passed)?).await;
+    let result = save_report(
+        &ctx,
+        &yearly,
+        test_record(namespace, 5, DrillVerdict::Passed)?,
+    )
+    .await;
     let error = result.err().context("the ConfigMap was overwritten")?;
     ensure!(is_refused(&error), "{error:#}");
     let message = format!("{error:#}");
     ensure!(
-        message.contains("ConfigMap yearly-reports already exists and does not belong to this drill"),
+        message
+            .contains("ConfigMap yearly-reports already exists and does not belong to this drill"),
         "{message}"
     );
     let config_map = namespace.api::<ConfigMap>().get("yearly-reports").await?;
@@ -159,13 +184,20 @@ async fn skips_report_in_terminating_namespace(namespace: &TestNamespace<'_>) ->
         .await?;
     let ctx = operator_context(namespace.fixture);
     let late = test_drill(namespace, "late")?;
-    save_report(&ctx, &late, test_record(namespace, 6, DrillVerdict::Stopped)?).await?;
+    save_report(
+        &ctx,
+        &late,
+        test_record(namespace, 6, DrillVerdict::Stopped)?,
+    )
+    .await?;
     let config_maps = namespace
         .api::<ConfigMap>()
         .list(&ListParams::default())
         .await?;
     ensure!(
-        config_maps.iter().all(|map| map.name_any() != "late-reports"),
+        config_maps
+            .iter()
+            .all(|map| map.name_any() != "late-reports"),
         "the report was saved in a terminating namespace"
     );
     Ok(())

@@ -5,13 +5,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use e2e::run::wait_until;
 
-use super::fixture::{WAIT_TIMEOUT, ApiFixture, repo_root};
+use super::fixture::{ApiFixture, WAIT_TIMEOUT, repo_root};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Requires a running operator and no admission policies. Installs the admission policies.
 pub(super) async fn accepts_valid_and_rejects_invalid_samples(fixture: &ApiFixture) -> Result<()> {
-    fixture.kubectl(&["apply", "-k", "config/admission"]).await?;
+    fixture
+        .kubectl(&["apply", "-k", "config/admission"])
+        .await?;
     // This must succeed immediately, even if the API server has not yet loaded the policies'
     // parameters.
     fixture.kubectl(&["apply", "-k", "config/samples"]).await?;
@@ -31,13 +33,18 @@ pub(super) async fn accepts_valid_and_rejects_invalid_samples(fixture: &ApiFixtu
         })?;
         // Retry, because the API server loads parameters asynchronously and a policy's nodes are
         // resolved shortly after the policy is created.
-        wait_until("the sample to be rejected", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            let dry_run = ["apply", "--dry-run=server", "-f", &name];
-            let error = fixture.kubectl(&dry_run).await.err();
-            let message = format!("{:#}", error.context("the sample was accepted")?);
-            ensure!(message.contains(expected), "{message}");
-            Ok(())
-        })
+        wait_until(
+            "the sample to be rejected",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                let dry_run = ["apply", "--dry-run=server", "-f", &name];
+                let error = fixture.kubectl(&dry_run).await.err();
+                let message = format!("{:#}", error.context("the sample was accepted")?);
+                ensure!(message.contains(expected), "{message}");
+                Ok(())
+            },
+        )
         .await
         .with_context(|| name.clone())?;
     }

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use domicile::api::RightsWorkflow;
 use domicile::api::names::rights as names;
 use domicile::operator::workflow::scaling::pools::{self, ObservedPool};
-use domicile::operator::workflow::scaling::scale::{ScaleRequest, ScaleOutcome, scale};
-use domicile::rules::scaling::{ScalingDriver, ScalingReason, DesiredWorkers};
+use domicile::operator::workflow::scaling::scale::{ScaleOutcome, ScaleRequest, scale};
+use domicile::rules::scaling::{DesiredWorkers, ScalingDriver, ScalingReason};
 use e2e::run::wait_until;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -21,7 +21,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
+use super::fixture::{ApiFixture, POLL_INTERVAL, TestNamespace, WAIT_TIMEOUT};
 
 const REGION: &str = "us-west";
 /// The number of workers before each scale-in.
@@ -85,10 +85,18 @@ impl<'a> WorkerPool<'a> {
         let name = names::worker(&self.workflow.name_any(), REGION);
         let deployment = self.deployments().get(&name).await?;
         let observed = pools::observe_pools(&self.workflow, &[deployment.into()], &BTreeSet::new());
-        observed.into_iter().next().context("the pool was not found")
+        observed
+            .into_iter()
+            .next()
+            .context("the pool was not found")
     }
 
-    async fn scale_to(&self, workers: u32, busy: &BTreeSet<String>, takes_over: bool) -> Result<ScaleOutcome> {
+    async fn scale_to(
+        &self,
+        workers: u32,
+        busy: &BTreeSet<String>,
+        takes_over: bool,
+    ) -> Result<ScaleOutcome> {
         let observed = self.observed_pool().await?;
         let desired = DesiredWorkers {
             region: REGION.into(),
@@ -104,11 +112,16 @@ impl<'a> WorkerPool<'a> {
             take_over: takes_over,
         };
         // Status updates by the Deployment controller can use up all attempts. The operator then retries in its next reconcile.
-        wait_until("the write to be accepted", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-            let scaled = scale(&self.namespace.fixture.client(), &self.recorder, &change).await;
-            ensure!(!matches!(scaled, ScaleOutcome::Failed(_)), "{scaled:?}");
-            Ok(scaled)
-        })
+        wait_until(
+            "the write to be accepted",
+            WAIT_TIMEOUT,
+            POLL_INTERVAL,
+            || async {
+                let scaled = scale(&self.namespace.fixture.client(), &self.recorder, &change).await;
+                ensure!(!matches!(scaled, ScaleOutcome::Failed(_)), "{scaled:?}");
+                Ok(scaled)
+            },
+        )
         .await
     }
 
@@ -128,7 +141,10 @@ impl<'a> WorkerPool<'a> {
             });
             let counts = (active.len(), running.count());
             let expected = usize::try_from(workers)?;
-            ensure!(counts == (expected, expected), "{counts:?} instead of {workers}");
+            ensure!(
+                counts == (expected, expected),
+                "{counts:?} instead of {workers}"
+            );
             Ok(active.into_iter().map(ResourceExt::name_any).collect())
         })
         .await
@@ -137,7 +153,11 @@ impl<'a> WorkerPool<'a> {
     /// Scales out, marks a random subset of workers as busy, scales in, and checks that the busy
     /// workers remain.
     async fn scale_in(&self, rng: &mut StdRng) -> Result<()> {
-        ensure!(self.scale_to(INITIAL_WORKERS, &BTreeSet::new(), false).await? == ScaleOutcome::Applied);
+        ensure!(
+            self.scale_to(INITIAL_WORKERS, &BTreeSet::new(), false)
+                .await?
+                == ScaleOutcome::Applied
+        );
         let mut workers = self.wait_for_workers(INITIAL_WORKERS).await?;
         workers.shuffle(rng);
         let busy = workers.iter().take(rng.random_range(0..workers.len()));
@@ -145,7 +165,11 @@ impl<'a> WorkerPool<'a> {
         let desired = rng.random_range(0..INITIAL_WORKERS);
         ensure!(self.scale_to(desired, &busy, false).await? == ScaleOutcome::Applied);
         let remaining = desired.max(u32::try_from(busy.len())?);
-        let remaining: BTreeSet<String> = self.wait_for_workers(remaining).await?.into_iter().collect();
+        let remaining: BTreeSet<String> = self
+            .wait_for_workers(remaining)
+            .await?
+            .into_iter()
+            .collect();
         ensure!(
             busy.is_subset(&remaining),
             "a busy worker was removed: before {workers:?}, busy {busy:?}, remaining {remaining:?}"
@@ -185,8 +209,7 @@ async fn thousand_scale_ins_keep_busy_workers() -> Result<()> {
 
 /// The other field manager could be an autoscaler or a user who runs `kubectl scale`.
 #[tokio::test]
-async fn respects_external_replica_count_until_takeover() -> Result<()>
-{
+async fn respects_external_replica_count_until_takeover() -> Result<()> {
     let fixture = ApiFixture::without_crds().await?;
     let namespace = fixture.create_namespace("owned").await?;
     let workers = WorkerPool::create(&namespace, "w").await?;
@@ -197,8 +220,15 @@ async fn respects_external_replica_count_until_takeover() -> Result<()>
     let scale_args = ["scale", "-n", "owned", &deployment, "--replicas=3"];
     fixture.kubectl(&scale_args).await?;
     let outcome = workers.scale_to(5, &none_busy, false).await?;
-    ensure!(outcome == ScaleOutcome::ManagedBy("kubectl".into()), "{outcome:?}");
-    assert_eq!(workers.observed_pool().await?.pool.workers, 3, "the operator overwrote the replica count");
+    ensure!(
+        outcome == ScaleOutcome::ManagedBy("kubectl".into()),
+        "{outcome:?}"
+    );
+    assert_eq!(
+        workers.observed_pool().await?.pool.workers,
+        3,
+        "the operator overwrote the replica count"
+    );
     fixture
         .kubectl(&["scale", "-n", "owned", &deployment, "--replicas=0"])
         .await?;

@@ -8,7 +8,7 @@ use kube::Api;
 use kube::api::{ListParams, PostParams};
 use serde_json::json;
 
-use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, ApiFixture};
+use super::fixture::{ApiFixture, POLL_INTERVAL, WAIT_TIMEOUT};
 
 pub(super) async fn runs_pods_on_fake_nodes(world: &ApiFixture) -> Result<()> {
     let nodes = Api::<Node>::all(world.client());

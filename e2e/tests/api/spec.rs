@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 
-use super::fixture::{WAIT_TIMEOUT, POLL_INTERVAL, TestNamespace, ApiFixture};
+use super::fixture::{ApiFixture, POLL_INTERVAL, TestNamespace, WAIT_TIMEOUT};
 use super::{declared, drill_command};
 
 /// Uses its own fixture because it modifies the CRDs.
@@ -19,16 +19,28 @@ async fn accepts_valid_specs_and_explains_invalid_ones() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     let namespace = fixture.create_namespace("shelf").await?;
     fixture.apply_policy().await?;
-    step("quantities and typos", validates_quantities_and_parameters(&namespace)).await?;
+    step(
+        "quantities and typos",
+        validates_quantities_and_parameters(&namespace),
+    )
+    .await?;
     step("restores", rejects_ineffective_restore_changes(&namespace)).await?;
     step("list defaults", adds_no_defaults_to_list_items(&namespace)).await?;
-    step("validation ratcheting", ratchets_new_validation_rules(&namespace)).await?;
+    step(
+        "validation ratcheting",
+        ratchets_new_validation_rules(&namespace),
+    )
+    .await?;
     // Run this before the operator starts, because the step writes the drill's status itself.
     let drills = drill_command::follows_drill_to_completion(&namespace);
     step("kubectl domicile drill", drills).await?;
     fixture.apply_regions().await?;
     fixture.start_operator("one", 18103)?;
-    step("volumes", expands_volumes_if_storage_class_allows(&namespace)).await?;
+    step(
+        "volumes",
+        expands_volumes_if_storage_class_allows(&namespace),
+    )
+    .await?;
     let namespace = fixture.create_namespace("declared").await?;
     let declared = declared::manages_role_secrets_and_applies_idempotently(&namespace);
     step("databases and roles", Box::pin(declared)).await?;
@@ -37,7 +49,10 @@ async fn accepts_valid_specs_and_explains_invalid_ones() -> Result<()> {
 
 async fn expect_rejection(namespace: &TestNamespace<'_>, object: &Value) -> Result<String> {
     let error = namespace.fixture.apply(object).await.err();
-    Ok(format!("{:#}", error.context("the invalid object was accepted")?))
+    Ok(format!(
+        "{:#}",
+        error.context("the invalid object was accepted")?
+    ))
 }
 
 async fn validates_quantities_and_parameters(namespace: &TestNamespace<'_>) -> Result<()> {
@@ -87,14 +102,16 @@ async fn rejects_ineffective_restore_changes(namespace: &TestNamespace<'_>) -> R
         }
         store
     };
-    let restore_to = |to: Value| json!({ "locationRef": { "name": "west" }, "store": "old", "to": to });
+    let restore_to =
+        |to: Value| json!({ "locationRef": { "name": "west" }, "store": "old", "to": to });
     let patch_status = async |name: &str, status_json: &str| {
         let target_args = ["-n", &namespace.name, "patch", "pds", name];
         let status = ["--subresource=status", "--type=merge", "-p", status_json];
         let patch = [&target_args[..], &status].concat();
         namespace.fixture.kubectl(&patch).await
     };
-    let mark_initialized = async |name: &str| patch_status(name, r#"{"status":{"systemIdentifier":"7"}}"#).await;
+    let mark_initialized =
+        async |name: &str| patch_status(name, r#"{"status":{"systemIdentifier":"7"}}"#).await;
     let spaced = json!({ "type": "Time", "time": "2026-11-22 09:41:00" });
     let message = expect_rejection(namespace, &store("back", restore_to(spaced))).await?;
     ensure!(
@@ -102,14 +119,20 @@ async fn rejects_ineffective_restore_changes(namespace: &TestNamespace<'_>) -> R
         "{message}"
     );
 
-    namespace.fixture.apply(&store("begun", Value::Null)).await?;
+    namespace
+        .fixture
+        .apply(&store("begun", Value::Null))
+        .await?;
     mark_initialized("begun").await?;
     let latest = restore_to(json!({ "type": "Latest" }));
     let message = expect_rejection(namespace, &store("begun", latest.clone())).await?;
     ensure!(message.contains("restore into a new store"), "{message}");
 
     // A restore that is in progress cannot be removed from the spec either.
-    namespace.fixture.apply(&store("half", latest.clone())).await?;
+    namespace
+        .fixture
+        .apply(&store("half", latest.clone()))
+        .await?;
     let status_json = r#"{"status":{"backup":{"reason":"Restoring","message":"m"}}}"#;
     patch_status("half", status_json).await?;
     let message = expect_rejection(namespace, &store("half", Value::Null)).await?;
@@ -191,18 +214,24 @@ async fn ratchets_new_validation_rules(namespace: &TestNamespace<'_>) -> Result<
     let mut old = namespace.store_manifest("old", &[("us-west", 2)]);
     old["spec"]["storage"]["size"] = json!("10");
     old["spec"]["postgres"] = json!({ "parameters": { "recovery_min_apply_delay": "10min" } });
-    wait_until("the relaxed CRD to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        fixture.apply(&old).await.map(drop)
-    })
+    wait_until(
+        "the relaxed CRD to take effect",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async { fixture.apply(&old).await.map(drop) },
+    )
     .await?;
     fixture
         .kubectl(&["apply", "--server-side", "--force-conflicts", "-f", "crds"])
         .await?;
     let mut new = old.clone();
     new["metadata"]["name"] = json!("new");
-    wait_until("the current CRD to take effect", WAIT_TIMEOUT, POLL_INTERVAL, || async {
-        expect_rejection(namespace, &new).await.map(drop)
-    })
+    wait_until(
+        "the current CRD to take effect",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        || async { expect_rejection(namespace, &new).await.map(drop) },
+    )
     .await?;
     old["spec"]["failover"] = json!({ "detectionSeconds": 5 });
     let applied = fixture.apply(&old).await?;
@@ -219,7 +248,9 @@ async fn ratchets_new_validation_rules(namespace: &TestNamespace<'_>) -> Result<
 }
 
 async fn expands_volumes_if_storage_class_allows(namespace: &TestNamespace<'_>) -> Result<()> {
-    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 2)])
+        .await?;
     let provisioned = |status: &'static str, reason: &'static str| {
         namespace.wait_for_store("consumers", move |s| {
             condition(s, "Provisioned").is_some_and(|c| c.0 == status && c.1 == reason)
@@ -246,7 +277,10 @@ async fn expands_volumes_if_storage_class_allows(namespace: &TestNamespace<'_>) 
     // An expansion that never happened can be reverted, but a size below the current one is
     // rejected.
     request_size("1Gi").await?;
-    let error = request_size("512Mi").await.err().context("the smaller size was accepted")?;
+    let error = request_size("512Mi")
+        .await
+        .err()
+        .context("the smaller size was accepted")?;
     ensure!(
         error
             .to_string()

@@ -12,7 +12,9 @@ use super::fixture::TestNamespace;
 const CANARY: &str = "Kanarkey";
 
 /// The report must list what could not be collected, and must not contain any secret value.
-pub(super) async fn lists_collection_failures_and_redacts_secrets(namespace: &TestNamespace<'_>) -> Result<()> {
+pub(super) async fn lists_collection_failures_and_redacts_secrets(
+    namespace: &TestNamespace<'_>,
+) -> Result<()> {
     let (fixture, namespace_name) = (namespace.fixture, namespace.name.as_str());
     let mut store = namespace.store_manifest("consumers", &[("us-west", 2)]);
     // A missing policy prevents pod creation. Pods on fake nodes could not be queried anyway.
@@ -21,7 +23,9 @@ pub(super) async fn lists_collection_failures_and_redacts_secrets(namespace: &Te
     store["metadata"]["annotations"] = json!({ "example.com/contact": CANARY });
     fixture.apply(&store).await?;
     let secret = json!({ "stringData": { "password": CANARY } });
-    namespace.apply_core_object("Secret", "consumers-note", secret).await?;
+    namespace
+        .apply_core_object("Secret", "consumers-note", secret)
+        .await?;
     namespace
         .wait_for_store("consumers", |s| {
             condition(s, "Stalled").is_some_and(|c| c.1 == "PolicyNotFound")
@@ -31,7 +35,9 @@ pub(super) async fn lists_collection_failures_and_redacts_secrets(namespace: &Te
     // Omit the role, or the operator would treat the entry as left over from an earlier store and
     // remove it.
     let entry = json!({ "message": startup_error });
-    namespace.report_instance_status("consumers-1", entry, json!({})).await?;
+    namespace
+        .report_instance_status("consumers-1", entry, json!({}))
+        .await?;
 
     let dir = tempfile::tempdir()?;
     let path = dir.path().join("report.txt");
@@ -54,7 +60,12 @@ pub(super) async fn lists_collection_failures_and_redacts_secrets(namespace: &Te
     ensure!(!report.contains(CANARY), "{report}");
 
     let second_run = fixture.domicile(&command).await;
-    let message = format!("{:#}", second_run.err().context("the existing file was overwritten")?);
+    let message = format!(
+        "{:#}",
+        second_run
+            .err()
+            .context("the existing file was overwritten")?
+    );
     ensure!(
         message.contains("specify a writable path that does not exist yet"),
         "{message}"

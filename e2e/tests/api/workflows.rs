@@ -10,7 +10,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::fixture::{WAIT_TIMEOUT, TestNamespace, ApiFixture};
+use super::fixture::{ApiFixture, TestNamespace, WAIT_TIMEOUT};
 
 /// Shorter than the 60-second resync interval, so that only a watch-triggered reconcile passes.
 const RECREATE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -57,7 +57,9 @@ const OWNED_OBJECTS: [(&str, &str, &str, &str); 9] = [
 /// Requires a running operator, the Regions and the `records` policy.
 pub(super) async fn recreates_deleted_objects(fixture: &ApiFixture) -> Result<()> {
     let namespace = fixture.create_namespace("workflows").await?;
-    namespace.apply_store("consumers", &[("us-west", 2)]).await?;
+    namespace
+        .apply_store("consumers", &[("us-west", 2)])
+        .await?;
     create_workflow(&namespace).await?;
     for (group, version, kind, name) in OWNED_OBJECTS {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, kind));

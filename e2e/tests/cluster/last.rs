@@ -5,5 +5,8 @@ use e2e::harness::Harness;
 
 #[tokio::test]
 async fn deleted_namespaces_finish_terminating() -> Result<()> {
-    Harness::attach().await?.wait_for_terminating_namespaces().await
+    Harness::attach()
+        .await?
+        .wait_for_terminating_namespaces()
+        .await
 }

@@ -42,14 +42,21 @@ async fn shared_store(harness: &Harness) -> Result<TestNamespace> {
 
 /// Polls until `sql` returns `expected` on `instance`, for up to 60 seconds. WAL replay on a
 /// standby is asynchronous, and PostgreSQL does not signal it.
-async fn wait_for_sql_result(scope: &TestNamespace, instance: &str, sql: &str, expected: &str) -> Result<()> {
+async fn wait_for_sql_result(
+    scope: &TestNamespace,
+    instance: &str,
+    sql: &str,
+    expected: &str,
+) -> Result<()> {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     loop {
         let result = scope.sql(instance, "app", sql).await;
         match result {
             Ok(ref result) if result == expected => return Ok(()),
             _ if tokio::time::Instant::now() > deadline => {
-                anyhow::bail!("{instance}: {sql} returned {result:?} instead of {expected} after 60 s")
+                anyhow::bail!(
+                    "{instance}: {sql} returned {result:?} instead of {expected} after 60 s"
+                )
             }
             _ => tokio::time::sleep(Duration::from_millis(200)).await,
         }

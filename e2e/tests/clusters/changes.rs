@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use e2e::multi_cluster::{STORE, create_store, create_store_with_witness, wait_for_ready};
 use e2e::harness::TestNamespace;
+use e2e::multi_cluster::{STORE, create_store, create_store_with_witness, wait_for_ready};
 use e2e::topology::REGIONS;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
@@ -52,7 +52,11 @@ async fn replace_one_at_a_time(scopes: &[TestNamespace]) -> Result<()> {
     first.client_sql("client", write).await?;
     let mut old_uids = Vec::new();
     for (cluster, scope) in scopes.iter().enumerate() {
-        old_uids.push(instance_pod(scope, cluster).await?.and_then(|pod| pod.uid()));
+        old_uids.push(
+            instance_pod(scope, cluster)
+                .await?
+                .and_then(|pod| pod.uid()),
+        );
         let patch = json!({ "spec": { "resources": { "requests": { "memory": "96Mi" } } } });
         scope.patch(STORE, patch).await?;
     }
@@ -61,10 +65,19 @@ async fn replace_one_at_a_time(scopes: &[TestNamespace]) -> Result<()> {
         ticker.tick().await;
         let mut states = Vec::new();
         for (cluster, (scope, old_uids)) in scopes.iter().zip(&old_uids).enumerate() {
-            states.push(rollout_state(instance_pod(scope, cluster).await?, old_uids.as_deref()));
+            states.push(rollout_state(
+                instance_pod(scope, cluster).await?,
+                old_uids.as_deref(),
+            ));
         }
-        let unavailable = states.iter().filter(|pod| **pod == RolloutState::Unavailable).count();
-        ensure!(unavailable <= 1 && started_at.elapsed() < ROLLOUT_TIMEOUT, "{states:?}");
+        let unavailable = states
+            .iter()
+            .filter(|pod| **pod == RolloutState::Unavailable)
+            .count();
+        ensure!(
+            unavailable <= 1 && started_at.elapsed() < ROLLOUT_TIMEOUT,
+            "{states:?}"
+        );
         if states.iter().all(|pod| *pod == RolloutState::Replaced) {
             break;
         }

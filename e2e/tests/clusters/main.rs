@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::addons::ready_nodes;
-use e2e::lifecycle::current_shape;
 use e2e::layout::Layout;
+use e2e::lifecycle::current_shape;
 use e2e::run::wait_until;
 use e2e::testbed::TestBed;
 use e2e::topology::{REGIONS, Shape};
@@ -65,7 +65,10 @@ async fn each_region_is_a_cluster_with_expected_connectivity() -> Result<()> {
         let mut actual_nodes = ready_nodes(&testbed.client()).await?;
         actual_nodes.sort();
         let expected_nodes: Vec<&str> = region.nodes().map(|n| n.name).collect();
-        ensure!(actual_nodes == expected_nodes, "{region} has nodes {actual_nodes:?}");
+        ensure!(
+            actual_nodes == expected_nodes,
+            "{region} has nodes {actual_nodes:?}"
+        );
     }
 
     let west = TestBed::attach_in_region("us-west").await?;
@@ -85,7 +88,13 @@ async fn each_region_is_a_cluster_with_expected_connectivity() -> Result<()> {
         ensure!(response == "server", "{response}");
         Ok(())
     };
-    wait_until("a response through the load balancer", WAIT_TIMEOUT, POLL_INTERVAL, is_reachable).await?;
+    wait_until(
+        "a response through the load balancer",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        is_reachable,
+    )
+    .await?;
 
     let server = Api::<Pod>::namespaced(east.client(), "default")
         .get("server")
@@ -104,8 +113,17 @@ async fn each_region_is_a_cluster_with_expected_connectivity() -> Result<()> {
         ready_nodes_with_timeout(&east).await,
     );
     west.heal_region("us-east").await?;
-    ensure!(partitioned.0.is_err() && partitioned.1.is_err(), "{partitioned:?}");
-    wait_until("a response after the partition heals", WAIT_TIMEOUT, POLL_INTERVAL, is_reachable).await
+    ensure!(
+        partitioned.0.is_err() && partitioned.1.is_err(),
+        "{partitioned:?}"
+    );
+    wait_until(
+        "a response after the partition heals",
+        WAIT_TIMEOUT,
+        POLL_INTERVAL,
+        is_reachable,
+    )
+    .await
 }
 
 async fn ready_nodes_with_timeout(testbed: &TestBed) -> Result<Vec<String>> {

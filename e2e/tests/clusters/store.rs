@@ -4,8 +4,8 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use e2e::multi_cluster::{create_store, wait_for_ready};
 use e2e::harness::DEFAULT_TIMEOUT;
+use e2e::multi_cluster::{create_store, wait_for_ready};
 use e2e::topology::REGIONS;
 
 const NAMESPACE: &str = "e2e-clusters";
@@ -33,14 +33,19 @@ async fn store_survives_loss_of_one_of_three_clusters() -> Result<()> {
     let partitioned_at = Instant::now();
     let write = "insert into seen values ('after') returning place";
     while east.client_sql("client", write).await.is_err() {
-        ensure!(partitioned_at.elapsed() < DEFAULT_TIMEOUT, "no other cluster took over");
+        ensure!(
+            partitioned_at.elapsed() < DEFAULT_TIMEOUT,
+            "no other cluster took over"
+        );
     }
     println!(
         "after losing a whole cluster, writes resumed in {:?}",
         partitioned_at.elapsed()
     );
     let has_failed_over = |s: &kube::api::DynamicObject| s.data["status"]["primary"] != "books-1";
-    central.wait_for_store("books", DEFAULT_TIMEOUT, has_failed_over).await?;
+    central
+        .wait_for_store("books", DEFAULT_TIMEOUT, has_failed_over)
+        .await?;
     let count = central
         .client_sql("client", "select count(distinct place) from seen")
         .await?;

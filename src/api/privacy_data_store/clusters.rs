@@ -257,7 +257,11 @@ impl PrivacyDataStore {
             commits_wait: remote.commits_wait,
             term: remote.term,
             system_identifier: remote.system_identifier.clone(),
-            may_be_primary: configuration.map(|_| candidates.iter().any(|voter| is_voter_of(voter, &remote.name))),
+            may_be_primary: configuration.map(|_| {
+                candidates
+                    .iter()
+                    .any(|voter| is_voter_of(voter, &remote.name))
+            }),
             ..InstanceStatus::default()
         });
         let remote_instances: Vec<InstanceStatus> = remote_instances.collect();

@@ -166,7 +166,10 @@ mod tests {
             original,
             fingerprint_of(json!({ "databases": [{ "name": "a" }, { "name": "b" }] }))
         );
-        assert_ne!(original, fingerprint_of(json!({ "database": { "extensions": ["x"] } })));
+        assert_ne!(
+            original,
+            fingerprint_of(json!({ "database": { "extensions": ["x"] } }))
+        );
         assert!(fingerprint_of(json!({ "roles": [{ "name": "a" }] })).is_some());
     }
 }

@@ -143,17 +143,21 @@ impl<Store> System<Store> {
     #[must_use]
     pub fn requirements(&self) -> IdentifierRequirements {
         match self {
-            Self::PostgreSql { erase, .. } => IdentifierRequirements::from_table_rules(erase, "public"),
+            Self::PostgreSql { erase, .. } => {
+                IdentifierRequirements::from_table_rules(erase, "public")
+            }
             // The default database is unknown here, because only the target's URL names it.
             Self::MySql { erase } => IdentifierRequirements::from_table_rules(erase, ""),
-            Self::MongoDb { erase } => IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
-                let key = CollectionErasure {
-                    fields: BTreeMap::new(),
-                    clear_fields: super::sorted_unique(rule.clear_fields.clone()),
-                    ..rule.clone()
-                };
-                (key, &rule.collection, &rule.fields)
-            })),
+            Self::MongoDb { erase } => {
+                IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
+                    let key = CollectionErasure {
+                        fields: BTreeMap::new(),
+                        clear_fields: super::sorted_unique(rule.clear_fields.clone()),
+                        ..rule.clone()
+                    };
+                    (key, &rule.collection, &rule.fields)
+                }))
+            }
             Self::OpenSearch { erase } => {
                 IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
                     let key = IndexErasure {
@@ -200,15 +204,24 @@ mod tests {
             ]);
             assert_eq!(describe_missing(kind, &rules, &["email"]), None);
             assert_eq!(describe_missing(kind, &rules, &["id", "site"]), None);
-            assert_eq!(describe_missing(kind, &rules, &["id"]).unwrap(), "email or site");
-            assert_eq!(describe_missing(kind, &rules, &[]).unwrap(), "email or id and site");
+            assert_eq!(
+                describe_missing(kind, &rules, &["id"]).unwrap(),
+                "email or site"
+            );
+            assert_eq!(
+                describe_missing(kind, &rules, &[]).unwrap(),
+                "email or id and site"
+            );
         }
         let spelled_differently = json!([
             {"table": "customer", "where": {"id": "id"}, "clearColumns": ["a", "b"]},
             {"table": "public.customer", "where": {"email": "email"}, "clearColumns": ["b", "a"],
              "compare": [{"column": "email", "like": "AnyCase"}]},
         ]);
-        assert_eq!(describe_missing("PostgreSQL", &spelled_differently, &["id"]), None);
+        assert_eq!(
+            describe_missing("PostgreSQL", &spelled_differently, &["id"]),
+            None
+        );
     }
 
     #[test]
@@ -223,8 +236,14 @@ mod tests {
             let fields = other.as_object_mut().unwrap();
             fields.extend(difference.as_object().unwrap().clone());
             let rules = json!([{"table": "customer", "where": {"id": "id"}}, other]);
-            assert_eq!(describe_missing("PostgreSQL", &rules, &["id"]).unwrap(), "email");
-            assert_eq!(describe_missing("PostgreSQL", &rules, &[]).unwrap(), "email and id");
+            assert_eq!(
+                describe_missing("PostgreSQL", &rules, &["id"]).unwrap(),
+                "email"
+            );
+            assert_eq!(
+                describe_missing("PostgreSQL", &rules, &[]).unwrap(),
+                "email and id"
+            );
         }
         let keys = json!(["session:{id}", "session:{email}"]);
         assert_eq!(describe_missing("Redis", &keys, &["email"]).unwrap(), "id");

@@ -128,7 +128,10 @@ fn worker_configuration_format_is_stable() {
         let mut expected = expected;
         expected["type"] = kind.into();
         assert_eq!(serde_json::to_value(&system).unwrap(), expected, "{kind}");
-        assert_eq!(serde_json::from_value::<ExternalSystem>(expected).unwrap(), system);
+        assert_eq!(
+            serde_json::from_value::<ExternalSystem>(expected).unwrap(),
+            system
+        );
         assert_eq!(
             (system.name(), system.required()),
             (kind, vec!["id".to_owned()])

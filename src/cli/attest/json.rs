@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{key_origin, signed_ranges};
 use domicile_rules::residency::attestation::ResidencyVerdict;
-use domicile_rules::residency::attestation::chain::{VerifiedAttestation, TrustAnchors};
+use domicile_rules::residency::attestation::chain::{TrustAnchors, VerifiedAttestation};
 
 /// Returns one summary per attestation.
 pub(super) fn list(verified: &[VerifiedAttestation]) -> Value {
@@ -61,7 +61,11 @@ pub(super) fn latest(verified: &[VerifiedAttestation]) -> Value {
 }
 
 /// Returns the result of verifying an exported chain.
-pub(super) fn verification(file: &Path, verified: &[VerifiedAttestation], anchors: &TrustAnchors) -> Value {
+pub(super) fn verification(
+    file: &Path,
+    verified: &[VerifiedAttestation],
+    anchors: &TrustAnchors,
+) -> Value {
     let (Some(first), Some(last)) = (verified.first(), verified.last()) else {
         return Value::Null;
     };

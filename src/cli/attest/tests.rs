@@ -5,7 +5,8 @@ use domicile_api::residency_policy::{Basis, Data};
 use domicile_rules::residency::attestation::chain::{ChainTail, StatementMetadata, next_statement};
 use domicile_rules::residency::attestation::signing::{Envelope, NamedKey, SigningKey};
 use domicile_rules::residency::attestation::{
-    AttestedKind, AttestedLocation, Observation, PermittedRegions, PolicyRef, EvidenceSource, StoreRef, Unobserved,
+    AttestedKind, AttestedLocation, EvidenceSource, Observation, PermittedRegions, PolicyRef,
+    StoreRef, Unobserved,
 };
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -114,15 +115,24 @@ fn sample_export() -> AttestationExport {
                 name: "consumers".into(),
                 uid: "u".into(),
             },
-            observed_at: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(i64::try_from(hour).unwrap()),
+            observed_at: Timestamp::UNIX_EPOCH
+                + SignedDuration::from_hours(i64::try_from(hour).unwrap()),
         };
         let note = (hour == 0).then(|| "nothing was kept before".to_owned());
-        let statement = next_statement(tail.as_ref(), sample_content(verdict), metadata, note, next_key);
+        let statement = next_statement(
+            tail.as_ref(),
+            sample_content(verdict),
+            metadata,
+            note,
+            next_key,
+        );
         let envelope = signer.sign(&statement).unwrap();
         tail = Some(ChainTail::from_entry(tail.as_ref(), &envelope, &statement).unwrap());
         entries.push(envelope);
     }
-    let keys = [&old, &new].map(|k| (k.public_key().id(), k.public_key())).into();
+    let keys = [&old, &new]
+        .map(|k| (k.public_key().id(), k.public_key()))
+        .into();
     AttestationExport::new(entries, &keys)
 }
 
@@ -140,7 +150,10 @@ fn mask_hashes(text: &str, verified: &[VerifiedAttestation]) -> String {
         text = text.replace(&entry.hash, &format!("HASH{}", i + 1));
     }
     for (i, seed) in [1, 2].into_iter().enumerate() {
-        text = text.replace(&key_from_seed(seed).public_key().id(), &format!("KEY{}", i + 1));
+        text = text.replace(
+            &key_from_seed(seed).public_key().id(),
+            &format!("KEY{}", i + 1),
+        );
     }
     text
 }
@@ -224,7 +237,10 @@ fn verify_reports_keys_head_and_caveats() {
     let file = dir.write_file("a.json", &export_json());
     let verified = verified_chain();
     let output = run_verify(file.clone(), &[], None).unwrap();
-    let output = mask_hashes(&output.replace(&file.display().to_string(), "FILE"), &verified);
+    let output = mask_hashes(
+        &output.replace(&file.display().to_string(), "FILE"),
+        &verified,
+    );
     let expected = "\
 FILE: verified 3 attestations of store records/consumers
   entries   1 to 3, 1970-01-01T00:00:00Z to 1970-01-01T02:00:00Z
@@ -241,7 +257,10 @@ with the one in ConfigMap domicile-attestation-keys in the operator's namespace,
 Entries removed from the end cannot be detected from the file alone. Compare the head hash with the one in the operator's
 logs, or pass that hash with --head. When you verify the next export, pass this head hash with --since.
 ";
-    assert_eq!(normalize_whitespace(&output), normalize_whitespace(expected));
+    assert_eq!(
+        normalize_whitespace(&output),
+        normalize_whitespace(expected)
+    );
 
     let pem = dir.write_file("key.pem", &key_from_seed(1).public_key().to_pem());
     let by_file = run_verify(
@@ -269,10 +288,12 @@ fn verify_rejects_invalid_export_with_entry_and_cause() {
     let dir = TestDir::new();
     let valid = export_json();
     let file = dir.write_file("a.json", &valid);
-    let verify_error = |keys: &[&str], head: Option<&str>| run_verify(file.clone(), keys, head).unwrap_err();
+    let verify_error =
+        |keys: &[&str], head: Option<&str>| run_verify(file.clone(), keys, head).unwrap_err();
     let error = verify_error(&[&key_from_seed(3).public_key().id()], None);
     assert!(
-        error.contains("FAILED: entry 1 of the file (declared sequence number: 1): signed with key")
+        error
+            .contains("FAILED: entry 1 of the file (declared sequence number: 1): signed with key")
             && error.ends_with("which is not one of the keys passed with --key"),
         "{error}"
     );
@@ -284,7 +305,10 @@ fn verify_rejects_invalid_export_with_entry_and_cause() {
         "private.pem",
         "-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----\n",
     );
-    assert!(verify_error(&[&pem.display().to_string()], None).contains("not a valid Ed25519 public key"));
+    assert!(
+        verify_error(&[&pem.display().to_string()], None)
+            .contains("not a valid Ed25519 public key")
+    );
 
     // Corrupt the first character of the second entry's signature.
     let mut tampered = sample_export();
@@ -304,7 +328,12 @@ fn verify_rejects_invalid_export_with_entry_and_cause() {
         error.contains("the file is not an export of attestations"),
         "{error}"
     );
-    let error = run_verify(dir.write_file("d.json", &valid[..valid.len() / 2]), &[], None).unwrap_err();
+    let error = run_verify(
+        dir.write_file("d.json", &valid[..valid.len() / 2]),
+        &[],
+        None,
+    )
+    .unwrap_err();
     assert!(error.contains("or it was modified"), "{error}");
 }
 

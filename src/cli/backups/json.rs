@@ -32,7 +32,10 @@ pub(super) fn details(store: &PrivacyDataStore) -> Value {
     let backup_status = status.backup.unwrap_or_default();
     let spec = store.spec.backup.as_ref();
     let (backed_up, message) = backup_state(store);
-    let current = backup_status.earliest.as_ref().zip(backup_status.latest.as_ref());
+    let current = backup_status
+        .earliest
+        .as_ref()
+        .zip(backup_status.latest.as_ref());
     let older = backup_status
         .spans
         .iter()

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::submission::SubmissionReport;
 use super::preview::SubmissionTotals;
+use super::submission::SubmissionReport;
 use domicile_table::ParsedSpreadsheet;
 use domicile_table::columns::{Column, ColumnRole};
 

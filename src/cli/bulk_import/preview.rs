@@ -31,7 +31,11 @@ pub fn format_ambiguity(ambiguity: &Ambiguity) -> String {
     match choices.as_slice() {
         [] => ambiguity.message.clone(),
         [only] => format!("{}\n    add {only}", ambiguity.message),
-        several => format!("{}\n    add one of: {}", ambiguity.message, several.join(", ")),
+        several => format!(
+            "{}\n    add one of: {}",
+            ambiguity.message,
+            several.join(", ")
+        ),
     }
 }
 
@@ -159,10 +163,12 @@ impl SubmissionTotals {
                 .count()
         };
         let (submitted, already_submitted) = (count("filed"), count("filed before"));
-        let candidates = parsed
-            .rows
-            .iter()
-            .filter(|(_, disposition)| matches!(disposition, RowDisposition::Submit(_) | RowDisposition::Invalid(..)));
+        let candidates = parsed.rows.iter().filter(|(_, disposition)| {
+            matches!(
+                disposition,
+                RowDisposition::Submit(_) | RowDisposition::Invalid(..)
+            )
+        });
         let awaiting = report
             .outcomes
             .values()
@@ -177,7 +183,11 @@ impl SubmissionTotals {
 }
 
 /// Returns the summary of a submission, and whether all rows were submitted.
-pub fn render_summary(parsed: &ParsedSpreadsheet, report: &SubmissionReport, results_path: &Path) -> (String, bool) {
+pub fn render_summary(
+    parsed: &ParsedSpreadsheet,
+    report: &SubmissionReport,
+    results_path: &Path,
+) -> (String, bool) {
     let totals = SubmissionTotals::new(parsed, report);
     let mut text = format!("\n{} submitted", totals.submitted);
     if totals.awaiting_approval > 0 {
@@ -192,6 +202,9 @@ pub fn render_summary(parsed: &ParsedSpreadsheet, report: &SubmissionReport, res
     if totals.not_submitted > 0 {
         text += &format!(", {} not submitted", totals.not_submitted);
     }
-    text += &format!(". See {} for the result of each row\n", results_path.display());
+    text += &format!(
+        ". See {} for the result of each row\n",
+        results_path.display()
+    );
     (text, totals.not_submitted == 0)
 }

@@ -73,7 +73,9 @@ pub async fn submit_all(
             Ok(results) if results.len() == count => {
                 let row_results = batch.iter().zip(&results);
                 report.outcomes.extend(
-                    row_results.map(|((row, request), result)| ((*row, request.kind), parse_outcome(result))),
+                    row_results.map(|((row, request), result)| {
+                        ((*row, request.kind), parse_outcome(result))
+                    }),
                 );
             }
             Ok(_) => {
@@ -95,7 +97,10 @@ pub async fn submit_all(
 
 /// Builds the body for as many of the remaining requests as fit in a batch, and returns it with
 /// their number.
-fn build_batch(remaining: &[(u32, &ImportedRequest)], options: &SubmitOptions<'_>) -> (Value, usize) {
+fn build_batch(
+    remaining: &[(u32, &ImportedRequest)],
+    options: &SubmitOptions<'_>,
+) -> (Value, usize) {
     let now = jiff::Timestamp::now();
     let (mut items, mut bytes) = (Vec::new(), 0);
     for (_, request) in remaining.iter().take(MAX_BULK_REQUESTS) {
@@ -131,7 +136,9 @@ async fn send_with_retry(
                 );
             }
             Ok(response) => {
-                let detail = response.body["detail"].as_str().unwrap_or("no reason given");
+                let detail = response.body["detail"]
+                    .as_str()
+                    .unwrap_or("no reason given");
                 let error = anyhow::anyhow!(
                     "the gateway rejected the request ({}): {detail}",
                     response.status
@@ -139,7 +146,12 @@ async fn send_with_retry(
                 if response.retry_after.is_none() && response.status != 408 {
                     return Err(error);
                 }
-                (error, response.retry_after.map_or(DEFAULT_RETRY_DELAY, Duration::from_secs))
+                (
+                    error,
+                    response
+                        .retry_after
+                        .map_or(DEFAULT_RETRY_DELAY, Duration::from_secs),
+                )
             }
             Err(error) => (error, DEFAULT_RETRY_DELAY),
         };

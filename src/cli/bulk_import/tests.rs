@@ -32,7 +32,8 @@ fn sample_context() -> WorkflowContext {
 
 fn parse_csv(text: &str, flags: &[&str]) -> ParsedSpreadsheet {
     let settings = parse_args(flags).unwrap().settings();
-    parse_spreadsheet(text.as_bytes(), &settings, &sample_context()).unwrap_or_else(|e| panic!("{e}"))
+    parse_spreadsheet(text.as_bytes(), &settings, &sample_context())
+        .unwrap_or_else(|e| panic!("{e}"))
 }
 
 #[test]
@@ -120,7 +121,10 @@ fn parses_flags_into_settings() {
     ];
     let settings = parse_args(&flags).unwrap().settings();
     assert_eq!(settings.kind, Some(PrivacyRequestKind::Access));
-    assert_eq!(settings.kind_labels, [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]);
+    assert_eq!(
+        settings.kind_labels,
+        [("Suppression".to_owned(), PrivacyRequestKind::Deletion)]
+    );
     assert_eq!(
         settings.digits,
         [("customerId".to_owned(), DigitCount::Exactly(8))]
@@ -167,7 +171,8 @@ async fn retries_unavailable_gateway_with_same_idempotency_key() {
             ),
         })
     };
-    let report = submission::submit_all(&requests, &options, mock_gateway, &CancellationToken::new()).await;
+    let report =
+        submission::submit_all(&requests, &options, mock_gateway, &CancellationToken::new()).await;
     assert_eq!(report.stopped, None);
     let outcomes = results::outcomes_by_row(&spreadsheet, &report.outcomes, "not sent");
     let rows: Vec<[&str; 3]> = outcomes
@@ -197,7 +202,8 @@ async fn retries_unavailable_gateway_with_same_idempotency_key() {
             "submitted": 1, "awaitingApproval": 0, "alreadySubmitted": 0, "notSubmitted": 1, "resultsFile": "results.csv", "error": null,
         })
     );
-    let (text, all_submitted) = preview::render_summary(&spreadsheet, &report, Path::new("results.csv"));
+    let (text, all_submitted) =
+        preview::render_summary(&spreadsheet, &report, Path::new("results.csv"));
     assert_eq!(
         (text.trim(), all_submitted),
         (
@@ -225,7 +231,8 @@ async fn rejection_stops_import_and_marks_unsent_rows() {
             body: json!({"detail": "no right"}),
         })
     };
-    let report = submission::submit_all(&requests, &options, reject, &CancellationToken::new()).await;
+    let report =
+        submission::submit_all(&requests, &options, reject, &CancellationToken::new()).await;
     assert_eq!(
         report.stopped.as_deref(),
         Some("the gateway rejected the request (403): no right")
@@ -241,7 +248,10 @@ fn results_never_overwrite_unrelated_file() {
     let results_path = resolve_results_path(&spreadsheet, None).unwrap();
     assert!(results_path.ends_with("people.csv.results.csv"));
     write_private_file(&results_path, b"\xef\xbb\xbfa;reference;result;reason\n").unwrap();
-    assert_eq!(resolve_results_path(&spreadsheet, None).unwrap(), results_path);
+    assert_eq!(
+        resolve_results_path(&spreadsheet, None).unwrap(),
+        results_path
+    );
     write_private_file(&results_path, b"a;b\n").unwrap();
     assert!(resolve_results_path(&spreadsheet, None).is_err());
 }

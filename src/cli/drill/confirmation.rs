@@ -28,10 +28,14 @@ pub(super) fn describe_impact(store: &PrivacyDataStore, args: &DrillArgs) -> Str
             format!("the primary{primary} is frozen for {duration_secs} s, and its sessions hang")
         }
         FaultKind::ZoneLost => {
-            format!("all instances in the zone of the primary{primary} are frozen for {duration_secs} s")
+            format!(
+                "all instances in the zone of the primary{primary} are frozen for {duration_secs} s"
+            )
         }
         FaultKind::RegionLost => {
-            format!("all instances in the region of the primary{primary} are frozen for {duration_secs} s")
+            format!(
+                "all instances in the region of the primary{primary} are frozen for {duration_secs} s"
+            )
         }
     };
     let expected = match forecast(store, &fault) {

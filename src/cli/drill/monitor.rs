@@ -16,7 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::screen::Screen;
-use super::view::{DrillState, render_result, final_verdict, progress_lines, has_started, result_json, title};
+use super::view::{
+    DrillState, final_verdict, has_started, progress_lines, render_result, result_json, title,
+};
 use crate::cli::output::print_json;
 use crate::cli::status::fetch_pod_status;
 use domicile_api::drill_progress::Progress;
@@ -93,7 +95,8 @@ impl DrillMonitor {
         tokio::pin!(reconcile_deadline);
         loop {
             if let Some(verdict) = final_verdict(&self.state.drill) {
-                self.screen.print_permanent(&render_result(&self.state, verdict));
+                self.screen
+                    .print_permanent(&render_result(&self.state, verdict));
                 if matches!(self.screen, Screen::Stderr(_)) {
                     print_json(&result_json(&self.state.drill))?;
                 }
@@ -145,8 +148,7 @@ impl DrillMonitor {
             // The watcher retries transient errors by itself.
             Some(Err(watch_error)) => {
                 if let Some(error) = permanent_error(watch_error) {
-                    return Err(error)
-                        .context("failed to watch the drill, which continues to run");
+                    return Err(error).context("failed to watch the drill, which continues to run");
                 }
             }
             None => bail!("the watch on the drill ended unexpectedly; the drill continues to run"),
@@ -168,7 +170,9 @@ impl DrillMonitor {
             }
             // Errors are expected after the client pod is removed, so keep one only if no progress
             // has arrived yet.
-            Some(Err(error)) if self.state.progress.is_none() => self.state.progress_error = Some(error),
+            Some(Err(error)) if self.state.progress.is_none() => {
+                self.state.progress_error = Some(error)
+            }
             _ => {}
         }
     }
@@ -184,8 +188,9 @@ impl DrillMonitor {
             return Ok(Some(MonitorOutcome::Detached));
         }
         if self.delete_if_not_started().await? {
-            self.screen
-                .print_permanent("The drill had not started and was deleted. No fault was injected.\n");
+            self.screen.print_permanent(
+                "The drill had not started and was deleted. No fault was injected.\n",
+            );
             return Ok(Some(MonitorOutcome::Canceled));
         }
         let patch = json!({ "spec": { "suspend": true } });

@@ -68,7 +68,9 @@ impl Screen {
                 format!("{erase}{DISABLE_WRAP}{text}{ENABLE_WRAP}")
             }
             Self::Pipe(printed) | Self::Stderr(printed) => {
-                let changed = status_lines.iter().filter(|f| f.persistent && !printed.contains(f));
+                let changed = status_lines
+                    .iter()
+                    .filter(|f| f.persistent && !printed.contains(f));
                 let changed: Vec<StatusLine> = changed.cloned().collect();
                 // Remember only the last line per label, so that a status that recurs is printed
                 // again.

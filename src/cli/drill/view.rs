@@ -97,7 +97,8 @@ pub(super) fn progress_lines(state: &DrillState) -> Vec<StatusLine> {
     }
     // The client pod is not running yet in earlier phases, and is being removed in later ones.
     let phase = state.drill.status.as_ref().and_then(|s| s.phase);
-    let client_running = phase.is_some_and(|p| (DrillPhase::Loading..=DrillPhase::Checking).contains(&p));
+    let client_running =
+        phase.is_some_and(|p| (DrillPhase::Loading..=DrillPhase::Checking).contains(&p));
     if let Some(error) = state.progress_error.as_ref().filter(|_| client_running) {
         lines.push(StatusLine::new(
             "commits",
@@ -145,8 +146,12 @@ fn failover_lines(state: &DrillState) -> Vec<StatusLine> {
             FaultKind::PodKilled => format!("pod {former_primary} was killed"),
             FaultKind::HandOver => format!("a switchover from {former_primary} was requested"),
             FaultKind::Frozen => format!("{former_primary} was frozen"),
-            FaultKind::ZoneLost => format!("all instances in the zone of {former_primary} were frozen"),
-            FaultKind::RegionLost => format!("all instances in the region of {former_primary} were frozen"),
+            FaultKind::ZoneLost => {
+                format!("all instances in the zone of {former_primary} were frozen")
+            }
+            FaultKind::RegionLost => {
+                format!("all instances in the region of {former_primary} were frozen")
+            }
         };
         let at = status.broken_at.as_ref().map_or_else(String::new, |at| {
             at.0.strftime(" at %H:%M:%S UTC").to_string()
@@ -155,10 +160,14 @@ fn failover_lines(state: &DrillState) -> Vec<StatusLine> {
         let measured_primary = status.measured.as_ref().and_then(|m| m.primary.as_ref());
         let primary = measured_primary.or(state.primary.as_ref());
         lines.extend(match primary.filter(|p| *p != former_primary) {
-            Some(new_primary) => Some(StatusLine::new("primary", format!("{new_primary} was promoted"))),
-            None if final_verdict(&state.drill).is_none() => {
-                Some(StatusLine::transient("primary", "no standby has been promoted yet"))
-            }
+            Some(new_primary) => Some(StatusLine::new(
+                "primary",
+                format!("{new_primary} was promoted"),
+            )),
+            None if final_verdict(&state.drill).is_none() => Some(StatusLine::transient(
+                "primary",
+                "no standby has been promoted yet",
+            )),
             None => None,
         });
     }
@@ -225,7 +234,11 @@ pub(super) fn render_result(state: &DrillState, verdict: DrillVerdict) -> String
     let mut lines = failover_lines(state);
     if let Some(measured) = &status.measured {
         let rto_seconds = state.drill.spec.expect.writes_again_seconds;
-        lines.extend(measurement_lines(measured, status.broken.is_some(), rto_seconds));
+        lines.extend(measurement_lines(
+            measured,
+            status.broken.is_some(),
+            rto_seconds,
+        ));
     }
     lines.extend(status.requests.as_ref().map(|r| {
         let text = format!(
@@ -236,7 +249,10 @@ pub(super) fn render_result(state: &DrillState, verdict: DrillVerdict) -> String
     }));
     if let Some(progress) = state.progress.as_ref().filter(|c| !c.seconds.is_empty()) {
         let target_rate = state.drill.spec.load.commits_per_second;
-        lines.push(StatusLine::new("", sparkline(&progress.seconds, target_rate)));
+        lines.push(StatusLine::new(
+            "",
+            sparkline(&progress.seconds, target_rate),
+        ));
     }
     for line in lines {
         let _ = writeln!(out, "{}", line.render());
@@ -255,7 +271,11 @@ pub(super) fn result_json(drill: &FailoverDrill) -> Value {
     json!({ "namespace": drill.namespace(), "name": drill.name_any(), "spec": drill.spec, "status": drill.status })
 }
 
-fn measurement_lines(measured: &DrillMeasured, fault_injected: bool, rto_seconds: i32) -> Vec<StatusLine> {
+fn measurement_lines(
+    measured: &DrillMeasured,
+    fault_injected: bool,
+    rto_seconds: i32,
+) -> Vec<StatusLine> {
     let mut lines = Vec::new();
     if fault_injected {
         let gap = format_millis(measured.gap_millis);

@@ -9,13 +9,13 @@
 use std::fmt::Write as _;
 
 use domicile_operator::drills::status;
-use domicile_rules::drill::reports::{VerifiedReport, ReportFile};
+use domicile_rules::drill::reports::{ReportFile, VerifiedReport};
 use domicile_shared::html::escape_html;
 
-use super::time_series::TimeSeries;
 use super::legacy_text::LAYOUT_1;
-use super::model::{self, Objective, Milestone, ReportModel, format_thousands};
+use super::model::{self, Milestone, Objective, ReportModel, format_thousands};
 use super::text::format_offset;
+use super::time_series::TimeSeries;
 use super::wording::{CURRENT, Wording, fill};
 
 /// The start of every page. Its Content Security Policy forbids scripts and external resources.
@@ -31,7 +31,8 @@ const STYLE: &str = include_str!("page.css");
 
 /// The generator tag of new pages: program, version and layout. Other versions may render a page
 /// differently.
-pub(super) const CURRENT_GENERATOR: &str = concat!("domicile ", env!("CARGO_PKG_VERSION"), " (layout 2)");
+pub(super) const CURRENT_GENERATOR: &str =
+    concat!("domicile ", env!("CARGO_PKG_VERSION"), " (layout 2)");
 /// The generator of released pages in layout 1.
 pub(super) const LAYOUT_1_GENERATOR: &str = "domicile 0.1.0";
 
@@ -123,7 +124,8 @@ fn write_objectives(out: &mut String, model: &ReportModel<'_>) {
     }
     let wording = model.wording;
     let previous_heading = model.baseline_date();
-    let previous_heading = previous_heading.map(|day| fill(wording.previous_column, &[("day", day)]));
+    let previous_heading =
+        previous_heading.map(|day| fill(wording.previous_column, &[("day", day)]));
     let previous_heading = escape_html(previous_heading.as_deref().unwrap_or_default());
     let _ = writeln!(
         out,
@@ -142,7 +144,11 @@ fn write_objectives(out: &mut String, model: &ReportModel<'_>) {
             Some(false) => "no",
             None => "soft",
         };
-        let (expected, measured, previous) = (escape_html(expected), escape_html(measured), escape_html(previous));
+        let (expected, measured, previous) = (
+            escape_html(expected),
+            escape_html(measured),
+            escape_html(previous),
+        );
         let _ = writeln!(
             out,
             "<tr><td>{expected}</td><td><span class=\"{class}\">{measured}</span></td><td data-of=\"{previous_heading}:\">{previous}</td></tr>"
@@ -159,7 +165,11 @@ fn write_timeline(out: &mut String, milestones: &[Milestone], wording: &Wording)
     let heading = wording.timeline_heading;
     let _ = writeln!(out, "<h2>{heading}</h2>\n<ol class=\"steps\">");
     let mut from = 0.0;
-    for Milestone { offset, description } in milestones {
+    for Milestone {
+        offset,
+        description,
+    } in milestones
+    {
         let to = if end > 0.0 {
             (offset.as_secs_f64() / end * 1000.0).max(0.0)
         } else {
@@ -213,10 +223,7 @@ fn write_charts(out: &mut String, series: &TimeSeries<'_>, wording: &Wording) {
     while grid_millis <= series.latency_axis_max() {
         let y = 100.0 * (1.0 - series.latency_height(grid_millis));
         if grid_millis < series.latency_axis_max() {
-            let _ = write!(
-                out,
-                "<line x2=\"{length}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>"
-            );
+            let _ = write!(out, "<line x2=\"{length}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>");
         }
         let label = if grid_millis < 1000 {
             format!("{grid_millis} ms")
@@ -253,7 +260,11 @@ fn render_time_axis(series: &TimeSeries<'_>) -> String {
         fault_percent.clamp(4.0, 96.0)
     );
     if fault_percent < 80.0 {
-        let _ = write!(out, "<span class=\"end\">+{:.0} s</span>", length - fault_offset);
+        let _ = write!(
+            out,
+            "<span class=\"end\">+{:.0} s</span>",
+            length - fault_offset
+        );
     }
     out.push_str("</div>\n");
     out
@@ -305,7 +316,11 @@ fn write_review_section(out: &mut String, wording: &Wording) {
     );
 }
 
-fn write_signed_record(out: &mut String, model: &ReportModel<'_>, file: &ReportFile) -> anyhow::Result<()> {
+fn write_signed_record(
+    out: &mut String,
+    model: &ReportModel<'_>,
+    file: &ReportFile,
+) -> anyhow::Result<()> {
     // Use JSON escapes for HTML metacharacters, so that no value can close the `<pre>` element.
     let text = serde_json::to_string(file)?;
     let text = text

@@ -68,7 +68,10 @@ fn is_comparable(earlier: &DrillRecord, current: &DrillRecord) -> bool {
 
 impl<'a> ReportModel<'a> {
     /// Creates the model for the last of `reports`, a slice as returned by [`comparison_window`].
-    pub(super) fn from_reports(reports: &'a [VerifiedReport], wording: &'static Wording) -> Option<Self> {
+    pub(super) fn from_reports(
+        reports: &'a [VerifiedReport],
+        wording: &'static Wording,
+    ) -> Option<Self> {
         let (report, earlier) = reports.split_last()?;
         let earlier = earlier.first();
         Some(Self {
@@ -99,7 +102,10 @@ impl<'a> ReportModel<'a> {
                     None => self.wording.passed,
                 };
                 let values = [
-                    ("fault", self.wording.describe_fault(record.fault.kind).to_owned()),
+                    (
+                        "fault",
+                        self.wording.describe_fault(record.fault.kind).to_owned(),
+                    ),
                     ("requests", format_thousands(requests.unwrap_or(0))),
                     ("store", record.store.clone()),
                     ("gap", format_millis(gap)),
@@ -153,7 +159,10 @@ impl<'a> ReportModel<'a> {
         }
         let wording = self.wording;
         let row = |expected: String, evaluate: &dyn Fn(&DrillRecord) -> Option<(String, bool)>| {
-            let (current, previous) = (evaluate(record), self.baseline.and_then(|b| evaluate(&b.record)));
+            let (current, previous) = (
+                evaluate(record),
+                self.baseline.and_then(|b| evaluate(&b.record)),
+            );
             Objective {
                 expected,
                 met: current.as_ref().map(|(_, met)| *met),
@@ -176,7 +185,9 @@ impl<'a> ReportModel<'a> {
             let all_erased = fill(wording.subjects_erased, &[("minutes", minutes)]);
             objectives.extend([
                 row(wording.requests_intact.to_owned(), &evaluate_requests),
-                row(all_erased, &|run: &DrillRecord| evaluate_erasures(run, wording)),
+                row(all_erased, &|run: &DrillRecord| {
+                    evaluate_erasures(run, wording)
+                }),
             ]);
         }
         objectives
@@ -207,7 +218,10 @@ impl<'a> ReportModel<'a> {
             milestones.extend(steps.into_iter().filter_map(|(at, template)| {
                 let offset = at.as_ref()?.0.duration_since(fault_time.0);
                 let description = fill(template, &names);
-                Some(Milestone { offset, description })
+                Some(Milestone {
+                    offset,
+                    description,
+                })
             }));
         }
         milestones.sort_by_key(|m| m.offset);
@@ -221,7 +235,10 @@ impl<'a> ReportModel<'a> {
         let rate = format_thousands(record.load.commits_per_second.into());
         let fault = record.fault.kind;
         let mut details = vec![
-            ("Fault", format!("{fault:?}: {}", wording.describe_fault(fault))),
+            (
+                "Fault",
+                format!("{fault:?}: {}", wording.describe_fault(fault)),
+            ),
             ("Load", fill(wording.load_value, &[("rate", rate)])),
         ];
         details.extend(record.spike.as_ref().map(|spike| {
@@ -285,7 +302,10 @@ fn verified_measurements(record: &DrillRecord) -> Option<&DrillMeasured> {
 
 fn evaluate_rpo(record: &DrillRecord) -> Option<(String, bool)> {
     let measured = verified_measurements(record)?;
-    let (lost, total) = (format_thousands(measured.lost), format_thousands(measured.acknowledged));
+    let (lost, total) = (
+        format_thousands(measured.lost),
+        format_thousands(measured.acknowledged),
+    );
     Some((format!("{lost} of {total}"), measured.lost == 0))
 }
 
@@ -297,7 +317,10 @@ fn evaluate_duplicates(record: &DrillRecord) -> Option<(String, bool)> {
 fn evaluate_requests(record: &DrillRecord) -> Option<(String, bool)> {
     let requests = record.requests.as_ref()?;
     let lost_or_duplicated = requests.lost + requests.doubled;
-    let (lost_or_duplicated, total) = (format_thousands(lost_or_duplicated), format_thousands(requests.accepted));
+    let (lost_or_duplicated, total) = (
+        format_thousands(lost_or_duplicated),
+        format_thousands(requests.accepted),
+    );
     let met = requests.lost + requests.doubled == 0;
     Some((format!("{lost_or_duplicated} of {total}"), met))
 }
@@ -306,12 +329,18 @@ fn evaluate_erasures(record: &DrillRecord, wording: &Wording) -> Option<(String,
     let requests = record.requests.as_ref()?;
     let Some(done_seconds) = requests.done_seconds else {
         return Some((
-            fill(wording.requests_open, &[("count", format_thousands(requests.open))]),
+            fill(
+                wording.requests_open,
+                &[("count", format_thousands(requests.open))],
+            ),
             false,
         ));
     };
     let limit_seconds = i64::from(record.expect.requests_done_minutes) * 60;
-    Some((format_millis(done_seconds * 1000), done_seconds <= limit_seconds && requests.left == 0))
+    Some((
+        format_millis(done_seconds * 1000),
+        done_seconds <= limit_seconds && requests.left == 0,
+    ))
 }
 
 fn evaluate_instances(record: &DrillRecord) -> Option<(String, bool)> {

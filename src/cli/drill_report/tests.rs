@@ -77,7 +77,8 @@ impl StoredReports {
     fn run(&self, number: Option<u64>, out: Option<&Path>) -> Result<String, String> {
         let out = out.map(|path| (path, parse_output_format(path).unwrap()));
         let config_map_name = "monthly-reports";
-        render_or_export(config_map_name, &self.envelopes, &self.keys, number, out).map_err(|e| format!("{e:#}"))
+        render_or_export(config_map_name, &self.envelopes, &self.keys, number, out)
+            .map_err(|e| format!("{e:#}"))
     }
 
     /// Exports to a temporary file with this name and returns its contents.
@@ -201,7 +202,10 @@ Failover timeline
         "Follow-up actions",
         "Signed record",
     ] {
-        assert!(output.iter().any(|l| l == heading), "{heading}: {output:#?}");
+        assert!(
+            output.iter().any(|l| l == heading),
+            "{heading}: {output:#?}"
+        );
     }
     assert_eq!(page.matches("<path class=\"flow\"").count(), 1);
 }
@@ -219,7 +223,8 @@ fn html_has_no_scripts_or_external_resources() {
 
 #[test]
 fn escapes_user_input_in_html_and_text() {
-    let malicious = "</title><script>alert('x')</script><pre id=\"record\">{}</pre>\u{1b}[2J\u{202e}&";
+    let malicious =
+        "</title><script>alert('x')</script><pre id=\"record\">{}</pre>\u{1b}[2J\u{202e}&";
     let stored = StoredReports::new(&[
         json!({ "purpose": malicious, "reasons": [malicious, malicious], "verdict": "Failed", "expected": malicious }),
     ]);
@@ -276,7 +281,10 @@ FILE: verified report 2 of drill records/monthly
   head      HASH2 (hash of the last report)
   previous  HASH1 (hash of report 1)
 ";
-    assert!(mask_hashes(&single_summary, &stored).starts_with(expected), "{single_summary}");
+    assert!(
+        mask_hashes(&single_summary, &stored).starts_with(expected),
+        "{single_summary}"
+    );
 }
 
 #[test]
@@ -310,7 +318,9 @@ fn rejects_tampered_html() {
     let payload = &stored.envelopes[2].payload;
     let output = tamper_error(&payload[100..140], &payload[101..141]);
     assert!(output.contains("entry 3 of the file"), "{output}");
-    assert!(tamper_error("id=\"record\"", "id=\"other\"").contains("its signed record was removed"));
+    assert!(
+        tamper_error("id=\"record\"", "id=\"other\"").contains("its signed record was removed")
+    );
 }
 
 #[test]
@@ -329,7 +339,10 @@ fn rejects_export_with_missing_report() {
 fn rejects_unknown_number_bad_format_and_broken_chain() {
     let stored = three_reports();
     let output = stored.run(Some(4), None).unwrap_err();
-    assert_eq!(output, "report 4 not found: the retained reports are 1 to 3");
+    assert_eq!(
+        output,
+        "report 4 not found: the retained reports are 1 to 3"
+    );
     assert!(
         parse_output_format(Path::new("report.pdf"))
             .unwrap_err()

@@ -2,8 +2,8 @@
 
 use jiff::SignedDuration;
 
-use super::time_series::TimeSeries;
 use super::model::{self, ReportModel, format_thousands};
+use super::time_series::TimeSeries;
 use super::wording::CURRENT;
 use crate::cli::requests::terminal_text::TerminalText;
 use crate::cli::status::format_table;
@@ -84,17 +84,29 @@ fn write_objectives(out: &mut TerminalText, model: &ReportModel<'_>) {
     if objectives.is_empty() {
         return;
     }
-    let previous_heading = model.baseline_date().map(|day| format!("PREVIOUS RUN, {day}"));
+    let previous_heading = model
+        .baseline_date()
+        .map(|day| format!("PREVIOUS RUN, {day}"));
     let header = ["", "OBJECTIVE", "RESULT"].map(str::to_owned);
     let [mark, expected, measured] = header;
-    let mut rows = vec![[mark, expected, measured, previous_heading.unwrap_or_default()]];
+    let mut rows = vec![[
+        mark,
+        expected,
+        measured,
+        previous_heading.unwrap_or_default(),
+    ]];
     for objective in objectives {
         let mark = match objective.met {
             Some(true) => "ok",
             Some(false) => "FAIL",
             None => "?",
         };
-        rows.push([mark.to_owned(), objective.expected, objective.measured, objective.previous]);
+        rows.push([
+            mark.to_owned(),
+            objective.expected,
+            objective.measured,
+            objective.previous,
+        ]);
     }
     out.push_line("");
     for line in format_table(&rows).lines() {
@@ -121,7 +133,10 @@ fn write_sparklines(out: &mut TerminalText, series: &TimeSeries<'_>, fault: Faul
         (
             "max latency",
             series.latency_sparkline(SPARKLINE_WIDTH),
-            format!("peak {}", model::format_millis(series.max_latency_millis().into())),
+            format!(
+                "peak {}",
+                model::format_millis(series.max_latency_millis().into())
+            ),
         ),
     ] {
         out.push_line(format!("  {name:<18}{sparkline}  {peak}"));

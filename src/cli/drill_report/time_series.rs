@@ -94,7 +94,9 @@ impl<'a> TimeSeries<'a> {
         let per_column = self.samples_per_column(width);
         let fault = self.fault_offset?;
         let before_fault = self.samples.iter().zip(1_u32..);
-        let before_fault = before_fault.filter(|(_, end)| f64::from(*end) <= fault).count();
+        let before_fault = before_fault
+            .filter(|(_, end)| f64::from(*end) <= fault)
+            .count();
         Some(before_fault / per_column)
     }
 
@@ -109,7 +111,10 @@ impl<'a> TimeSeries<'a> {
             let reached = reached.take_while(|(step, _)| f64::from(*step) < height);
             reached.last().map_or(' ', |(_, block)| block)
         };
-        self.samples.chunks(self.samples_per_column(width)).map(block).collect()
+        self.samples
+            .chunks(self.samples_per_column(width))
+            .map(block)
+            .collect()
     }
 
     /// Returns the top of the rate axis. It lies above the peak, so that a steady rate appears as a

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use super::{FailureDomain, REQUEST_ANNOTATIONS, is_notable, non_voters, rank_candidates, failure_scenarios};
+use super::{
+    FailureDomain, REQUEST_ANNOTATIONS, failure_scenarios, is_notable, non_voters, rank_candidates,
+};
 use crate::cli::output::condition_json;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability, PrivacyDataStoreStatus};
@@ -79,7 +81,10 @@ pub(super) fn explanation(store: &PrivacyDataStore) -> Value {
 }
 
 fn instance_names<'a>(voters: impl IntoIterator<Item = &'a Voter>) -> Vec<&'a str> {
-    voters.into_iter().map(|voter| instance_name(voter)).collect()
+    voters
+        .into_iter()
+        .map(|voter| instance_name(voter))
+        .collect()
 }
 
 fn quorum_json(status: &PrivacyDataStoreStatus, config: &Configuration<Voter>) -> Value {
@@ -115,7 +120,10 @@ fn scenario_json(
             rank_candidates(status, candidates, &config.primary),
             commits,
         ),
-        FailureForecast::Unavailable { reason, may_lose_commits } => {
+        FailureForecast::Unavailable {
+            reason,
+            may_lose_commits,
+        } => {
             let loss = match (*may_lose_commits, durability) {
                 (false, _) => "none",
                 (true, Durability::Required) => "noneAfterRecovery",

@@ -87,7 +87,10 @@ RECOMMENDED ACTIONS
   3 of 4 workers in us-west are not ready. If this persists, run: \
     kubectl -n records describe pods -l domicile.dev/workflow=consumers,domicile.dev/region=us-west
 ";
-    assert_eq!(render(&snapshot(busy_workflow(), Some(deployments)), now()), expected);
+    assert_eq!(
+        render(&snapshot(busy_workflow(), Some(deployments)), now()),
+        expected
+    );
 }
 
 #[test]

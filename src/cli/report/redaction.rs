@@ -34,7 +34,10 @@ pub fn redacted_store_yaml(store: &PrivacyDataStore) -> anyhow::Result<String> {
     let mut spec = serde_json::to_value(&store.spec)?;
     if let Some(Value::Object(parameters)) = spec.pointer_mut("/postgres/parameters") {
         for (name, value) in parameters {
-            if value.as_str().is_none_or(|text| !is_safe_parameter(name, text)) {
+            if value
+                .as_str()
+                .is_none_or(|text| !is_safe_parameter(name, text))
+            {
                 *value = json!(REDACTED);
             }
         }
@@ -78,7 +81,8 @@ fn is_safe_parameter(name: &str, value: &str) -> bool {
 #[must_use]
 pub fn sensitive_values(store: &PrivacyDataStore) -> Vec<String> {
     let parameters = store.spec.postgres.parameters.iter();
-    let sensitive = parameters.filter(|(name, value)| !value.trim().is_empty() && !is_safe_parameter(name, value));
+    let sensitive = parameters
+        .filter(|(name, value)| !value.trim().is_empty() && !is_safe_parameter(name, value));
     let mut values: Vec<String> = sensitive.map(|(_, value)| value.clone()).collect();
     // Longest first, because one value can contain another.
     values.sort_by_key(|value| std::cmp::Reverse(value.len()));
@@ -101,7 +105,8 @@ pub fn redact_values(text: &str, values: &[String]) -> String {
             if form.is_empty() {
                 continue;
             }
-            if form.len() >= MIN_UNQUOTED_MATCH_LEN && form.contains(|c: char| !c.is_ascii_digit()) {
+            if form.len() >= MIN_UNQUOTED_MATCH_LEN && form.contains(|c: char| !c.is_ascii_digit())
+            {
                 text = text.replace(form, REDACTED);
             }
             text = text.replace(&format!("\"{form}\""), &format!("\"{REDACTED}\""));
@@ -120,7 +125,9 @@ pub fn sensitive_names(store: &PrivacyDataStore) -> BTreeSet<&str> {
     let roles = spec.roles.iter().map(|r| r.name.as_str());
     let application = [application.name.as_str(), application.owner.as_str()];
     let instances = store.status.iter().flat_map(|s| &s.instances);
-    let orphaned = instances.flat_map(|i| &i.left_databases).map(String::as_str);
+    let orphaned = instances
+        .flat_map(|i| &i.left_databases)
+        .map(String::as_str);
     databases
         .chain(roles)
         .chain(orphaned)
@@ -138,7 +145,9 @@ pub fn redact_names(text: &str, names: &BTreeSet<&str>) -> String {
         text = text.replace(&secret, &format!("-role-{REDACTED}"));
     }
     let lines = text.split_inclusive('\n');
-    lines.map(|line| redact_names_in_line(line, names)).collect()
+    lines
+        .map(|line| redact_names_in_line(line, names))
+        .collect()
 }
 
 fn redact_names_in_line(line: &str, names: &BTreeSet<&str>) -> String {
@@ -162,7 +171,8 @@ fn redact_names_in_line(line: &str, names: &BTreeSet<&str>) -> String {
 /// Returns the log lines that are safe to share, followed by the number of omitted lines.
 #[must_use]
 pub fn redact_log(text: &str) -> String {
-    let (safe, omitted): (Vec<&str>, Vec<&str>) = text.lines().partition(|line| is_safe_log_line(line));
+    let (safe, omitted): (Vec<&str>, Vec<&str>) =
+        text.lines().partition(|line| is_safe_log_line(line));
     let note = (!omitted.is_empty()).then(|| format!("(lines omitted: {})", omitted.len()));
     let lines = safe.into_iter().chain(note.as_deref());
     lines.collect::<Vec<_>>().join("\n")
@@ -181,7 +191,11 @@ fn is_safe_log_line(line: &str) -> bool {
     let is_info_or_above = level.is_some_and(|level| ["INFO", "WARN", "ERROR"].contains(&level));
     let message = fields.get("message").and_then(Value::as_str);
     let names_role = fields.contains_key("role") || message.is_some_and(|m| m.starts_with("role "));
-    is_info_or_above && !names_role && !SENSITIVE_LOG_PREFIXES.iter().any(|prefix| line.contains(prefix))
+    is_info_or_above
+        && !names_role
+        && !SENSITIVE_LOG_PREFIXES
+            .iter()
+            .any(|prefix| line.contains(prefix))
 }
 
 /// Removes the comment lines (`# HELP`, `# TYPE`) from a metrics exposition.
@@ -280,7 +294,10 @@ mod tests {
             json!({ "level": "INFO", "message": "creating a declared role", "role": "kanarkey" })
                 .to_string(),
         ];
-        assert_eq!(redact_log(&text.join("\n")), format!("{safe_line}\n(lines omitted: 5)"));
+        assert_eq!(
+            redact_log(&text.join("\n")),
+            format!("{safe_line}\n(lines omitted: 5)")
+        );
     }
 
     #[test]

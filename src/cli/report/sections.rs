@@ -11,9 +11,9 @@ use kube::api::{ListParams, LogParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::Value;
 
-use super::{redaction, postgres};
-use crate::cli::postgres_query::{InstanceArgs, query_json};
+use super::{postgres, redaction};
 use crate::cli::output::OutputFormat;
+use crate::cli::postgres_query::{InstanceArgs, query_json};
 use crate::cli::status::{self, format_table};
 use crate::cli::{ClusterArgs, errors, explain};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -75,8 +75,13 @@ async fn collect_instance(
         instance: Some(instance.to_owned()),
     };
     let (store, database) = ((store, namespace), &store.spec.database.name);
-    let query_result = query_json::<Value>(store, &target, database, postgres::DIAGNOSTICS_SQL, cluster);
-    let (query_result, diagnostics) = join(query_result, collect_metrics_and_logs(client, namespace, instance)).await;
+    let query_result =
+        query_json::<Value>(store, &target, database, postgres::DIAGNOSTICS_SQL, cluster);
+    let (query_result, diagnostics) = join(
+        query_result,
+        collect_metrics_and_logs(client, namespace, instance),
+    )
+    .await;
     let settings = query_result.and_then(|query_result| Ok(serde_yaml::to_string(&query_result)?));
     let mut sections = vec![Section::new(
         format!("PostgreSQL state of {instance}"),
@@ -87,7 +92,11 @@ async fn collect_instance(
 }
 
 /// Collects the metrics and logs of an instance through the API server.
-async fn collect_metrics_and_logs(client: &Client, namespace: &str, instance: &str) -> Vec<Section> {
+async fn collect_metrics_and_logs(
+    client: &Client,
+    namespace: &str,
+    instance: &str,
+) -> Vec<Section> {
     let metrics = fetch_metrics(client, namespace, instance).await;
     let current_log = fetch_log(client, namespace, instance, false).await;
     let mut sections = vec![
@@ -106,7 +115,9 @@ async fn fetch_metrics(client: &Client, namespace: &str, pod: &str) -> anyhow::R
     let port = names::HTTP_PORT;
     let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy/metrics");
     let request = axum::http::Request::get(path).body(Vec::new())?;
-    Ok(redaction::strip_metric_comments(&client.request_text(request).await?))
+    Ok(redaction::strip_metric_comments(
+        &client.request_text(request).await?,
+    ))
 }
 
 async fn fetch_log(
@@ -157,7 +168,11 @@ async fn collect_pods(client: &Client, namespace: &str, store: &str) -> anyhow::
                 .sum::<i32>()
                 .to_string(),
             or_dash(last_exit),
-            or_dash(terminated.and_then(|terminated| terminated.finished_at.as_ref()).map(|at| at.0)),
+            or_dash(
+                terminated
+                    .and_then(|terminated| terminated.finished_at.as_ref())
+                    .map(|at| at.0),
+            ),
         ]);
     }
     Ok(format_table(&rows))
@@ -168,7 +183,9 @@ async fn collect_pvcs(client: &Client, namespace: &str, store: &str) -> anyhow::
     let mut rows = vec![["PVC", "PHASE", "SIZE", "CLASS"].map(str::to_owned)];
     for pvc in api.list(&store_selector(store)).await? {
         let status = pvc.status.clone().unwrap_or_default();
-        let size = status.capacity.and_then(|capacity| capacity.get("storage").cloned());
+        let size = status
+            .capacity
+            .and_then(|capacity| capacity.get("storage").cloned());
         rows.push([
             pvc.name_any(),
             or_dash(status.phase),

@@ -13,7 +13,11 @@ use tokio::io::AsyncWriteExt as _;
 use crate::cli::gateway_session::GatewaySession;
 
 /// Downloads the API path `path` to a new file, and returns the number of bytes.
-pub async fn save_to_file(gateway: &GatewaySession, path: &str, file: &Path) -> anyhow::Result<u64> {
+pub async fn save_to_file(
+    gateway: &GatewaySession,
+    path: &str,
+    file: &Path,
+) -> anyhow::Result<u64> {
     let file_name = file.display();
     // Create the file first, because the gateway serves an export only once.
     let mut out = OpenOptions::new()

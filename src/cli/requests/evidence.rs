@@ -3,7 +3,9 @@
 //! Connectors and later releases may add keys, so every entry is shown, under a label derived from its key if it has no label of its own.
 //! Names of tables, topics and key patterns are shown unchanged.
 
-use domicile_ledger::evidence_labels::{has_fields, format_inline, label, sorted_fields, format_unix_time};
+use domicile_ledger::evidence_labels::{
+    format_inline, format_unix_time, has_fields, label, sorted_fields,
+};
 use serde_json::{Map, Value};
 
 /// The keys of objects that hold a count per table, topic or key pattern.

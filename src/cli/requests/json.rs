@@ -7,7 +7,7 @@ use std::path::Path;
 use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
-use super::{RequestsSnapshot, workflow_list, unhealthy_conditions};
+use super::{RequestsSnapshot, unhealthy_conditions, workflow_list};
 use domicile_rights::gateway::api_types::{Request, Step, Tally, TargetTally};
 
 /// Returns one summary per workflow.

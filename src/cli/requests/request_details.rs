@@ -5,7 +5,7 @@
 use jiff::Timestamp;
 
 use super::terminal_text::TerminalText;
-use super::{format_deadline, evidence};
+use super::{evidence, format_deadline};
 use domicile_rights::gateway::api_types::{Acceptance, Omission, Request, Step};
 
 /// Renders the request as text.
@@ -26,7 +26,10 @@ pub fn render(request: &Request, now: Timestamp) -> String {
         }
     }
     if let Some(at) = request.fetch_by {
-        out.push_line(format!("  export    can be downloaded until {}", format_time(at)));
+        out.push_line(format!(
+            "  export    can be downloaded until {}",
+            format_time(at)
+        ));
     }
     if let Some(decision) = &request.decision {
         let outcome = decision.outcome.as_ref().map(|o| format!(": {o}"));

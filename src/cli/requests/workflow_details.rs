@@ -4,8 +4,8 @@
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::terminal_text::TerminalText;
 use super::request_details::format_acceptance;
+use super::terminal_text::TerminalText;
 use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
 use domicile_api::names;
 use domicile_rights::gateway::api_types::{HeldUp, Tally, TargetTally};
@@ -40,10 +40,15 @@ pub fn render(snapshot: &RequestsSnapshot, now: Timestamp) -> String {
                 Some(backlog) => {
                     let next_deadline = backlog.nearest_deadline.as_ref().map(|t| t.0);
                     out.push_line(format!("  open     {}", backlog.open));
-                    out.push_line(format!("  next due {}", format_deadline(next_deadline, now)));
+                    out.push_line(format!(
+                        "  next due {}",
+                        format_deadline(next_deadline, now)
+                    ));
                     out.push_line(format!("  late     {}", backlog.projected_late));
                 }
-                None => out.push_line("  open     unknown: the operator has not read the ledger yet"),
+                None => {
+                    out.push_line("  open     unknown: the operator has not read the ledger yet")
+                }
             }
         }
     }
@@ -113,7 +118,11 @@ fn target_label(target: &TargetTally) -> String {
 }
 
 /// Describes why a target is failing. Returns no lines for a healthy target.
-fn target_problems(target: &TargetTally, snapshot: &RequestsSnapshot, now: Timestamp) -> Vec<String> {
+fn target_problems(
+    target: &TargetTally,
+    snapshot: &RequestsSnapshot,
+    now: Timestamp,
+) -> Vec<String> {
     let name = &target_label(target);
     if target.retired {
         let mut lines = vec![format!(
@@ -137,7 +146,10 @@ fn target_problems(target: &TargetTally, snapshot: &RequestsSnapshot, now: Times
         return Vec::new();
     };
     let next_retry = match target.next_try {
-        Some(at) if at > now => format!("; next retry in {}", format_duration(at.duration_since(now))),
+        Some(at) if at > now => format!(
+            "; next retry in {}",
+            format_duration(at.duration_since(now))
+        ),
         Some(_) => "; retrying now".to_owned(),
         None => String::new(),
     };

@@ -40,7 +40,8 @@ pub fn render(snapshots: &[RequestsSnapshot], namespace: Option<&str>) -> String
         "MESSAGE",
     ));
     for snapshot in snapshots {
-        let cells = summary_counts(snapshot).map(|n| n.map_or_else(|| "?".to_owned(), |n| n.to_string()));
+        let cells =
+            summary_counts(snapshot).map(|n| n.map_or_else(|| "?".to_owned(), |n| n.to_string()));
         let cells = cells.each_ref().map(String::as_str);
         let message = main_problem(snapshot).unwrap_or_default();
         out.push_line(row(&name(snapshot), cells, &message));
@@ -92,7 +93,8 @@ pub(super) fn main_problem(snapshot: &RequestsSnapshot) -> Option<String> {
         let condition = unhealthy.iter().find(|(kind, ..)| types.contains(kind));
         condition.map(|(_, _, message)| (*message).to_owned())
     };
-    let from_counts = |reason: fn(&Tally) -> Option<String>| snapshot.counts.as_ref().ok().and_then(reason);
+    let from_counts =
+        |reason: fn(&Tally) -> Option<String>| snapshot.counts.as_ref().ok().and_then(reason);
     condition_message(&["Ready", "Stalled"])
         .or_else(|| from_counts(target_problem))
         .or_else(|| from_counts(rule_problem))

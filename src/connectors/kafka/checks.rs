@@ -4,10 +4,10 @@
 use super::client::{KafkaClient, TopicMetadata};
 use super::reader::idle_partitions;
 use super::topic_rule::TopicRule;
-use super::{KafkaConnector, validate_cleanup_policy, release_client};
+use super::{KafkaConnector, release_client, validate_cleanup_policy};
 use crate::legacy_text;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 impl KafkaConnector {
@@ -37,7 +37,10 @@ impl KafkaConnector {
 }
 
 /// Reports idle partitions, which Kafka does not compact.
-async fn check_idle_partitions(client: &mut KafkaClient, topic: &TopicMetadata) -> Result<Option<Finding>, TargetError> {
+async fn check_idle_partitions(
+    client: &mut KafkaClient,
+    topic: &TopicMetadata,
+) -> Result<Option<Finding>, TargetError> {
     let idle = idle_partitions(client, topic, topic.config.idle_threshold()).await?;
     let hours = topic.config.idle_threshold().as_secs() / 3600;
     Ok((!idle.is_empty()).then(|| {

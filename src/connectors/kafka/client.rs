@@ -24,11 +24,11 @@ use kafka_protocol::records::{
     RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
 
-use super::connection::{SecurityConfig, BrokerConnection};
+use super::connection::{BrokerConnection, SecurityConfig};
 use super::error::check_error_code;
 use super::topic_config::{CONFIG_KEYS, TopicConfig};
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// A connection that has been idle for this long is replaced, because brokers close idle
 /// connections after a few minutes.
@@ -76,9 +76,16 @@ pub fn topic_name(topic: &str) -> TopicName {
 impl KafkaClient {
     /// Connects to the first reachable bootstrap broker. The brokers share the connect timeout
     /// equally.
-    pub async fn connect(brokers: &[String], security: SecurityConfig, limits: ConnectorLimits) -> Result<Self, TargetError> {
+    pub async fn connect(
+        brokers: &[String],
+        security: SecurityConfig,
+        limits: ConnectorLimits,
+    ) -> Result<Self, TargetError> {
         let count = u32::try_from(brokers.len()).unwrap_or(u32::MAX).max(1);
-        let mut last_error = TargetError::new(FailureReason::Unreachable, "the Kafka target lists no brokers");
+        let mut last_error = TargetError::new(
+            FailureReason::Unreachable,
+            "the Kafka target lists no brokers",
+        );
         for broker in brokers {
             match BrokerConnection::open(broker, &security, &limits, limits.connect / count).await {
                 Ok(bootstrap) => {
@@ -109,9 +116,13 @@ impl KafkaClient {
     }
 
     /// Returns a connection to the broker with this ID, reusing the cached one if possible.
-    pub async fn broker_connection(&mut self, id: i32) -> Result<&mut BrokerConnection, TargetError> {
+    pub async fn broker_connection(
+        &mut self,
+        id: i32,
+    ) -> Result<&mut BrokerConnection, TargetError> {
         let cached = self.leader_connections.remove(&id);
-        let cached = cached.filter(|(c, last_used)| c.is_usable() && last_used.elapsed() < MAX_IDLE_TIME);
+        let cached =
+            cached.filter(|(c, last_used)| c.is_usable() && last_used.elapsed() < MAX_IDLE_TIME);
         let connection = match cached {
             Some((connection, _)) => connection,
             None => {
@@ -121,7 +132,8 @@ impl KafkaClient {
                     TargetError::new(FailureReason::Unreachable, message)
                 })?;
                 let limits = &self.limits;
-                let connecting = BrokerConnection::open(address, &self.security, limits, limits.connect);
+                let connecting =
+                    BrokerConnection::open(address, &self.security, limits, limits.connect);
                 connecting.await.map_err(|e| match e.reason {
                     FailureReason::Unreachable => {
                         let message = format!(
@@ -140,13 +152,19 @@ impl KafkaClient {
 
     /// Fetches the metadata and configuration of the named topics, in the order given, and
     /// refreshes the broker addresses.
-    pub async fn describe_topics(&mut self, names: &[&str]) -> Result<Vec<TopicMetadata>, TargetError> {
+    pub async fn describe_topics(
+        &mut self,
+        names: &[&str],
+    ) -> Result<Vec<TopicMetadata>, TargetError> {
         let topics = names.iter();
         let topics =
             topics.map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
         let versions = (4, 12);
         // Authorized operations were added in version 8 of the Metadata API.
-        let reports_operations = self.bootstrap.negotiate_version(ApiKey::Metadata, versions)? >= 8;
+        let reports_operations = self
+            .bootstrap
+            .negotiate_version(ApiKey::Metadata, versions)?
+            >= 8;
         let request = MetadataRequest::default()
             .with_topics(Some(topics.collect()))
             .with_allow_auto_topic_creation(false)
@@ -168,17 +186,23 @@ impl KafkaClient {
         let mut configs = self.describe_configs(names).await?;
         let mut topics = Vec::with_capacity(names.len());
         for name in names {
-            let has_name = |t: &&MetadataResponseTopic| t.name.as_ref().is_some_and(|n| **n == **name);
+            let has_name =
+                |t: &&MetadataResponseTopic| t.name.as_ref().is_some_and(|n| **n == **name);
             let metadata = response.topics.iter().find(has_name);
             let metadata = metadata.ok_or_else(|| incomplete_response_error(name))?;
             check_error_code(metadata.error_code, name)?;
-            let configs = configs.remove(*name).ok_or_else(|| incomplete_response_error(name))?;
+            let configs = configs
+                .remove(*name)
+                .ok_or_else(|| incomplete_response_error(name))?;
             topics.push(TopicMetadata::from_response(name, metadata, configs)?);
         }
         Ok(topics)
     }
 
-    async fn describe_configs(&mut self, names: &[&str]) -> Result<BTreeMap<String, TopicConfig>, TargetError> {
+    async fn describe_configs(
+        &mut self,
+        names: &[&str],
+    ) -> Result<BTreeMap<String, TopicConfig>, TargetError> {
         let keys = CONFIG_KEYS.map(StrBytes::from_static_str).to_vec();
         let resources = names.iter().map(|name| {
             DescribeConfigsResource::default()
@@ -257,8 +281,13 @@ impl KafkaClient {
             .with_timeout_ms(i32::try_from(timeout_ms).unwrap_or(i32::MAX))
             .with_topic_data(vec![data]);
         let connection = self.broker_connection(leader).await?;
-        let response: ProduceResponse = connection.request(ApiKey::Produce, &request, (3, 12)).await?;
-        let partition_responses = response.responses.iter().flat_map(|t| &t.partition_responses);
+        let response: ProduceResponse = connection
+            .request(ApiKey::Produce, &request, (3, 12))
+            .await?;
+        let partition_responses = response
+            .responses
+            .iter()
+            .flat_map(|t| &t.partition_responses);
         let mut response_count = 0;
         for partition in partition_responses {
             response_count += 1;
@@ -292,20 +321,23 @@ impl TopicMetadata {
             check_error_code(ResponseError::LeaderNotAvailable.code(), name)?;
         }
         let out_of_sync = partitions.iter();
-        let out_of_sync = out_of_sync.map(|p| p.replica_nodes.len().saturating_sub(p.isr_nodes.len()));
+        let out_of_sync =
+            out_of_sync.map(|p| p.replica_nodes.len().saturating_sub(p.isr_nodes.len()));
         let operations = metadata.topic_authorized_operations;
         Ok(Self {
             name: name.to_owned(),
             config,
             leaders: partitions.iter().map(|p| p.leader_id.0).collect(),
             out_of_sync_replicas: out_of_sync.max().unwrap_or(0),
-            authorized: operations == i32::MIN || operations & READ_WRITE_OPERATIONS == READ_WRITE_OPERATIONS,
+            authorized: operations == i32::MIN
+                || operations & READ_WRITE_OPERATIONS == READ_WRITE_OPERATIONS,
         })
     }
 }
 
 fn incomplete_response_error(topic: &str) -> TargetError {
-    let message = format!("the Kafka broker's response omits topic {topic} or one of its partitions");
+    let message =
+        format!("the Kafka broker's response omits topic {topic} or one of its partitions");
     TargetError::new(FailureReason::Protocol, message)
 }
 

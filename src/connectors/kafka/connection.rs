@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use super::sasl::{SaslCredentials, authenticate};
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Maximum size of a response. A fetch response contains at least one whole record batch, even if
 /// that exceeds the requested size.
@@ -69,7 +69,11 @@ impl BrokerConnection {
         })
     }
 
-    async fn connect(address: &str, security: &SecurityConfig, limits: &ConnectorLimits) -> Result<Self, TargetError> {
+    async fn connect(
+        address: &str,
+        security: &SecurityConfig,
+        limits: &ConnectorLimits,
+    ) -> Result<Self, TargetError> {
         let connect_error = |_| {
             let message = format!("failed to connect to Kafka broker {address}");
             TargetError::new(FailureReason::Unreachable, message)
@@ -87,10 +91,9 @@ impl BrokerConnection {
                 })?;
                 let connecting = TlsConnector::from(config.clone()).connect(name, tcp);
                 let connected = connecting.await;
-                Box::new(
-                    connected
-                        .map_err(|e| tls_failure(&e, CA_FROM_REMEDY).unwrap_or_else(|| connect_error(e)))?,
-                )
+                Box::new(connected.map_err(|e| {
+                    tls_failure(&e, CA_FROM_REMEDY).unwrap_or_else(|| connect_error(e))
+                })?)
             }
         };
         let mut connection = Self {
@@ -124,7 +127,11 @@ impl BrokerConnection {
     }
 
     /// Returns the newest version of an API in `oldest..=newest` that the broker supports.
-    pub fn negotiate_version(&self, api_key: ApiKey, (oldest, newest): (i16, i16)) -> Result<i16, TargetError> {
+    pub fn negotiate_version(
+        &self,
+        api_key: ApiKey,
+        (oldest, newest): (i16, i16),
+    ) -> Result<i16, TargetError> {
         let supported = self.api_versions.get(&(api_key as i16));
         supported
             .map(|(min, max)| (oldest.max(*min), newest.min(*max)))
@@ -203,10 +210,16 @@ impl BrokerConnection {
             let message = "lost the connection to a Kafka broker";
             TargetError::new(FailureReason::Unreachable, message).mark_maybe_applied()
         };
-        self.stream.write_all(frame).await.map_err(connection_lost)?;
+        self.stream
+            .write_all(frame)
+            .await
+            .map_err(connection_lost)?;
         self.stream.flush().await.map_err(connection_lost)?;
         let mut length = [0; 4];
-        self.stream.read_exact(&mut length).await.map_err(connection_lost)?;
+        self.stream
+            .read_exact(&mut length)
+            .await
+            .map_err(connection_lost)?;
         // The start of a TLS alert record, with which a TLS listener responds to plaintext.
         if let [21, 3, ..] = length {
             let message = "the Kafka broker requires TLS on this port; set caFrom to the CA certificate of the brokers";
@@ -218,7 +231,10 @@ impl BrokerConnection {
             return Err(TargetError::new(FailureReason::Protocol, message).mark_maybe_applied());
         }
         let mut response = vec![0; length];
-        self.stream.read_exact(&mut response).await.map_err(connection_lost)?;
+        self.stream
+            .read_exact(&mut response)
+            .await
+            .map_err(connection_lost)?;
         Ok(response.into())
     }
 }

@@ -17,8 +17,8 @@ use serde_json::{Map, Value, json};
 
 use super::client::{KafkaClient, TopicMetadata};
 use super::reader::{KeyStates, scan_keys};
-use super::{KafkaConnector, SubjectKeys, release_client, keys_for_rule};
-use domicile_erasure::connector::{SubjectResults, Presence, Subject, residue_or_default};
+use super::{KafkaConnector, SubjectKeys, keys_for_rule, release_client};
+use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_default};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
 
@@ -55,14 +55,20 @@ impl KafkaConnector {
                 continue;
             }
             let scan_timeout = self.limits.bisection.saturating_sub(start.elapsed());
-            results.push(Some(erase_from_topic(&mut client, topic, keys, scan_timeout).await?));
+            results.push(Some(
+                erase_from_topic(&mut client, topic, keys, scan_timeout).await?,
+            ));
         }
-        let all_succeeded = results.iter().flatten().all(|results| results.errors.is_empty());
+        let all_succeeded = results
+            .iter()
+            .flatten()
+            .all(|results| results.errors.is_empty());
         if all_succeeded {
             release_client(&self.erase_client, client);
         }
         let evidence = batch.into_iter();
-        let evidence = evidence.map(|subject_keys| self.erasure_evidence(&subject_keys?, &topics, &results));
+        let evidence =
+            evidence.map(|subject_keys| self.erasure_evidence(&subject_keys?, &topics, &results));
         Ok(evidence.collect())
     }
 
@@ -85,7 +91,11 @@ impl KafkaConnector {
             let mut count = 0;
             for (partition, tombstone_keys) in &result.tombstones {
                 let subject_tombstones = keys.intersection(tombstone_keys).count();
-                if let Some(error) = result.errors.get(partition).filter(|_| subject_tombstones > 0) {
+                if let Some(error) = result
+                    .errors
+                    .get(partition)
+                    .filter(|_| subject_tombstones > 0)
+                {
                     return Err(error.clone().mark_maybe_applied());
                 }
                 count += subject_tombstones;
@@ -118,35 +128,49 @@ impl KafkaConnector {
                 continue;
             }
             let start_offsets = probe_start_offsets(&topic.name, &batch, erasure_evidence);
-            let (key_states, _) = scan_keys(&mut client, topic, &keys, &start_offsets, None).await?;
+            let (key_states, _) =
+                scan_keys(&mut client, topic, &keys, &start_offsets, None).await?;
             let mut key_states = key_states.unwrap_or_default();
             // Fewer tombstones than were written suggest a recreated topic, which has different
             // records at the same offsets.
-            let tombstones_missing = batch.iter().zip(erasure_evidence).any(|(subject_keys, erasure_evidence)| {
-                let written = erasure_evidence.0.get(TOMBSTONES_KEY).and_then(|t| t.get(&topic.name));
-                let written = written.and_then(Value::as_u64).unwrap_or(0);
-                let observed = rule_keys(subject_keys, rule_index).map_or(0, |keys| live_flags(&key_states, keys).count());
-                rule_keys(subject_keys, rule_index).is_some() && u64::try_from(observed).unwrap_or(u64::MAX) < written
-            });
+            let tombstones_missing =
+                batch
+                    .iter()
+                    .zip(erasure_evidence)
+                    .any(|(subject_keys, erasure_evidence)| {
+                        let written = erasure_evidence
+                            .0
+                            .get(TOMBSTONES_KEY)
+                            .and_then(|t| t.get(&topic.name));
+                        let written = written.and_then(Value::as_u64).unwrap_or(0);
+                        let observed = rule_keys(subject_keys, rule_index)
+                            .map_or(0, |keys| live_flags(&key_states, keys).count());
+                        rule_keys(subject_keys, rule_index).is_some()
+                            && u64::try_from(observed).unwrap_or(u64::MAX) < written
+                    });
             if tombstones_missing {
                 let (full_scan, _) = scan_keys(&mut client, topic, &keys, &[], None).await?;
                 key_states = full_scan.unwrap_or_default();
             }
             for (present, subject_keys) in present.iter_mut().zip(&batch) {
-                *present |= rule_keys(subject_keys, rule_index).is_some_and(|keys| live_flags(&key_states, keys).any(|live| live));
+                *present |= rule_keys(subject_keys, rule_index)
+                    .is_some_and(|keys| live_flags(&key_states, keys).any(|live| live));
             }
         }
         release_client(&self.probe_client, client);
         let absent = self.absent_presence(&topics);
-        let presences = batch.into_iter().zip(present).map(|(subject_keys, present)| {
-            subject_keys.map(|_| {
-                if present {
-                    Presence::Present
-                } else {
-                    absent.clone()
-                }
-            })
-        });
+        let presences = batch
+            .into_iter()
+            .zip(present)
+            .map(|(subject_keys, present)| {
+                subject_keys.map(|_| {
+                    if present {
+                        Presence::Present
+                    } else {
+                        absent.clone()
+                    }
+                })
+            });
         Ok(presences.collect())
     }
 
@@ -190,7 +214,8 @@ impl KafkaConnector {
         if out_of_sync > 0 {
             // Out-of-sync replicas clean their logs only after they have caught up.
             evidence.insert("replicasAwayOrBehind".into(), json!(out_of_sync));
-            residue_until = residue_until.max(residue_or_default(self.residue, &mut evidence).expires_at(now));
+            residue_until =
+                residue_until.max(residue_or_default(self.residue, &mut evidence).expires_at(now));
         }
         Presence::Absent {
             evidence: Evidence(evidence),
@@ -207,7 +232,8 @@ async fn erase_from_topic(
     keys: HashSet<Bytes>,
     scan_timeout: Duration,
 ) -> Result<TopicErasureResult, TargetError> {
-    let (key_states, end_offsets) = scan_keys(client, topic, &keys, &[], Some(scan_timeout)).await?;
+    let (key_states, end_offsets) =
+        scan_keys(client, topic, &keys, &[], Some(scan_timeout)).await?;
     let scanned = key_states.is_some();
     let tombstones = match key_states {
         Some(key_states) => {
@@ -236,7 +262,11 @@ async fn erase_from_topic(
 /// Returns the offset at which the probe must start reading each partition: the lowest end offset
 /// in the erasure evidence of the batch. Returns an empty vector, meaning the beginning, if any
 /// data subject's evidence has no offsets.
-fn probe_start_offsets(topic: &str, batch: &[SubjectKeys], erasure_evidence: &[Evidence]) -> Vec<i64> {
+fn probe_start_offsets(
+    topic: &str,
+    batch: &[SubjectKeys],
+    erasure_evidence: &[Evidence],
+) -> Vec<i64> {
     let mut start_offsets: Option<Vec<i64>> = None;
     for (index, subject_keys) in batch.iter().enumerate() {
         if subject_keys.is_err() {
@@ -245,13 +275,18 @@ fn probe_start_offsets(topic: &str, batch: &[SubjectKeys], erasure_evidence: &[E
         let end_offsets = erasure_evidence
             .get(index)
             .and_then(|e| e.0.get(END_OFFSETS_KEY)?.get(topic)?.as_array());
-        let end_offsets: Option<Vec<i64>> = end_offsets.and_then(|e| e.iter().map(Value::as_i64).collect());
+        let end_offsets: Option<Vec<i64>> =
+            end_offsets.and_then(|e| e.iter().map(Value::as_i64).collect());
         let Some(end_offsets) = end_offsets else {
             return Vec::new();
         };
         start_offsets = Some(match start_offsets {
             None => end_offsets,
-            Some(lowest) => lowest.iter().zip(&end_offsets).map(|(a, b)| *a.min(b)).collect(),
+            Some(lowest) => lowest
+                .iter()
+                .zip(&end_offsets)
+                .map(|(a, b)| *a.min(b))
+                .collect(),
         });
     }
     start_offsets.unwrap_or_default()
@@ -263,7 +298,10 @@ fn rule_keys(subject_keys: &SubjectKeys, rule_index: usize) -> Option<&BTreeSet<
 }
 
 /// Yields, for each of `keys` in each partition that has it, whether its latest record has a value.
-fn live_flags<'l>(key_states: &'l KeyStates, keys: &'l BTreeSet<Bytes>) -> impl Iterator<Item = bool> + 'l {
+fn live_flags<'l>(
+    key_states: &'l KeyStates,
+    keys: &'l BTreeSet<Bytes>,
+) -> impl Iterator<Item = bool> + 'l {
     let matching = key_states.iter().filter(|((_, key), _)| keys.contains(key));
     matching.map(|(_, state)| state.is_live())
 }
@@ -274,13 +312,19 @@ mod tests {
 
     #[test]
     fn probe_starts_at_lowest_end_offset_of_batch() {
-        let erasure_evidence =
-            |end_offsets: &[i64]| Evidence(Map::from_iter([(END_OFFSETS_KEY.to_owned(), json!({"a": end_offsets}))]));
+        let erasure_evidence = |end_offsets: &[i64]| {
+            Evidence(Map::from_iter([(
+                END_OFFSETS_KEY.to_owned(),
+                json!({"a": end_offsets}),
+            )]))
+        };
         let batch = [Ok(vec![]), Ok(vec![])];
         let both = [erasure_evidence(&[5, 9]), erasure_evidence(&[7, 2])];
         assert_eq!(probe_start_offsets("a", &batch, &both), [5, 2]);
         assert!(probe_start_offsets("b", &batch, &both).is_empty());
         assert!(probe_start_offsets("a", &batch, &both[..1]).is_empty());
-        assert!(probe_start_offsets("a", &batch, &[both[0].clone(), Evidence::default()]).is_empty());
+        assert!(
+            probe_start_offsets("a", &batch, &[both[0].clone(), Evidence::default()]).is_empty()
+        );
     }
 }

@@ -4,7 +4,7 @@
 
 use kafka_protocol::ResponseError;
 
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Converts the error code in a response about `topic` to a result.
 pub fn check_error_code(code: i16, topic: &str) -> Result<(), TargetError> {
@@ -101,7 +101,10 @@ mod tests {
         for code in (-1..0).chain(1..200) {
             assert!(check_error_code(code, "a").is_err(), "{code}");
         }
-        assert_eq!(check_error_code(3, "a").unwrap_err().reason, FailureReason::Missing);
+        assert_eq!(
+            check_error_code(3, "a").unwrap_err().reason,
+            FailureReason::Missing
+        );
         assert!(check_error_code(20, "a").unwrap_err().maybe_applied);
     }
 }

@@ -27,7 +27,9 @@ impl KafkaConnector {
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
         let rules = self.rules.iter();
-        let keys: Result<Vec<_>, _> = rules.map(|rule| rule.keys_for(subject.identifiers)).collect();
+        let keys: Result<Vec<_>, _> = rules
+            .map(|rule| rule.keys_for(subject.identifiers))
+            .collect();
         let keys = keys?;
         let (mut client, topics) = self.connect_and_validate(&self.probe_client).await?;
         let read_at = Timestamp::now();
@@ -87,7 +89,9 @@ async fn export_topic(
             let mut fields = record_metadata(partition, &record, key);
             let (field_name, value) = if value.len() > CHUNK_SIZE {
                 let name = format!("{}/{partition}/{}", topic.name, record.offset);
-                writer.start_value_file(&topic.name, &["file"], &name).await?;
+                writer
+                    .start_value_file(&topic.name, &["file"], &name)
+                    .await?;
                 for chunk in value.chunks(CHUNK_SIZE) {
                     writer.write_bytes(chunk).await?;
                 }

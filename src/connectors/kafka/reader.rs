@@ -19,7 +19,7 @@ use kafka_protocol::records::{Record, RecordBatchDecoder};
 
 use super::client::{KafkaClient, TopicMetadata, topic_name};
 use super::error::check_error_code;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Fetch size limits, per request and per partition.
 const FETCH_MAX_BYTES: i32 = 4 << 20;
@@ -117,7 +117,9 @@ impl<'t> TopicReader<'t> {
     ) -> Result<Self, TargetError> {
         let end_offsets = list_offsets(client, topic, LATEST_TIMESTAMP).await?;
         let mut positions = list_offsets(client, topic, EARLIEST_TIMESTAMP).await?;
-        for ((positions, end), start_offsets) in positions.iter_mut().zip(&end_offsets).zip(start_offsets) {
+        for ((positions, end), start_offsets) in
+            positions.iter_mut().zip(&end_offsets).zip(start_offsets)
+        {
             if (*positions..=*end).contains(start_offsets) {
                 *positions = *start_offsets;
             }
@@ -168,7 +170,11 @@ impl<'t> TopicReader<'t> {
         for partition in response.responses.into_iter().flat_map(|t| t.partitions) {
             self.decode_partition(partition, &mut records)?;
         }
-        self.empty_fetches = if self.positions == previous_positions { self.empty_fetches + 1 } else { 0 };
+        self.empty_fetches = if self.positions == previous_positions {
+            self.empty_fetches + 1
+        } else {
+            0
+        };
         if self.empty_fetches > MAX_EMPTY_FETCHES {
             let message = format!(
                 "timed out reading Kafka topic {}: repeated fetches returned no records before the end offset was \
@@ -217,12 +223,18 @@ fn split_batch(bytes: &mut Bytes) -> Option<(i64, Bytes)> {
     let length = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
     let last_offset_delta = i32::from_be_bytes(*bytes.get(23..)?.first_chunk()?);
     let length = usize::try_from(length).ok()?.checked_add(12)?;
-    let next_offset = base_offset.checked_add(i64::from(last_offset_delta))?.checked_add(1)?;
+    let next_offset = base_offset
+        .checked_add(i64::from(last_offset_delta))?
+        .checked_add(1)?;
     (bytes.len() >= length).then(|| (next_offset, bytes.split_to(length)))
 }
 
 /// Returns each partition's offset for a ListOffsets `timestamp`.
-async fn list_offsets(client: &mut KafkaClient, topic: &TopicMetadata, timestamp: i64) -> Result<Vec<i64>, TargetError> {
+async fn list_offsets(
+    client: &mut KafkaClient,
+    topic: &TopicMetadata,
+    timestamp: i64,
+) -> Result<Vec<i64>, TargetError> {
     let mut by_leader: BTreeMap<i32, Vec<ListOffsetsPartition>> = BTreeMap::new();
     for (leader, partition) in topic.leaders.iter().zip(0..) {
         let request = ListOffsetsPartition::default()
@@ -239,7 +251,9 @@ async fn list_offsets(client: &mut KafkaClient, topic: &TopicMetadata, timestamp
             .with_replica_id((-1).into())
             .with_topics(vec![topic_request]);
         let connection = client.broker_connection(leader).await?;
-        let response: ListOffsetsResponse = connection.request(ApiKey::ListOffsets, &request, (1, 7)).await?;
+        let response: ListOffsetsResponse = connection
+            .request(ApiKey::ListOffsets, &request, (1, 7))
+            .await?;
         for partition in response.topics.iter().flat_map(|t| &t.partitions) {
             check_error_code(partition.error_code, &topic.name)?;
             let index = usize::try_from(partition.partition_index).unwrap_or(usize::MAX);
@@ -273,7 +287,11 @@ pub async fn idle_partitions(
     );
     // The offset of the first record at or after the cutoff. It is negative if there is none.
     let recent = list_offsets(client, topic, cutoff).await?;
-    let partitions = start_offsets.iter().zip(&end_offsets).zip(&recent).enumerate();
+    let partitions = start_offsets
+        .iter()
+        .zip(&end_offsets)
+        .zip(&recent)
+        .enumerate();
     let idle = partitions.filter(|(_, ((start, end), recent))| start < end && **recent < 0);
     Ok(idle.map(|(index, _)| index).collect())
 }
@@ -342,9 +360,20 @@ mod tests {
         };
         let (value, tombstone) = (record(0, Some("v"), false), record(1, None, true));
         assert!(!is_live(&[value.clone(), record(1, None, false)]));
-        assert!(is_live(&[value.clone(), tombstone.clone()]), "transaction still open");
-        assert!(is_live(&[value.clone(), tombstone.clone(), marker(2, abort)]));
-        assert!(!is_live(&[value.clone(), tombstone.clone(), marker(2, commit)]));
+        assert!(
+            is_live(&[value.clone(), tombstone.clone()]),
+            "transaction still open"
+        );
+        assert!(is_live(&[
+            value.clone(),
+            tombstone.clone(),
+            marker(2, abort)
+        ]));
+        assert!(!is_live(&[
+            value.clone(),
+            tombstone.clone(),
+            marker(2, commit)
+        ]));
         let later = record(2, Some("w"), false);
         assert!(is_live(&[value, tombstone, later, marker(3, commit)]));
     }

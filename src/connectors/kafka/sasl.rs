@@ -18,7 +18,7 @@ use ring::{digest, hmac, pbkdf2};
 
 use super::connection::BrokerConnection;
 use domicile_api::rights_targets::SaslMechanism;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Upper limit on the iteration count that a broker may request. It is above any real
 /// configuration, and bounds the worker's CPU time.
@@ -62,7 +62,10 @@ fn sha512() -> Scram {
 }
 
 /// Performs the SASL handshake and authentication on a new connection.
-pub async fn authenticate(connection: &mut BrokerConnection, credentials: &SaslCredentials) -> Result<(), TargetError> {
+pub async fn authenticate(
+    connection: &mut BrokerConnection,
+    credentials: &SaslCredentials,
+) -> Result<(), TargetError> {
     let (name, scram) = match credentials.mechanism {
         SaslMechanism::Plain => ("PLAIN", None),
         SaslMechanism::ScramSha256 => ("SCRAM-SHA-256", Some(sha256())),
@@ -89,7 +92,9 @@ pub async fn authenticate(connection: &mut BrokerConnection, credentials: &SaslC
         .client_final(&credentials.password, &client_first, &nonce, &challenge)
         .ok_or_else(invalid_response_error)?;
     let server_final = exchange_sasl_message(connection, proof).await?;
-    let signature = server_final.strip_prefix("v=").and_then(|v| v.split(',').next());
+    let signature = server_final
+        .strip_prefix("v=")
+        .and_then(|v| v.split(',').next());
     let signature = signature.and_then(|v| BASE64_STANDARD.decode(v).ok());
     if signature.as_deref() != Some(expected_signature.as_ref()) {
         let message = "SCRAM authentication failed: the Kafka broker's server signature does not match the password; check the broker \
@@ -104,7 +109,10 @@ fn invalid_response_error() -> TargetError {
     TargetError::new(FailureReason::Protocol, message)
 }
 
-async fn exchange_sasl_message(connection: &mut BrokerConnection, message: String) -> Result<String, TargetError> {
+async fn exchange_sasl_message(
+    connection: &mut BrokerConnection,
+    message: String,
+) -> Result<String, TargetError> {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
     let response: SaslAuthenticateResponse = connection
         .request(ApiKey::SaslAuthenticate, &request, (0, 2))
@@ -142,7 +150,13 @@ impl Scram {
         let iterations: u32 = part("i=")?.parse().ok()?;
         let iterations = NonZeroU32::new(iterations).filter(|n| n.get() <= MAX_SCRAM_ITERATIONS)?;
         let mut salted_password = vec![0; self.digest.output_len()];
-        pbkdf2::derive(self.pbkdf2, iterations, &salt, password.as_bytes(), &mut salted_password);
+        pbkdf2::derive(
+            self.pbkdf2,
+            iterations,
+            &salt,
+            password.as_bytes(),
+            &mut salted_password,
+        );
         let sign = |key: &[u8], text: &str| {
             let key = hmac::Key::new(self.hmac, key);
             hmac::sign(&key, text.as_bytes())
@@ -190,7 +204,11 @@ mod tests {
             "r=rOprNGfwEbeRWgbNEkqOx,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=0",
             "r=rOprNGfwEbeRWgbNEkqOx,s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4000000000",
         ] {
-            assert!(sha256().client_final("pencil", &client_first, nonce, invalid).is_none());
+            assert!(
+                sha256()
+                    .client_final("pencil", &client_first, nonce, invalid)
+                    .is_none()
+            );
         }
         assert_eq!(escape_username("a=b,c"), "a=3Db=2Cc");
     }

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Allowance for brokers to notice and finish pending cleanup, which they check for every few
 /// minutes.
@@ -62,7 +62,8 @@ impl TopicConfig {
         Ok(Self {
             compacted: has_policy("compact"),
             unclean_leader_election: entries.get("unclean.leader.election.enable") == Some(&"true"),
-            retention_ms: finite(millis("retention.ms")?).filter(|_| has_policy("delete") && !has_policy("compact")),
+            retention_ms: finite(millis("retention.ms")?)
+                .filter(|_| has_policy("delete") && !has_policy("compact")),
             segment_ms: millis("segment.ms")?,
             delete_retention_ms: finite(millis("delete.retention.ms")?),
             // Brokers before Kafka 2.3 do not have this setting.
@@ -93,13 +94,20 @@ impl TopicConfig {
     /// Returns the time without writes after which a partition counts as idle. Kafka does not
     /// compact idle partitions.
     pub fn idle_threshold(&self) -> Duration {
-        sum_millis(&[self.max_compaction_lag_ms.unwrap_or(self.segment_ms), CLEANUP_MARGIN_MS])
+        sum_millis(&[
+            self.max_compaction_lag_ms.unwrap_or(self.segment_ms),
+            CLEANUP_MARGIN_MS,
+        ])
     }
 
     /// Returns a lower bound for the time that compaction takes, for use when `compaction_bound` is
     /// `None`.
     pub fn min_compaction_time(&self) -> Duration {
-        sum_millis(&[self.segment_ms, self.delete_retention_ms.unwrap_or(0), CLEANUP_MARGIN_MS])
+        sum_millis(&[
+            self.segment_ms,
+            self.delete_retention_ms.unwrap_or(0),
+            CLEANUP_MARGIN_MS,
+        ])
     }
 }
 
@@ -132,13 +140,19 @@ mod tests {
     fn compaction_is_bounded_only_with_max_compaction_lag() {
         let unlimited = config_with(&[]);
         assert!(unlimited.compacted);
-        assert_eq!((unlimited.compaction_bound(), unlimited.retention_bound()), (None, None));
+        assert_eq!(
+            (unlimited.compaction_bound(), unlimited.retention_bound()),
+            (None, None)
+        );
         assert_eq!(unlimited.min_compaction_time(), HOUR * (8 * 24 + 1));
         let limited = config_with(&[("max.compaction.lag.ms", "86400000")]);
         assert_eq!(limited.compaction_bound(), Some(HOUR * (3 * 24 + 1)));
         // Records can be merged into newer segments indefinitely.
         let both = config_with(&[("cleanup.policy", "compact,delete")]);
-        assert_eq!((both.compaction_bound(), both.retention_bound()), (None, None));
+        assert_eq!(
+            (both.compaction_bound(), both.retention_bound()),
+            (None, None)
+        );
     }
 
     #[test]
@@ -154,7 +168,8 @@ mod tests {
     #[test]
     fn retention_is_bounded_only_with_finite_delete_policy() {
         let expires = |policy, retention| {
-            config_with(&[("cleanup.policy", policy), ("retention.ms", retention)]).retention_bound()
+            config_with(&[("cleanup.policy", policy), ("retention.ms", retention)])
+                .retention_bound()
         };
         assert_eq!(expires("delete", "0"), Some(HOUR * (7 * 24 + 1)));
         for (policy, retention) in [

@@ -51,10 +51,15 @@ impl TopicRule {
         let Some((template, guard)) = &self.key_template else {
             return Ok(BTreeSet::new());
         };
-        let escaped = template.text.contains("\"{").then(|| json_escape_identifiers(identifiers));
+        let escaped = template
+            .text
+            .contains("\"{")
+            .then(|| json_escape_identifiers(identifiers));
         let identifiers = escaped.as_ref().unwrap_or(identifiers);
         let patterns = expand_templates(std::slice::from_ref(template), guard, identifiers)?;
-        let keys = patterns.iter().filter_map(|(_, pattern)| pattern.exact_key());
+        let keys = patterns
+            .iter()
+            .filter_map(|(_, pattern)| pattern.exact_key());
         Ok(keys.map(Bytes::copy_from_slice).collect())
     }
 }
@@ -107,7 +112,10 @@ mod tests {
         );
         let spaced = keys_for_template("{id}", &[("id", " 12")]);
         assert_eq!(spaced, Ok(vec![Bytes::from(" 12"), Bytes::from("12")]));
-        assert_eq!(keys_for_template("{id}", &[]), Err(FailureReason::Identifier));
+        assert_eq!(
+            keys_for_template("{id}", &[]),
+            Err(FailureReason::Identifier)
+        );
         // The key format that Debezium uses.
         let json = keys_for_template("{{\"id\":{id}}}", &[("id", "12")]);
         assert_eq!(json, Ok(vec![Bytes::from("{\"id\":12}")]));
@@ -116,7 +124,10 @@ mod tests {
             assert!(quoted.contains(&Bytes::from(form)), "{quoted:?}");
         }
         let unquoted = Bytes::from("{\"a\":\"a\"\u{eb}\"}");
-        assert!(!quoted.contains(&unquoted), "unescaped key belongs to another record");
+        assert!(
+            !quoted.contains(&unquoted),
+            "unescaped key belongs to another record"
+        );
         // Ambiguous: the key would also match a = "1" and b = "2:3".
         let ambiguous = keys_for_template("{a}:{b}", &[("a", "1:2"), ("b", "3")]);
         assert_eq!(ambiguous, Err(FailureReason::Identifier));

@@ -35,7 +35,10 @@ pub struct ElementSelector<'q> {
 impl<'q> ElementSelector<'q> {
     /// Creates a selector for the array at `array_path`, by splitting `conditions` into those
     /// inside and outside of the array.
-    pub fn new(array_path: &'q str, conditions: impl Iterator<Item = (&'q String, &'q Vec<Bson>)>) -> Self {
+    pub fn new(
+        array_path: &'q str,
+        conditions: impl Iterator<Item = (&'q String, &'q Vec<Bson>)>,
+    ) -> Self {
         let mut selector = Self {
             path: array_path.split('.').collect(),
             element_conditions: BTreeMap::new(),
@@ -78,7 +81,9 @@ impl<'q> ElementSelector<'q> {
     /// Returns the update statements that remove the matching elements, one for each shape.
     #[must_use]
     pub fn statements(&self) -> Vec<Document> {
-        self.shapes().map(|shape| self.update_statement(&shape)).collect()
+        self.shapes()
+            .map(|shape| self.update_statement(&shape))
+            .collect()
     }
 
     fn outer_filter(&self) -> Document {
@@ -203,7 +208,9 @@ impl<'q> ElementSelector<'q> {
 fn matches_at_path(value: &Bson, field: &str, candidates: &[Bson]) -> bool {
     match value {
         value if field.is_empty() => matches_any(value, candidates),
-        Bson::Array(items) => items.iter().any(|item| matches_at_path(item, field, candidates)),
+        Bson::Array(items) => items
+            .iter()
+            .any(|item| matches_at_path(item, field, candidates)),
         Bson::Document(object) => {
             let (name, tail) = field.split_once('.').unwrap_or((field, ""));
             object
@@ -234,7 +241,8 @@ mod tests {
 
     fn conditions(pairs: &[(&str, &str)]) -> FieldConditions {
         let pairs = pairs.iter();
-        pairs.map(|(field, value)| ((*field).to_owned(), vec![(*value).into()]))
+        pairs
+            .map(|(field, value)| ((*field).to_owned(), vec![(*value).into()]))
             .collect()
     }
 

@@ -6,13 +6,13 @@ use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc, oid::ObjectId};
 
 use super::MongoDbConnector;
-use super::collections::{CollectionInfos, validate_collection};
 use super::array_elements::one_of;
-use super::queries::{SubjectQuery, only_filter_values, erase_statements};
 use super::client::{MongoClient, with_timeout};
+use super::collections::{CollectionInfos, validate_collection};
+use super::queries::{SubjectQuery, erase_statements, only_filter_values};
 use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 /// Smaller collections are quick to scan, so no index is recommended for them.
@@ -29,7 +29,12 @@ impl MongoDbConnector {
         for rule in &self.rules {
             match self.check_rule(&client, rule, &collections).await {
                 Ok(rule_findings) => findings.extend(rule_findings),
-                Err(error) if matches!(error.reason, FailureReason::Missing | FailureReason::Refused) => {
+                Err(error)
+                    if matches!(
+                        error.reason,
+                        FailureReason::Missing | FailureReason::Refused
+                    ) =>
+                {
                     findings.push(Finding::new(Severity::Blocking, error.detail));
                 }
                 Err(error) => return Err(error),
@@ -181,7 +186,8 @@ fn dry_run_statements(rule: &CollectionErasure) -> Vec<Document> {
     let unused_id = || vec![ObjectId::new().into()];
     let fields = rule.fields.keys();
     let conditions = fields.map(|field| (field.clone(), unused_id())).collect();
-    let mut statements = erase_statements(rule, &[&SubjectQuery::from_conditions(rule, conditions)]);
+    let mut statements =
+        erase_statements(rule, &[&SubjectQuery::from_conditions(rule, conditions)]);
     for statement in &mut statements {
         let filter = statement.remove("q").unwrap_or_default();
         // A condition on `_id` lets the server see immediately that nothing matches.
@@ -243,7 +249,8 @@ fn collection_findings(rule: &CollectionErasure, collection: &Document) -> Vec<F
             "the rule deletes GridFS metadata from {name}, but the file contents remain in {bucket}.chunks, which has no identifiers \
              to match on. Delete the files through the application, or store personal files elsewhere"
         );
-        let finding = Finding::new(Severity::Omission, message).with_object(format!("{bucket}.chunks"));
+        let finding =
+            Finding::new(Severity::Omission, message).with_object(format!("{bucket}.chunks"));
         findings.push(finding.with_legacy_detail(legacy_text::gridfs_chunks(name, bucket)));
     }
     findings
@@ -282,8 +289,14 @@ mod tests {
         let rule = rule("orders");
         let recommended = |indexes: &[Document]| field_to_index(&rule, indexes).map(str::to_owned);
         let id_index = doc! {"key": {"_id": 1}};
-        assert_eq!(recommended(std::slice::from_ref(&id_index)).as_deref(), Some("a"));
-        assert_eq!(recommended(&[id_index, doc! {"key": {"b": 1, "x": 1}}]), None);
+        assert_eq!(
+            recommended(std::slice::from_ref(&id_index)).as_deref(),
+            Some("a")
+        );
+        assert_eq!(
+            recommended(&[id_index, doc! {"key": {"b": 1, "x": 1}}]),
+            None
+        );
         for unusable in [
             doc! {"key": {"x": 1, "a": 1}},
             doc! {"key": {"a": 1}, "collation": {"locale": "en"}},
@@ -297,7 +310,10 @@ mod tests {
     fn reports_gridfs_collation_and_pre_images() {
         let severities = |name: &str, options: Document| {
             let severities = collection_findings(&rule(name), &doc! {"options": options});
-            severities.into_iter().map(|f| f.severity).collect::<Vec<_>>()
+            severities
+                .into_iter()
+                .map(|f| f.severity)
+                .collect::<Vec<_>>()
         };
         assert_eq!(severities("orders", doc! {}), []);
         assert_eq!(severities("photos.files", doc! {}), [Severity::Omission]);

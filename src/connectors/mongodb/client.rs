@@ -15,9 +15,9 @@ use tokio::sync::Mutex;
 
 use super::error::map_driver_error;
 use domicile_api::rights_targets::files;
-use domicile_erasure::connector::{DEFAULT_RESIDUE_DAYS, ConnectorLimits};
+use domicile_erasure::connector::{ConnectorLimits, DEFAULT_RESIDUE_DAYS};
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The client of the previous operation, with its connection pool.
 pub type ClientCache = Mutex<Option<MongoClient>>;
@@ -54,7 +54,11 @@ impl Topology {
     /// Returns the residue period to assume if the target does not set `residueDays`.
     #[must_use]
     pub fn default_residue_days(&self) -> u32 {
-        if self.atlas { ATLAS_SNAPSHOT_RETENTION_DAYS } else { DEFAULT_RESIDUE_DAYS }
+        if self.atlas {
+            ATLAS_SNAPSHOT_RETENTION_DAYS
+        } else {
+            DEFAULT_RESIDUE_DAYS
+        }
     }
 }
 
@@ -80,7 +84,11 @@ pub async fn with_timeout<T>(
 impl MongoClient {
     /// Returns the cached client if the credentials are unchanged, or else creates and caches a new
     /// one.
-    pub async fn open(credentials_dir: &Path, cache: &ClientCache, limits: &ConnectorLimits) -> Result<Self, TargetError> {
+    pub async fn open(
+        credentials_dir: &Path,
+        cache: &ClientCache,
+        limits: &ConnectorLimits,
+    ) -> Result<Self, TargetError> {
         let (url, ca_cert) = read_url_and_ca(credentials_dir)?;
         let mut cache = cache.lock().await;
         if let Some(mongo_client) = &*cache
@@ -90,7 +98,8 @@ impl MongoClient {
             return Ok(mongo_client.clone());
         }
         let ca_file = ca_cert.is_some().then(|| credentials_dir.join(files::CA));
-        let credentials_error = |message: &str| TargetError::new(FailureReason::Credentials, message);
+        let credentials_error =
+            |message: &str| TargetError::new(FailureReason::Credentials, message);
         let options = tokio::time::timeout(limits.connect, ClientOptions::parse(url.trim())).await;
         let options = options.map_err(|_| {
             TargetError::new(
@@ -131,8 +140,8 @@ impl MongoClient {
         let atlas = options.hosts.iter().any(|host| is_atlas(&host.to_string()));
         // Polling needs one connection fewer per server than streaming.
         options.server_monitoring_mode = Some(ServerMonitoringMode::Poll);
-        let client =
-            Client::with_options(options).map_err(|e| map_driver_error(&e, "create the MongoDB client"))?;
+        let client = Client::with_options(options)
+            .map_err(|e| map_driver_error(&e, "create the MongoDB client"))?;
         let database = client.default_database().ok_or_else(|| {
             credentials_error("the MongoDB URL has no database name: expected mongodb://USER:PASSWORD@HOST/DATABASE")
         })?;
@@ -171,7 +180,10 @@ impl MongoClient {
 
     /// Returns the oplog window in days, or `None` if there is no oplog or the user may not read
     /// it.
-    pub async fn oplog_window_days(&self, limits: &ConnectorLimits) -> Result<Option<u32>, TargetError> {
+    pub async fn oplog_window_days(
+        &self,
+        limits: &ConnectorLimits,
+    ) -> Result<Option<u32>, TargetError> {
         if self.oplog_denied.load(Ordering::Relaxed) {
             return Ok(None);
         }

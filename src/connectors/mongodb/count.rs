@@ -11,8 +11,8 @@ use futures::future::join_all;
 use mongodb::bson::{self, Document, doc};
 use mongodb::options::{Collation, ReadConcern, SelectionCriteria};
 
-use super::queries::{SubjectQuery, batch_filter, group_by_fields, restrict_to_unerased};
 use super::client::{MongoClient, Topology, with_timeout};
+use super::queries::{SubjectQuery, batch_filter, group_by_fields, restrict_to_unerased};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::TargetError;
@@ -46,7 +46,9 @@ impl MongoClient {
         if queries.is_empty() {
             return Ok(counts);
         }
-        let mut needs_separate_counts = !queries.iter().all(|query| query.is_attributable_by_fields());
+        let mut needs_separate_counts = !queries
+            .iter()
+            .all(|query| query.is_attributable_by_fields());
         if !needs_separate_counts {
             let matched = doc! {"$match": restrict_to_unerased(rule, batch_filter(queries))};
             let pipeline = vec![matched, group_by_fields(rule)];

@@ -6,9 +6,9 @@
 
 use mongodb::bson::{self, Document, doc};
 
-use super::error::{map_error_code, check_write_concern};
-use super::queries::{SubjectQuery, erase_statements};
 use super::client::{MongoClient, with_timeout};
+use super::error::{check_write_concern, map_error_code};
+use super::queries::{SubjectQuery, erase_statements};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_ledger::failure::TargetError;
@@ -38,14 +38,21 @@ impl MongoClient {
         limits: &ConnectorLimits,
     ) -> Result<WriteResult, TargetError> {
         let combined = vec![erase_statements(rule, queries)];
-        let combined = self.execute_writes(rule, combined, expected, limits).await?;
+        let combined = self
+            .execute_writes(rule, combined, expected, limits)
+            .await?;
         if combined.errors.is_empty() {
             return Ok(combined);
         }
         let per_subject = queries.iter().map(|query| erase_statements(rule, &[query]));
-        let per_subject = self.execute_writes(rule, per_subject.collect(), expected, limits).await?;
+        let per_subject = self
+            .execute_writes(rule, per_subject.collect(), expected, limits)
+            .await?;
         let documents = combined.documents + per_subject.documents;
-        Ok(WriteResult { documents, ..per_subject })
+        Ok(WriteResult {
+            documents,
+            ..per_subject
+        })
     }
 
     /// Runs a rule's statements, grouped by data subject, as one unordered command. The timeout
@@ -77,13 +84,18 @@ impl MongoClient {
         let multiplier = u32::try_from(expected / DOCUMENTS_PER_TIMEOUT)
             .unwrap_or(u32::MAX)
             .saturating_add(1);
-        let timeout = limits.response.saturating_mul(multiplier).min(limits.operation);
+        let timeout = limits
+            .response
+            .saturating_mul(multiplier)
+            .min(limits.operation);
         // The server's two timeouts, for the write and then for its replication, both expire before
         // the client's.
         let server_timeout_ms = i64::try_from(timeout.as_millis() * 2 / 5).unwrap_or(i64::MAX);
         // The index of the data subject that each statement belongs to.
         let owners = statements_by_subject.iter().enumerate();
-        let owners = owners.flat_map(|(subject_index, subject_statements)| subject_statements.iter().map(move |_| subject_index));
+        let owners = owners.flat_map(|(subject_index, subject_statements)| {
+            subject_statements.iter().map(move |_| subject_index)
+        });
         let owners: Vec<usize> = owners.collect();
         let statements: Vec<Document> = statements_by_subject.into_iter().flatten().collect();
         let command = doc! {
@@ -117,7 +129,10 @@ fn parse_write_result(response: &Document, owners: &[usize], action: &str) -> Wr
         let statement = usize::try_from(get_integer(error, "index")).unwrap_or(0);
         let subject_index = owners.get(statement).copied().unwrap_or(0);
         let code = i32::try_from(get_integer(error, "code")).unwrap_or(0);
-        (subject_index, map_error_code(code, action).mark_maybe_applied())
+        (
+            subject_index,
+            map_error_code(code, action).mark_maybe_applied(),
+        )
     });
     WriteResult {
         documents: u64::try_from(get_integer(response, "n")).unwrap_or(0),

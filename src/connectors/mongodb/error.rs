@@ -6,7 +6,7 @@ use mongodb::bson::Document;
 use mongodb::error::{Error, ErrorKind};
 
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure_from_message};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 pub fn map_driver_error(error: &Error, action: &str) -> TargetError {
@@ -14,19 +14,21 @@ pub fn map_driver_error(error: &Error, action: &str) -> TargetError {
     match &*error.kind {
         ErrorKind::Command(command) => map_error_code(command.code, action),
         ErrorKind::Authentication { .. } => authentication_error(),
-        ErrorKind::ServerSelection { message, .. } => tls_failure_from_message(message, CA_FROM_REMEDY)
-            .unwrap_or_else(|| {
+        ErrorKind::ServerSelection { message, .. } => {
+            tls_failure_from_message(message, CA_FROM_REMEDY).unwrap_or_else(|| {
                 target_error(
                     FailureReason::Unreachable,
                     "failed to connect to MongoDB: no primary is reachable",
                 )
-            }),
+            })
+        }
         ErrorKind::DnsResolve { .. } => target_error(
             FailureReason::Unreachable,
             "failed to connect to MongoDB: no primary is reachable",
         ),
         ErrorKind::Io(_) | ErrorKind::ConnectionPoolCleared { .. } => {
-            target_error(FailureReason::Unreachable, "lost the connection to MongoDB").mark_maybe_applied()
+            target_error(FailureReason::Unreachable, "lost the connection to MongoDB")
+                .mark_maybe_applied()
         }
         ErrorKind::InvalidTlsConfig { .. } => target_error(
             FailureReason::Credentials,
@@ -69,11 +71,13 @@ pub fn map_error_code(code: i32, action: &str) -> TargetError {
             ),
         ),
         // The server is unreachable, stepping down, shutting down or no longer the primary.
-        6 | 7 | 89 | 91 | 189 | 9001 | 10058 | 10107 | 11600 | 11602 | 13435 | 13436 => target_error(
-            FailureReason::Unreachable,
-            "the MongoDB primary is unreachable, stepping down or shutting down".into(),
-        )
-        .mark_maybe_applied(),
+        6 | 7 | 89 | 91 | 189 | 9001 | 10058 | 10107 | 11600 | 11602 | 13435 | 13436 => {
+            target_error(
+                FailureReason::Unreachable,
+                "the MongoDB primary is unreachable, stepping down or shutting down".into(),
+            )
+            .mark_maybe_applied()
+        }
         14031 => target_error(
             FailureReason::Unreachable,
             "the MongoDB server is out of disk space".into(),
@@ -126,7 +130,10 @@ mod tests {
     #[test]
     fn write_concern_error_fails_as_maybe_applied() {
         assert_eq!(check_write_concern(&doc! {"ok": 1}, "x"), Ok(()));
-        for (code, reason) in [(64, FailureReason::Timeout), (189, FailureReason::Unreachable)] {
+        for (code, reason) in [
+            (64, FailureReason::Timeout),
+            (189, FailureReason::Unreachable),
+        ] {
             let response = doc! {"ok": 1, "writeConcernError": {"code": code, "errmsg": "ada"}};
             let failure = check_write_concern(&response, "x").unwrap_err();
             assert!(

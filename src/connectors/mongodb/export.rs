@@ -3,16 +3,16 @@
 use mongodb::bson::{Document, doc};
 use mongodb::options::ReadConcern;
 
+use super::client::{MongoClient, with_timeout};
+use super::count::simple_collation;
 use super::error::map_driver_error;
 use super::json::to_export_record;
 use super::queries::SubjectQuery;
-use super::count::simple_collation;
-use super::client::{MongoClient, with_timeout};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::CHUNK_SIZE;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 impl MongoClient {
     /// Exports a data subject's documents, and returns the number exported by each rule. `queries`
@@ -72,10 +72,13 @@ impl MongoClient {
                 let projected = selector.project(document);
                 document = projected.ok_or_else(|| unmatched_elements_error(rule))?;
             }
-            let (record, files) = to_export_record(&rule.collection, exported + count + 1, document);
+            let (record, files) =
+                to_export_record(&rule.collection, exported + count + 1, document);
             for file in files {
                 let field: Vec<&str> = file.field.iter().map(String::as_str).collect();
-                writer.start_value_file(&rule.collection, &field, &file.name).await?;
+                writer
+                    .start_value_file(&rule.collection, &field, &file.name)
+                    .await?;
                 for chunk in file.bytes.chunks(CHUNK_SIZE) {
                     writer.write_bytes(chunk).await?;
                 }

@@ -48,7 +48,8 @@ fn value_to_json(value: Bson, path: &str, files: &mut ValueFiles) -> Value {
         Bson::Document(document) => document_to_json(document, path, files),
         Bson::Array(items) => {
             let items = items.into_iter().enumerate();
-            items.map(|(n, value)| value_to_json(value, &format!("{path}/{n}"), files))
+            items
+                .map(|(n, value)| value_to_json(value, &format!("{path}/{n}"), files))
                 .collect()
         }
         Bson::Null | Bson::Undefined => Value::Null,
@@ -61,7 +62,9 @@ fn value_to_json(value: Bson, path: &str, files: &mut ValueFiles) -> Value {
             let text = number.to_string();
             parse_json_lossless(&text).unwrap_or_else(|| text.into())
         }
-        Bson::String(text) if text.len() > CHUNK_SIZE => move_to_file(text.into_bytes(), path, files),
+        Bson::String(text) if text.len() > CHUNK_SIZE => {
+            move_to_file(text.into_bytes(), path, files)
+        }
         Bson::String(text) | Bson::Symbol(text) | Bson::JavaScriptCode(text) => text.into(),
         Bson::DateTime(time) => match time.try_to_rfc3339_string() {
             Ok(text) => text.into(),
@@ -117,7 +120,10 @@ mod tests {
             "_id": "507f1f77bcf86cd799439011", "uuid": uuid, "at": "1970-01-01T00:00:00Z", "n": 7, "price": 1.5,
             "none": null, "tags": ["a", true], "photo": {"base64": "YWJj"}, "lost": "NaN", "exact": 12.5,
         });
-        assert_eq!(to_export_record("orders", 1, document), (expected, Vec::new()));
+        assert_eq!(
+            to_export_record("orders", 1, document),
+            (expected, Vec::new())
+        );
     }
 
     #[test]

@@ -5,8 +5,8 @@
 
 use mongodb::bson::{Bson, Document, doc};
 
-use super::array_elements::{FieldConditions, ElementSelector, one_of};
-use super::values::{matches_any, candidate_values};
+use super::array_elements::{ElementSelector, FieldConditions, one_of};
+use super::values::{candidate_values, matches_any};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::identifiers::optional_values;
 use domicile_ledger::failure::TargetError;
@@ -32,7 +32,12 @@ impl SubjectQuery {
         let mut fields = FieldConditions::new();
         for (field, identifier) in &rule.fields {
             let identifier_values = optional_values(identifiers, identifier)?.iter();
-            fields.insert(field.clone(), identifier_values.flat_map(|value| candidate_values(value)).collect());
+            fields.insert(
+                field.clone(),
+                identifier_values
+                    .flat_map(|value| candidate_values(value))
+                    .collect(),
+            );
         }
         Ok(Self::from_conditions(rule, fields))
     }
@@ -42,7 +47,9 @@ impl SubjectQuery {
         let only = rule.only.iter();
         Self {
             subject_conditions,
-            only: only.map(|(f, value)| (f.clone(), only_filter_values(value))).collect(),
+            only: only
+                .map(|(f, value)| (f.clone(), only_filter_values(value)))
+                .collect(),
             take_out: rule.take_out.clone(),
         }
     }
@@ -57,7 +64,10 @@ impl SubjectQuery {
     /// Returns the filter for the data subject's documents.
     #[must_use]
     pub fn filter(&self) -> Document {
-        if let Some(selector) = self.element_selector().filter(ElementSelector::needs_elem_match) {
+        if let Some(selector) = self
+            .element_selector()
+            .filter(ElementSelector::needs_elem_match)
+        {
             return selector.filter();
         }
         let fields = self.subject_conditions.iter().chain(&self.only);
@@ -70,7 +80,9 @@ impl SubjectQuery {
     /// subject.
     #[must_use]
     pub fn is_attributable_by_fields(&self) -> bool {
-        !self.element_selector().is_some_and(|selector| selector.needs_elem_match())
+        !self
+            .element_selector()
+            .is_some_and(|selector| selector.needs_elem_match())
     }
 
     /// Returns whether these values of the `where` fields, in the order of [`group_by_fields`],
@@ -78,7 +90,8 @@ impl SubjectQuery {
     #[must_use]
     pub fn matches_fields(&self, actual: &[Bson]) -> bool {
         self.subject_conditions.len() == actual.len()
-            && (self.subject_conditions.values().zip(actual)).all(|(candidates, actual)| matches_any(actual, candidates))
+            && (self.subject_conditions.values().zip(actual))
+                .all(|(candidates, actual)| matches_any(actual, candidates))
     }
 }
 
@@ -99,7 +112,8 @@ fn merge_queries(queries: &[&SubjectQuery]) -> Option<SubjectQuery> {
     }
     let mut merged = (*first).clone();
     for (field, values) in others.iter().flat_map(|query| &query.subject_conditions) {
-        merged.subject_conditions
+        merged
+            .subject_conditions
             .entry(field.clone())
             .or_default()
             .extend_from_slice(values);
@@ -152,14 +166,19 @@ pub fn group_by_fields(rule: &CollectionErasure) -> Document {
 #[must_use]
 pub fn erase_statements(rule: &CollectionErasure, queries: &[&SubjectQuery]) -> Vec<Document> {
     if rule.take_out.is_none() {
-        return vec![delete_or_unset_statement(rule, restrict_to_unerased(rule, batch_filter(queries)))];
+        return vec![delete_or_unset_statement(
+            rule,
+            restrict_to_unerased(rule, batch_filter(queries)),
+        )];
     }
     let merged = merge_queries(queries);
     let selectors = merged
         .iter()
         .chain(queries.iter().copied().filter(|_| merged.is_none()));
     let selectors = selectors.filter_map(SubjectQuery::element_selector);
-    selectors.flat_map(|selector| selector.statements()).collect()
+    selectors
+        .flat_map(|selector| selector.statements())
+        .collect()
 }
 
 /// Returns the statement that deletes the matching documents or clears their fields.
@@ -219,7 +238,11 @@ mod tests {
             doc! {"$or": [filter.clone(), filter]}
         );
         assert!(subject.matches_fields(&[id.clone(), "a@b.c".into()]));
-        assert!(!subject.matches_fields(&[id.clone(), Bson::Null]) && !subject.matches_fields(&[id]) && !subject.matches_fields(&[]));
+        assert!(
+            !subject.matches_fields(&[id.clone(), Bson::Null])
+                && !subject.matches_fields(&[id])
+                && !subject.matches_fields(&[])
+        );
         let expected = doc! {"$group": {"_id": ["$shop.id", "$to"], "count": {"$sum": 1}}};
         assert_eq!(group_by_fields(&rule), expected);
     }
@@ -231,7 +254,10 @@ mod tests {
             query(&rule, &[("mail", "a")]),
             query(&rule, &[("mail", "b")]),
         );
-        assert_eq!(batch_filter(&[&first, &second]), doc! {"to": {"$in": ["a", "b"]}});
+        assert_eq!(
+            batch_filter(&[&first, &second]),
+            doc! {"to": {"$in": ["a", "b"]}}
+        );
         assert_eq!(batch_filter(&[]), doc! {"_id": {"$in": []}});
     }
 
@@ -260,7 +286,8 @@ mod tests {
     #[test]
     fn missing_identifier_matches_nothing_and_empty_one_is_rejected() {
         let rule = rule(&[("to", "mail"), ("id", "id")], &[]);
-        let query = |subject: &[(&str, &str)]| SubjectQuery::new(&rule, &subject.iter().copied().collect());
+        let query =
+            |subject: &[(&str, &str)]| SubjectQuery::new(&rule, &subject.iter().copied().collect());
         let filter = query(&[("id", "7")]).unwrap().filter();
         assert_eq!(filter.get("to"), Some(&one_of(&[])));
         let error = query(&[("id", "7"), ("mail", " ")]).err();

@@ -8,12 +8,14 @@
 use futures::TryStreamExt as _;
 use mongodb::bson::{Document, doc};
 
-use super::json::to_export_record;
 use super::client::{MongoClient, with_timeout};
-use crate::shared_documents::{CollateralLoss, polymorphic_id_finding, find_shared_array, shared_array_finding, relative_path};
+use super::json::to_export_record;
+use crate::shared_documents::{
+    CollateralLoss, find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
+};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Finding;
 
 /// The number of documents to sample from each end of a collection.
@@ -34,9 +36,12 @@ impl MongoClient {
                     let (document, _) = to_export_record(&rule.collection, 1, document);
                     find_shared_array(&document, field)
                 });
-                let losses = arrays.filter_map(|array| Some((collateral_loss(rule, field, &array)?, array)));
-                findings
-                    .extend(losses.map(|(loss, array)| shared_array_finding(&rule.collection, &array, loss)));
+                let losses =
+                    arrays.filter_map(|array| Some((collateral_loss(rule, field, &array)?, array)));
+                findings.extend(
+                    losses
+                        .map(|(loss, array)| shared_array_finding(&rule.collection, &array, loss)),
+                );
             }
         }
         findings.sort();
@@ -55,7 +60,12 @@ impl MongoClient {
             let siblings = self.sibling_fields(rule, field, limits).await?;
             let constrained = rule.fields.keys().chain(rule.only.keys());
             let siblings = siblings.iter().map(String::as_str);
-            findings.extend(polymorphic_id_finding(&rule.collection, field, constrained, siblings));
+            findings.extend(polymorphic_id_finding(
+                &rule.collection,
+                field,
+                constrained,
+                siblings,
+            ));
         }
         Ok(findings)
     }
@@ -134,13 +144,18 @@ fn collateral_loss(rule: &CollectionErasure, field: &str, array: &str) -> Option
     if let Some(take_out) = &rule.take_out {
         // `takeOut` affects others only if a removed element itself holds several data subjects.
         let deeper = relative_path(array, take_out).is_some_and(|rest| !rest.is_empty());
-        return (relative_path(field, take_out).is_some() && deeper).then_some(CollateralLoss::Documents);
+        return (relative_path(field, take_out).is_some() && deeper)
+            .then_some(CollateralLoss::Documents);
     }
     if rule.clear_fields.is_empty() {
         return Some(CollateralLoss::Documents);
     }
     let mut cleared = rule.clear_fields.iter();
-    let is_cleared = |field: &String| relative_path(field, array).or(relative_path(array, field)).is_some();
+    let is_cleared = |field: &String| {
+        relative_path(field, array)
+            .or(relative_path(array, field))
+            .is_some()
+    };
     cleared.any(is_cleared).then_some(CollateralLoss::Array)
 }
 

@@ -14,9 +14,12 @@ pub fn validate_rules(rules: &[CollectionErasure]) -> anyhow::Result<()> {
         validate_rule(rule)?;
     }
     let pairs = rules.iter().zip(1..);
-    for (earlier, later) in
-        pairs.flat_map(|(rule, next_index)| rules.iter().skip(next_index).map(move |later| (rule, later)))
-    {
+    for (earlier, later) in pairs.flat_map(|(rule, next_index)| {
+        rules
+            .iter()
+            .skip(next_index)
+            .map(move |later| (rule, later))
+    }) {
         if let Some(field) = order_conflict(earlier, later) {
             let name = &later.collection;
             anyhow::ensure!(
@@ -70,7 +73,10 @@ fn validate_rule(rule: &CollectionErasure) -> anyhow::Result<()> {
         rule.clear_fields.is_empty(),
         "a rule for collection {name} sets both takeOut and clearFields; split it into two rules and list the one with takeOut last"
     );
-    let element_fields = rule.fields.keys().filter_map(|field| relative_path(field, array));
+    let element_fields = rule
+        .fields
+        .keys()
+        .filter_map(|field| relative_path(field, array));
     let element_fields: Vec<&str> = element_fields.collect();
     anyhow::ensure!(
         !element_fields.is_empty(),
@@ -96,7 +102,10 @@ fn validate_rule(rule: &CollectionErasure) -> anyhow::Result<()> {
 
 /// Returns a field that the earlier rule removes, but that the later rule needs to find the data it
 /// must erase.
-fn order_conflict<'r>(earlier: &'r CollectionErasure, later: &CollectionErasure) -> Option<&'r String> {
+fn order_conflict<'r>(
+    earlier: &'r CollectionErasure,
+    later: &CollectionErasure,
+) -> Option<&'r String> {
     if earlier.collection != later.collection {
         return None;
     }
@@ -118,7 +127,9 @@ fn order_conflict<'r>(earlier: &'r CollectionErasure, later: &CollectionErasure)
     }
     let needed = |removed: &&String| {
         let mut needed = later.fields.keys().chain(later.only.keys());
-        needed.any(|field| relative_path(field, removed).is_some() || relative_path(removed, field).is_some())
+        needed.any(|field| {
+            relative_path(field, removed).is_some() || relative_path(removed, field).is_some()
+        })
     };
     let mut removed = earlier.clear_fields.iter().chain(&earlier.take_out);
     removed.find(needed)
@@ -148,7 +159,10 @@ mod tests {
     fn detects_rule_that_removes_field_needed_by_later_rule() {
         let by_id = rule("customer.id", &["customer"]);
         let by_email = rule("customer.email", &["customer", "delivery"]);
-        assert_eq!(order_conflict(&by_id, &by_email), Some(&"customer".to_owned()));
+        assert_eq!(
+            order_conflict(&by_id, &by_email),
+            Some(&"customer".to_owned())
+        );
         assert_eq!(
             order_conflict(&by_id, &rule("customer.email", &[])),
             Some(&"customer".to_owned())
@@ -162,28 +176,47 @@ mod tests {
         // After `takeOut`, the array no longer identifies the data subject, but the rest of the
         // document may still hold their data.
         let take_out = take_out_rule("members.email", "members");
-        assert_eq!(order_conflict(&take_out, &take_out_rule("members.phone", "members")), None);
-        assert_eq!(order_conflict(&take_out, &take_out_rule("messages.from", "messages")), None);
+        assert_eq!(
+            order_conflict(&take_out, &take_out_rule("members.phone", "members")),
+            None
+        );
+        assert_eq!(
+            order_conflict(&take_out, &take_out_rule("messages.from", "messages")),
+            None
+        );
         assert!(order_conflict(&take_out, &rule("members.email", &["note"])).is_some());
         assert!(order_conflict(&take_out, &rule("members.email", &[])).is_some());
-        assert_eq!(order_conflict(&rule("members.email", &["note"]), &take_out), None);
+        assert_eq!(
+            order_conflict(&rule("members.email", &["note"]), &take_out),
+            None
+        );
     }
 
     #[test]
     fn rejects_invalid_rules() {
-        let error_message = |rule: CollectionErasure| validate_rules(&[rule]).unwrap_err().to_string();
+        let error_message =
+            |rule: CollectionErasure| validate_rules(&[rule]).unwrap_err().to_string();
         assert!(validate_rules(&[rule("first name.e-mail", &["größe"])]).is_ok());
         assert!(validate_rules(&[rule("2024.id", &[])]).is_ok());
         for invalid in ["a..b", "$a", "a.$b", "a.0.b", ""] {
-            assert!(error_message(rule(invalid, &[])).contains("invalid field path"), "{invalid}");
+            assert!(
+                error_message(rule(invalid, &[])).contains("invalid field path"),
+                "{invalid}"
+            );
         }
         assert!(validate_rules(&[take_out_rule("members.email", "members")]).is_ok());
         assert!(validate_rules(&[take_out_rule("members", "members")]).is_ok());
-        assert!(error_message(take_out_rule("owner", "members")).contains("no field inside that array"));
-        assert!(error_message(take_out_rule("a.b.c.d.e.f", "a.b.c.d.e")).contains("nested too deeply"));
+        assert!(
+            error_message(take_out_rule("owner", "members")).contains("no field inside that array")
+        );
+        assert!(
+            error_message(take_out_rule("a.b.c.d.e.f", "a.b.c.d.e")).contains("nested too deeply")
+        );
         let mut conflicting = take_out_rule("members", "members");
         conflicting.only = [("members.type".into(), "customer".into())].into();
-        assert!(error_message(conflicting.clone()).contains("as scalar values and by their fields"));
+        assert!(
+            error_message(conflicting.clone()).contains("as scalar values and by their fields")
+        );
         conflicting.fields = [("members.type".into(), "id".into())].into();
         assert!(error_message(conflicting).contains(r#"in both "where" and "only""#));
     }

@@ -87,7 +87,9 @@ pub fn matches_any(actual: &Bson, candidates: &[Bson]) -> bool {
 fn equals_double(candidate: &Bson, actual: f64) -> bool {
     // A double represents every integer up to this magnitude exactly.
     const MAX_EXACT_INTEGER: i64 = 1 << 53;
-    let integer = candidate.as_i64().filter(|n| (-MAX_EXACT_INTEGER..=MAX_EXACT_INTEGER).contains(n));
+    let integer = candidate
+        .as_i64()
+        .filter(|n| (-MAX_EXACT_INTEGER..=MAX_EXACT_INTEGER).contains(n));
     integer.is_some_and(|n| {
         #[expect(clippy::cast_precision_loss, reason = "no larger than what is exact")]
         let candidate = n as f64;
@@ -102,7 +104,10 @@ mod tests {
 
     #[test]
     fn expands_identifier_to_all_possible_types() {
-        assert_eq!(candidate_values("ada@example.org"), [Bson::from("ada@example.org")]);
+        assert_eq!(
+            candidate_values("ada@example.org"),
+            [Bson::from("ada@example.org")]
+        );
         let number = candidate_values(" 012");
         assert_eq!(
             number,
@@ -130,7 +135,11 @@ mod tests {
             "1e3",
             "\0",
         ] {
-            assert_eq!(candidate_values(hostile), [Bson::from(hostile)], "{hostile:?}");
+            assert_eq!(
+                candidate_values(hostile),
+                [Bson::from(hostile)],
+                "{hostile:?}"
+            );
         }
     }
 
@@ -138,7 +147,10 @@ mod tests {
     fn compares_numbers_by_value_across_types() {
         let candidates = candidate_values("12");
         let decimal = |text: &str| Bson::Decimal128(text.parse().unwrap());
-        assert!(!matches_any(&decimal("-12"), &candidates) && !matches_any(&decimal("1.2"), &candidates));
+        assert!(
+            !matches_any(&decimal("-12"), &candidates)
+                && !matches_any(&decimal("1.2"), &candidates)
+        );
         for actual in [
             Bson::Int32(12),
             12_i64.into(),

@@ -19,7 +19,8 @@ const MAX_ADVISED_ROTATION_DAYS: u32 = 7;
 /// The longest binary log retention that Amazon RDS and Aurora allow.
 const RDS_MAX_RETENTION_DAYS: u32 = 90;
 
-const SERVER_STATUS_SQL: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'Slaves_connected')";
+const SERVER_STATUS_SQL: &str =
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'Slaves_connected')";
 const LIST_BINLOGS_SQL: &str = "SHOW BINARY LOGS";
 /// Amazon RDS and Aurora keep the retention setting in a table.
 const RDS_RETENTION_SQL: &str =
@@ -101,7 +102,11 @@ impl BinlogRetention {
             Self::Forever(_) => None,
             // One interval until the file is closed, then the expiry, then one interval until the
             // next rotation purges it.
-            Self::Purged { expiry_days, rotation_days, .. } => Some(expiry_days + 2 * rotation_days),
+            Self::Purged {
+                expiry_days,
+                rotation_days,
+                ..
+            } => Some(expiry_days + 2 * rotation_days),
         }
     }
 
@@ -146,10 +151,17 @@ impl BinlogRetention {
     /// Returns advice on how to purge the logs sooner, if the server rotates them rarely.
     #[must_use]
     pub fn advice(&self) -> Option<String> {
-        let Self::Purged { rotation_days, observed, .. } = self else {
+        let Self::Purged {
+            rotation_days,
+            observed,
+            ..
+        } = self
+        else {
             return None;
         };
-        let days = self.residue_days().filter(|_| *rotation_days > MAX_ADVISED_ROTATION_DAYS)?;
+        let days = self
+            .residue_days()
+            .filter(|_| *rotation_days > MAX_ADVISED_ROTATION_DAYS)?;
         let grant = if *observed {
             ""
         } else {
@@ -164,7 +176,10 @@ impl BinlogRetention {
 
 impl MySqlConnection {
     /// Queries the server's status and derives the binary log retention.
-    pub async fn binlog_retention(&mut self, variables: &ServerVariables) -> Result<BinlogRetention, ConnectorError> {
+    pub async fn binlog_retention(
+        &mut self,
+        variables: &ServerVariables,
+    ) -> Result<BinlogRetention, ConnectorError> {
         if variables.binlog_expiry_days().is_none() {
             return Ok(BinlogRetention::Disabled);
         }
@@ -182,25 +197,32 @@ impl MySqlConnection {
                 ..BinlogStatus::default()
             };
             if variables.is_rds() {
-                let hours = conn.query_first::<Option<String>, _>(RDS_RETENTION_SQL).await;
+                let hours = conn
+                    .query_first::<Option<String>, _>(RDS_RETENTION_SQL)
+                    .await;
                 // NULL means that the logs are purged as soon as no replica needs them.
-                let hours = none_if_denied(hours)?.map(|row| row.flatten().and_then(|h| h.parse().ok()));
+                let hours =
+                    none_if_denied(hours)?.map(|row| row.flatten().and_then(|h| h.parse().ok()));
                 binlog_status.rds_retention_hours = hours.map(|hours| hours.unwrap_or(0));
             } else {
                 let files = conn.query::<mysql_async::Row, _>(LIST_BINLOGS_SQL).await;
-                binlog_status.file_count = none_if_denied(files)?.and_then(|files| u32::try_from(files.len()).ok());
+                binlog_status.file_count =
+                    none_if_denied(files)?.and_then(|files| u32::try_from(files.len()).ok());
             }
             Ok(binlog_status)
         };
         let binlog_status = tokio::time::timeout(timeout, Box::pin(query)).await;
         let binlog_status = binlog_status.map_err(|_| timeout_error(action, timeout))?;
-        let binlog_status = binlog_status.map_err(|e: mysql_async::Error| map_driver_error(&e, action))?;
+        let binlog_status =
+            binlog_status.map_err(|e: mysql_async::Error| map_driver_error(&e, action))?;
         Ok(BinlogRetention::new(variables, &binlog_status))
     }
 }
 
 /// Maps an error from the server, such as a missing privilege, to `None`.
-fn none_if_denied<T>(result: Result<T, mysql_async::Error>) -> Result<Option<T>, mysql_async::Error> {
+fn none_if_denied<T>(
+    result: Result<T, mysql_async::Error>,
+) -> Result<Option<T>, mysql_async::Error> {
     match result {
         Ok(result) => Ok(Some(result)),
         Err(mysql_async::Error::Server(_)) => Ok(None),
@@ -216,7 +238,9 @@ mod tests {
     fn retention_with(settings: &[(&str, &str)], status: BinlogStatus) -> BinlogRetention {
         let mut variables = vec![("log_bin", "ON"), ("binlog_expire_logs_seconds", "864000")];
         variables.extend(settings);
-        let variables = variables.into_iter().map(|(n, v)| (n.to_owned(), v.to_owned()));
+        let variables = variables
+            .into_iter()
+            .map(|(n, v)| (n.to_owned(), v.to_owned()));
         BinlogRetention::new(&ServerVariables::new(variables.collect()), &status)
     }
 
@@ -228,9 +252,13 @@ mod tests {
         };
         let default_status = BinlogStatus::default();
         assert!(
-            cause(&[("binlog_expire_logs_seconds", "0")], default_status).contains("expire_logs_seconds")
+            cause(&[("binlog_expire_logs_seconds", "0")], default_status)
+                .contains("expire_logs_seconds")
         );
-        assert!(cause(&[("binlog_expire_logs_auto_purge", "OFF")], default_status).contains("auto_purge"));
+        assert!(
+            cause(&[("binlog_expire_logs_auto_purge", "OFF")], default_status)
+                .contains("auto_purge")
+        );
         // MariaDB's default since 11.4.
         let needed = [("slave_connections_needed_for_purge", "1")];
         assert!(cause(&needed, default_status).contains("too few replicas"));
@@ -238,8 +266,14 @@ mod tests {
             connected_replicas: 1,
             ..BinlogStatus::default()
         };
-        assert!(matches!(retention_with(&needed, one_replica), BinlogRetention::Purged { .. }));
-        assert_eq!(retention_with(&[("log_bin", "OFF")], default_status), BinlogRetention::Disabled);
+        assert!(matches!(
+            retention_with(&needed, one_replica),
+            BinlogRetention::Purged { .. }
+        ));
+        assert_eq!(
+            retention_with(&[("log_bin", "OFF")], default_status),
+            BinlogRetention::Disabled
+        );
     }
 
     /// The literals are the output of commit 19dc5ed. Never update them.
@@ -260,7 +294,9 @@ mod tests {
                  since too few replicas are connected",
             ),
         ] {
-            let finding = retention_with(&[setting], BinlogStatus::default()).omission().unwrap();
+            let finding = retention_with(&[setting], BinlogStatus::default())
+                .omission()
+                .unwrap();
             assert_eq!(finding.name(), "binary logs");
             assert!(finding.matches_acceptance(text), "{finding:?}");
         }

@@ -159,8 +159,13 @@ impl Catalog {
         // Key columns by table and constraint name. Each part is an ordinal position, a column and
         // the referenced column.
         type KeyPart = (u64, String, String);
-        let mut constraints: BTreeMap<(QualifiedName, String), (QualifiedName, Vec<KeyPart>)> = BTreeMap::new();
-        let is_requested = |row: &&Vec<Value>| catalog.tables.contains_key(&(text_at(row, 0), text_at(row, 1)));
+        let mut constraints: BTreeMap<(QualifiedName, String), (QualifiedName, Vec<KeyPart>)> =
+            BTreeMap::new();
+        let is_requested = |row: &&Vec<Value>| {
+            catalog
+                .tables
+                .contains_key(&(text_at(row, 0), text_at(row, 1)))
+        };
         let other_foreign_keys = foreign_keys.columns.iter().filter(|row| !is_requested(row));
         for row in keys.iter().filter(is_requested).chain(other_foreign_keys) {
             let (name, constraint) = ((text_at(row, 0), text_at(row, 1)), text_at(row, 2));
@@ -169,12 +174,20 @@ impl Catalog {
                 let (_, parts) = constraints
                     .entry((name, constraint))
                     .or_insert_with(|| (refers_to, Vec::new()));
-                parts.push((u64_at(row, 3).unwrap_or(0), text_at(row, 4), text_at(row, 7)));
+                parts.push((
+                    u64_at(row, 3).unwrap_or(0),
+                    text_at(row, 4),
+                    text_at(row, 7),
+                ));
             }
         }
         let delete_rules = foreign_keys.delete_rules.iter();
-        let delete_rules =
-            delete_rules.map(|row| (((text_at(row, 0), text_at(row, 1)), text_at(row, 2)), text_at(row, 3)));
+        let delete_rules = delete_rules.map(|row| {
+            (
+                ((text_at(row, 0), text_at(row, 1)), text_at(row, 2)),
+                text_at(row, 3),
+            )
+        });
         let delete_rules: BTreeMap<(QualifiedName, String), String> = delete_rules.collect();
         for (constraint, (parent, mut parts)) in constraints {
             let on_delete = match delete_rules.get(&constraint).map(String::as_str) {
@@ -225,7 +238,9 @@ fn parse_column(row: &[Value]) -> ColumnInfo {
         }
         "uuid" => ColumnType::Uuid,
         "binary" if type_name == "binary(16)" => ColumnType::UuidBytes,
-        "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => ColumnType::Bytes,
+        "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => {
+            ColumnType::Bytes
+        }
         "date" | "datetime" | "timestamp" | "time" | "year" => ColumnType::Temporal,
         _ => ColumnType::Other,
     };

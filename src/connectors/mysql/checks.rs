@@ -13,36 +13,51 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::cascading_deletes::multi_party_warnings;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_erasure::polymorphic_columns::{discriminator_column, missing_filter_finding};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 impl MySqlConnector {
     /// Returns the findings for all rules and for the server.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let program_name = "domicile-rights-checker";
-        let mut connection = MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await?;
+        let mut connection =
+            MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await?;
         let variables = connection.server_variables().await.map_err(|f| f.failure)?;
         let mut findings = Vec::new();
         // Refresh the foreign key cache. Later erasures reuse what this check reads.
         *self.foreign_keys.lock().await = None;
-        match self.load_rules(&mut connection).await.map_err(|f| f.failure) {
+        match self
+            .load_rules(&mut connection)
+            .await
+            .map_err(|f| f.failure)
+        {
             Ok((rules, catalog)) => {
                 findings.extend(self.check_overmatching(&catalog, &connection.database));
-                let coverage = Box::pin(self.coverage_findings(&mut connection, rules.clone(), catalog)).await;
+                let coverage =
+                    Box::pin(self.coverage_findings(&mut connection, rules.clone(), catalog)).await;
                 findings.extend(coverage.map_err(|error| error.failure)?);
                 findings.extend(rules.iter().filter_map(check_index));
                 findings.extend(check_regexp_support(&mut connection, &rules).await?);
                 findings.extend(self.check_cascade_conflicts(&mut connection).await?);
             }
-            Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+            Err(failure)
+                if matches!(
+                    failure.reason,
+                    FailureReason::Missing | FailureReason::Refused
+                ) =>
+            {
                 findings.push(Finding::new(Severity::Blocking, failure.detail));
             }
             Err(failure) => return Err(failure),
         }
-        let binlog = connection.binlog_retention(&variables).await.map_err(|f| f.failure)?;
+        let binlog = connection
+            .binlog_retention(&variables)
+            .await
+            .map_err(|f| f.failure)?;
         findings.extend(binlog.omission());
         findings.extend(
-            binlog.advice()
+            binlog
+                .advice()
                 .map(|message| Finding::new(Severity::Advice, message)),
         );
         if self.residue.is_none() {
@@ -68,7 +83,8 @@ impl MySqlConnector {
             // A foreign key column holds the IDs of one table only, so it cannot be polymorphic.
             let table_keys = catalog.keys.iter().filter(|key| key.table == table.id);
             let foreign_keys = table_keys.filter(|key| key.refers_to.is_some());
-            let foreign_keys: BTreeSet<&String> = foreign_keys.flat_map(|key| &key.columns).collect();
+            let foreign_keys: BTreeSet<&String> =
+                foreign_keys.flat_map(|key| &key.columns).collect();
             let match_columns = rule.columns.keys().chain(rule.follow.keys());
             for column in match_columns.filter(|column| !foreign_keys.contains(column)) {
                 let mut names: Vec<&str> = table.columns.keys().map(String::as_str).collect();
@@ -88,15 +104,20 @@ impl MySqlConnector {
 
     /// Reports tables whose rows the rules keep, but that `ON DELETE CASCADE` deletes together with
     /// their parents.
-    async fn check_cascade_conflicts(&self, connection: &mut MySqlConnection) -> Result<Vec<Finding>, TargetError> {
+    async fn check_cascade_conflicts(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> Result<Vec<Finding>, TargetError> {
         let database = connection.database.clone();
         let qualify = |rule: &TableErasure| qualified_name(&rule.table, &database);
         let (clearing_rules, deleting_rules): (Vec<_>, Vec<_>) = self
             .rules
             .iter()
             .partition(|rule| !rule.clear_columns.is_empty());
-        let deleted_tables: BTreeSet<QualifiedName> = deleting_rules.into_iter().map(qualify).collect();
-        let kept_tables: BTreeSet<QualifiedName> = clearing_rules.into_iter().map(qualify).collect();
+        let deleted_tables: BTreeSet<QualifiedName> =
+            deleting_rules.into_iter().map(qualify).collect();
+        let kept_tables: BTreeSet<QualifiedName> =
+            clearing_rules.into_iter().map(qualify).collect();
         let mut findings = Vec::new();
         for (schema, table) in kept_tables.difference(&deleted_tables) {
             let parameters = vec![Value::from(schema), Value::from(table)];
@@ -107,9 +128,13 @@ impl MySqlConnector {
                 true
             };
             let (timeout, action) = (self.query_timeout(), "read the foreign keys");
-            let query = connection.for_each_row(CASCADING_KEYS_SQL, parameters, timeout, action, on_row);
+            let query =
+                connection.for_each_row(CASCADING_KEYS_SQL, parameters, timeout, action, on_row);
             query.await.map_err(|error| error.failure)?;
-            for (key, parent) in keys.into_iter().filter(|(_, parent)| deleted_tables.contains(parent)) {
+            for (key, parent) in keys
+                .into_iter()
+                .filter(|(_, parent)| deleted_tables.contains(parent))
+            {
                 let parent = parent.1;
                 let message = format!(
                     "the rules keep the rows of {table} and only clear columns, but these rows are deleted with those of {parent}, \
@@ -152,7 +177,8 @@ async fn check_regexp_support(
 
 /// Reports a rule for which every batch scans the whole table.
 fn check_index(rule: &ResolvedRule) -> Option<Finding> {
-    let can_use_index = |column: &super::rules::IdentifierColumn| column.indexed && column.matcher.is_indexable();
+    let can_use_index =
+        |column: &super::rules::IdentifierColumn| column.indexed && column.matcher.is_indexable();
     if rule.columns.is_empty() || !rule.joins.is_empty() || rule.columns.iter().any(can_use_index) {
         return None;
     }

@@ -57,7 +57,8 @@ impl ClearedColumn {
     pub fn replacement_length(&self) -> usize {
         let replacement = self.replacement.as_deref().unwrap_or_default();
         let placeholder_count = replacement.matches(RANDOM_PLACEHOLDER).count();
-        replacement.replace(RANDOM_PLACEHOLDER, "").chars().count() + placeholder_count * RANDOM_LENGTH
+        replacement.replace(RANDOM_PLACEHOLDER, "").chars().count()
+            + placeholder_count * RANDOM_LENGTH
     }
 
     /// Returns the `column = value` assignment.
@@ -105,7 +106,10 @@ impl ClearedColumn {
         match &self.replacement {
             None => (format!("{column} IS NOT NULL"), Vec::new()),
             Some(replacement) if replacement.contains(RANDOM_PLACEHOLDER) => {
-                let parts: Vec<String> = replacement.split(RANDOM_PLACEHOLDER).map(escape_regex).collect();
+                let parts: Vec<String> = replacement
+                    .split(RANDOM_PLACEHOLDER)
+                    .map(escape_regex)
+                    .collect();
                 let pattern = parts.join(&format!("[0-9a-f]{{{RANDOM_LENGTH}}}"));
                 let sql = format!("{text} COLLATE utf8mb4_bin NOT REGEXP ?");
                 (sql, vec![Value::from(format!("^{pattern}$"))])
@@ -148,7 +152,8 @@ mod tests {
 
     #[test]
     fn random_replacement_matches_its_verification_pattern() {
-        let clear = ClearedColumn::with_replacement("mail", text_type(), "gone-{random}@x.example").unwrap();
+        let clear = ClearedColumn::with_replacement("mail", text_type(), "gone-{random}@x.example")
+            .unwrap();
         let (sql, parameters) = clear.assignment(&["`id`".into()], "salt");
         assert!(
             sql.starts_with("`mail` = CONCAT(?, LEFT(SHA2(CONCAT_WS('/', ?, `id`), 256), 16), ?)")

@@ -8,7 +8,7 @@ use mysql_async::Value;
 
 use super::quote_identifier;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
-use domicile_erasure::identifier_formats::{normalize_numeric, search_spellings, parse_uuid};
+use domicile_erasure::identifier_formats::{normalize_numeric, parse_uuid, search_spellings};
 use domicile_ledger::identifier_variants::trim;
 
 /// Value lists are padded to one of these lengths, because each distinct length is another
@@ -81,7 +81,10 @@ impl ColumnType {
                 number.filter(fits).into_iter().collect()
             }
             Self::Text { .. } => vec![identifier.to_owned()],
-            Self::Uuid => parse_uuid(trimmed).map(|u| u.to_string()).into_iter().collect(),
+            Self::Uuid => parse_uuid(trimmed)
+                .map(|u| u.to_string())
+                .into_iter()
+                .collect(),
             Self::UuidBytes => parse_uuid(trimmed).map_or_else(Vec::new, |uuid| {
                 let digits = uuid.simple().to_string().to_uppercase();
                 // The byte order of `UUID_TO_BIN(..., 1)`, which swaps the time fields so that an
@@ -181,7 +184,9 @@ impl ColumnMatcher {
         let is_applicable = match mode {
             ComparisonMode::Exact | ComparisonMode::Text => true,
             ComparisonMode::AnyCase => kind.is_text(),
-            ComparisonMode::Code | ComparisonMode::Telephone => !matches!(kind, ColumnType::Uuid | ColumnType::UuidBytes),
+            ComparisonMode::Code | ComparisonMode::Telephone => {
+                !matches!(kind, ColumnType::Uuid | ColumnType::UuidBytes)
+            }
         };
         is_applicable.then(|| Self {
             kind,
@@ -195,8 +200,10 @@ impl ColumnMatcher {
     #[must_use]
     pub fn candidate_values(&self, identifier: &str) -> Vec<String> {
         let is_text = self.kind.is_text();
-        let spellings = search_spellings(self.mode, is_text, self.country_code.as_deref(), identifier);
-        let exact = self.mode == ComparisonMode::Exact && !is_text && self.kind != ColumnType::UuidBytes;
+        let spellings =
+            search_spellings(self.mode, is_text, self.country_code.as_deref(), identifier);
+        let exact =
+            self.mode == ComparisonMode::Exact && !is_text && self.kind != ColumnType::UuidBytes;
         let canonical = spellings.iter().flat_map(|s| self.kind.canonical_forms(s));
         let canonical = canonical.filter(|w| !exact || w.eq_ignore_ascii_case(identifier));
         let mut candidates: Vec<String> = canonical.map(|w| self.normalize(w)).collect();
@@ -262,14 +269,21 @@ impl ColumnMatcher {
         if !self.is_indexable() {
             // İ is the only letter whose lowercase form has two code points. Servers lowercase it
             // to a plain `i`, and most treat the two forms as different.
-            let undotted = values.iter().filter(|value| value.contains(LOWERCASE_DOTTED_I));
-            let undotted: Vec<String> = undotted.map(|value| value.replace(LOWERCASE_DOTTED_I, "i")).collect();
+            let undotted = values
+                .iter()
+                .filter(|value| value.contains(LOWERCASE_DOTTED_I));
+            let undotted: Vec<String> = undotted
+                .map(|value| value.replace(LOWERCASE_DOTTED_I, "i"))
+                .collect();
             values.extend(undotted);
         }
         let values = pad_in_list(&values);
         let placeholders = vec![placeholder; values.len()].join(", ");
         let parameters = values.iter().map(|value| self.kind.to_parameter(value));
-        (format!("{expression} IN ({placeholders})"), parameters.collect())
+        (
+            format!("{expression} IN ({placeholders})"),
+            parameters.collect(),
+        )
     }
 }
 
@@ -307,7 +321,10 @@ impl OnlyFilter {
         // treat `user` and `User` as equal.
         let binary_equals =
             format!("CAST(CONVERT({column} USING utf8mb4) AS BINARY) = CAST(? AS BINARY)");
-        (format!("{equals} AND {binary_equals}"), vec![value.clone(), value])
+        (
+            format!("{equals} AND {binary_equals}"),
+            vec![value.clone(), value],
+        )
     }
 }
 
@@ -382,7 +399,9 @@ mod tests {
             assert_eq!(money.canonical_forms(identifier), expected, "{identifier}");
         }
         assert_eq!(
-            money.canonical_value(&Value::Bytes(b"12.50".to_vec())).unwrap(),
+            money
+                .canonical_value(&Value::Bytes(b"12.50".to_vec()))
+                .unwrap(),
             "12.5"
         );
     }
@@ -401,8 +420,11 @@ mod tests {
     fn matches_column_values_by_comparison_mode() {
         let is_match = |mode, column: &str, identifier: &str| {
             let column_matcher = matcher(text_type(), mode);
-            let normalized = column_matcher.normalize_value(&Value::Bytes(column.as_bytes().to_vec()));
-            column_matcher.candidate_values(identifier).contains(&normalized.unwrap())
+            let normalized =
+                column_matcher.normalize_value(&Value::Bytes(column.as_bytes().to_vec()));
+            column_matcher
+                .candidate_values(identifier)
+                .contains(&normalized.unwrap())
         };
         assert!(is_match(ComparisonMode::Text, "Ada", " Ada"));
         assert!(!is_match(ComparisonMode::Text, "ada", "Ada"));
@@ -410,9 +432,21 @@ mod tests {
         assert!(is_match(ComparisonMode::AnyCase, " ADA", "ada "));
         assert!(!is_match(ComparisonMode::AnyCase, "àda", "ada"));
         assert!(is_match(ComparisonMode::Code, "ab-12 3", "AB123"));
-        assert!(is_match(ComparisonMode::Telephone, "0151/234567", "+49 151 234567"));
-        assert!(!is_match(ComparisonMode::Telephone, "0152/234567", "+49 151 234567"));
-        assert!(matcher(text_type(), ComparisonMode::Code).candidate_values("-").is_empty());
+        assert!(is_match(
+            ComparisonMode::Telephone,
+            "0151/234567",
+            "+49 151 234567"
+        ));
+        assert!(!is_match(
+            ComparisonMode::Telephone,
+            "0152/234567",
+            "+49 151 234567"
+        ));
+        assert!(
+            matcher(text_type(), ComparisonMode::Code)
+                .candidate_values("-")
+                .is_empty()
+        );
     }
 
     #[test]
@@ -425,7 +459,11 @@ mod tests {
         let only = OnlyFilter::new("content_type_id", number.clone(), "7").unwrap();
         let expected = ("t0.`content_type_id` = ?".to_owned(), vec![Value::Int(7)]);
         assert_eq!(only.condition("t0"), expected);
-        for (kind, value) in [(number, "User"), (ColumnType::Other, "1"), (ColumnType::Temporal, "1")] {
+        for (kind, value) in [
+            (number, "User"),
+            (ColumnType::Other, "1"),
+            (ColumnType::Temporal, "1"),
+        ] {
             assert_eq!(OnlyFilter::new("c", kind, value), None);
         }
     }
@@ -437,7 +475,10 @@ mod tests {
         let expected = "t0.`c` IN (CONVERT(? USING latin1) COLLATE latin1_swedish_ci)";
         assert_eq!(sql, expected);
         assert_eq!(parameters, [Value::Bytes(b"a".to_vec())]);
-        let number = matcher(ColumnType::Integer { unsigned: false }, ComparisonMode::Text);
+        let number = matcher(
+            ColumnType::Integer { unsigned: false },
+            ComparisonMode::Text,
+        );
         let (sql, parameters) = number.condition("c", &["1".into(), "2".into()]);
         assert_eq!(sql, "c IN (?, ?, ?, ?, ?, ?, ?, ?)");
         assert_eq!(parameters[0], Value::Int(1));

@@ -10,13 +10,13 @@ use std::time::Duration;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Params, Row, Value};
 
-use super::url::parse_url;
 use super::catalog::{Catalog, ForeignKeyRows, QualifiedName, catalog_queries};
 use super::error::{map_driver_error, timeout_error};
+use super::url::parse_url;
+use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_erasure::bisection::ConnectorError;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values
 /// instead of adjusting them. The fixed `sql_mode` also keeps strings as they are. `wait_timeout`
@@ -129,7 +129,11 @@ impl ServerVariables {
 impl MySqlConnection {
     /// Reads the credentials, connects and sets up the session. `program_name` is sent as a
     /// connection attribute.
-    pub async fn open(credentials_dir: &Path, limits: &ConnectorLimits, program_name: &str) -> Result<Self, TargetError> {
+    pub async fn open(
+        credentials_dir: &Path,
+        limits: &ConnectorLimits,
+        program_name: &str,
+    ) -> Result<Self, TargetError> {
         let (url, ca_cert) = read_url_and_ca(credentials_dir)?;
         let (options, database) = parse_url(&url, ca_cert, program_name)?;
         let action = "connect to the server";
@@ -149,7 +153,10 @@ impl MySqlConnection {
             SESSION_SETUP_SQL,
             "SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED",
         ] {
-            connection.execute(sql, action).await.map_err(|f| f.failure)?;
+            connection
+                .execute(sql, action)
+                .await
+                .map_err(|f| f.failure)?;
         }
         Ok(connection)
     }
@@ -172,7 +179,11 @@ impl MySqlConnection {
     }
 
     /// Begins an erasure transaction that waits at most `lock_timeout` for each lock.
-    pub async fn begin_transaction(&mut self, variables: &ServerVariables, lock_timeout: Duration) -> Result<(), ConnectorError> {
+    pub async fn begin_transaction(
+        &mut self,
+        variables: &ServerVariables,
+        lock_timeout: Duration,
+    ) -> Result<(), ConnectorError> {
         let action = "begin a transaction";
         // The server takes whole seconds, with a minimum of one.
         let seconds = lock_timeout.as_secs_f32().ceil().max(1.0);
@@ -246,7 +257,8 @@ impl MySqlConnection {
             rows.drop_result().await
         };
         let query = tokio::time::timeout(timeout, Box::pin(query)).await;
-        query.map_err(|_| timeout_error(action, timeout))?
+        query
+            .map_err(|_| timeout_error(action, timeout))?
             .map_err(|e| map_driver_error(&e, action))
     }
 
@@ -286,7 +298,9 @@ mod tests {
     use super::*;
 
     fn server_with(variables: &[(&str, &str)]) -> ServerVariables {
-        let variables = variables.iter().map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
+        let variables = variables
+            .iter()
+            .map(|(n, v)| ((*n).to_owned(), (*v).to_owned()));
         ServerVariables::new(variables.collect())
     }
 
@@ -301,16 +315,27 @@ mod tests {
         assert_eq!(days(&[("binlog_expire_logs_seconds", "1")]), Some(1));
         assert_eq!(days(&[("expire_logs_days", "7.000000")]), Some(7));
         assert_eq!(days(&[("expire_logs_days", "0.000000")]), Some(0));
-        assert_eq!(server_with(&[("log_bin", "OFF")]).binlog_expiry_days(), None);
+        assert_eq!(
+            server_with(&[("log_bin", "OFF")]).binlog_expiry_days(),
+            None
+        );
     }
 
     #[test]
     fn identifies_server_and_rejects_replica() {
         let variables = [("hostname", "h"), ("port", "3306"), ("server_id", "1")];
         assert_eq!(server_with(&variables).id(), "h/3306/1");
-        assert!(server_with(&[("read_only", "ON")]).ensure_primary().is_err());
+        assert!(
+            server_with(&[("read_only", "ON")])
+                .ensure_primary()
+                .is_err()
+        );
         // A server that does not report `read_only` is rejected too.
         assert!(server_with(&[]).ensure_primary().is_err());
-        assert!(server_with(&[("read_only", "OFF")]).ensure_primary().is_ok());
+        assert!(
+            server_with(&[("read_only", "OFF")])
+                .ensure_primary()
+                .is_ok()
+        );
     }
 }

@@ -20,10 +20,10 @@ use super::row_query::{SearchCriteria, row_key_string, rule_queries};
 use super::rules::{ResolvedRule, erasure_order};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
-use domicile_erasure::connector::{SubjectResults, Subject};
-use domicile_erasure::bisection::{ConnectorError, BatchBisection, BatchItem};
+use domicile_erasure::bisection::{BatchBisection, BatchItem, ConnectorError};
+use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// Maximum number of rows held in memory. A table with more matching rows is erased in several
@@ -55,18 +55,24 @@ impl MySqlConnector {
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let (valid_subjects, results) = self.partition_subjects(subjects);
-        let mut bisection = BatchBisection::new(&valid_subjects, results, MAX_BATCH_SIZE, &self.limits);
+        let mut bisection =
+            BatchBisection::new(&valid_subjects, results, MAX_BATCH_SIZE, &self.limits);
         while let Some((batch, lock_timeout)) = bisection.next_batch() {
             let mut slot = self.erase_connection.lock().await;
             let result = loop {
-                let acquired = self.acquire_connection(&mut slot, "domicile-rights-eraser").await;
+                let acquired = self
+                    .acquire_connection(&mut slot, "domicile-rights-eraser")
+                    .await;
                 let (mut connection, reused) = match acquired {
                     Ok(acquired) => acquired,
                     Err(error) => break Err(error),
                 };
                 let result = Box::pin(self.erase_batch(&mut connection, batch, lock_timeout)).await;
                 let error = result.as_ref().err();
-                if !self.release_connection(&mut slot, (connection, reused), error).await {
+                if !self
+                    .release_connection(&mut slot, (connection, reused), error)
+                    .await
+                {
                     break result;
                 }
             };
@@ -84,8 +90,12 @@ impl MySqlConnector {
         lock_timeout: std::time::Duration,
     ) -> Result<Vec<Evidence>, ConnectorError> {
         let variables = connection.server_variables().await?;
-        variables.ensure_primary().map_err(ConnectorError::for_batch)?;
-        connection.begin_transaction(&variables, lock_timeout).await?;
+        variables
+            .ensure_primary()
+            .map_err(ConnectorError::for_batch)?;
+        connection
+            .begin_transaction(&variables, lock_timeout)
+            .await?;
         let (rules, catalog) = self.load_rules(connection).await?;
         let mut criteria = SearchCriteria::new(&rules, batch);
         let shared = self
@@ -131,7 +141,11 @@ impl MySqlConnector {
         table: &TableEraser<'_>,
         counts: &mut RowCounts,
     ) -> Result<(), ConnectorError> {
-        let Some(rule) = table.rule_indexes.first().and_then(|at| table.rules.get(*at)) else {
+        let Some(rule) = table
+            .rule_indexes
+            .first()
+            .and_then(|at| table.rules.get(*at))
+        else {
             return Ok(());
         };
         let action = format!("erase from {}", rule.name);
@@ -146,17 +160,29 @@ impl MySqlConnector {
                      because the table has several rules and at least one of them sets clearColumns. Erase these rows manually",
                     rule.name
                 );
-                return Err(ConnectorError::for_subject(TargetError::new(FailureReason::Refused, message)));
+                return Err(ConnectorError::for_subject(TargetError::new(
+                    FailureReason::Refused,
+                    message,
+                )));
             }
-            for WriteStatement { sql, parameters, max_rows } in table.write_statements(rule, &matched) {
-                let affected = connection.execute_dml(&sql, parameters, self.query_timeout(), &action);
+            for WriteStatement {
+                sql,
+                parameters,
+                max_rows,
+            } in table.write_statements(rule, &matched)
+            {
+                let affected =
+                    connection.execute_dml(&sql, parameters, self.query_timeout(), &action);
                 if affected.await? > max_rows {
                     let message = format!(
                         "the erasure from {} was rolled back because it affected more rows than were matched: the database user cannot \
                          see the whole primary key. Grant SELECT on the table instead of on individual columns",
                         rule.name
                     );
-                    return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Refused, message)));
+                    return Err(ConnectorError::for_batch(TargetError::new(
+                        FailureReason::Refused,
+                        message,
+                    )));
                 }
             }
             for matched_row in matched.values() {
@@ -201,7 +227,10 @@ impl<'r> TableEraser<'r> {
     /// Returns whether all rules must match a row before it is modified, because clearing a column
     /// could hide it from another rule.
     fn needs_single_pass(&self) -> bool {
-        self.rule_indexes.len() > 1 && self.table_rules().any(|(_, rule)| !rule.cleared_columns.is_empty())
+        self.rule_indexes.len() > 1
+            && self
+                .table_rules()
+                .any(|(_, rule)| !rule.cleared_columns.is_empty())
     }
 
     /// Finds and locks the matching rows. Also returns whether the result may be truncated at
@@ -238,7 +267,8 @@ impl<'r> TableEraser<'r> {
                     truncated |= rows.len() >= MAX_ROWS_IN_MEMORY;
                     let rows: Vec<&[Value]> = rows.iter().map(Vec::as_slice).collect();
                     let chunks = rows.chunks(MAX_ROWS_PER_STATEMENT);
-                    let chunks = chunks.map(|rows| primary_key_condition(&rule.primary_key, rows, "t0."));
+                    let chunks =
+                        chunks.map(|rows| primary_key_condition(&rule.primary_key, rows, "t0."));
                     key_filters = chunks.map(|(w, k)| (format!(" AND ({w})"), k)).collect();
                 }
                 for (key_condition, keys) in key_filters {
@@ -247,11 +277,16 @@ impl<'r> TableEraser<'r> {
                         let match_values = row.split_off(key.len());
                         let owners = search.owners(&match_values);
                         if !owners.is_empty() {
-                            let matched_row = matched.entry(row_key_string(&row)).or_insert_with(|| MatchedRow {
-                                key: row,
-                                matched_by: BTreeSet::new(),
-                            });
-                            matched_row.matched_by.extend(owners.into_iter().map(|subject_index| (at, subject_index)));
+                            let matched_row =
+                                matched
+                                    .entry(row_key_string(&row))
+                                    .or_insert_with(|| MatchedRow {
+                                        key: row,
+                                        matched_by: BTreeSet::new(),
+                                    });
+                            matched_row.matched_by.extend(
+                                owners.into_iter().map(|subject_index| (at, subject_index)),
+                            );
                         }
                         matched.len() < MAX_ROWS_IN_MEMORY
                     };
@@ -270,7 +305,11 @@ impl<'r> TableEraser<'r> {
     /// Returns the statements that erase the matched rows. Updates come before deletes, so that
     /// rows that reference each other can be deleted.
     fn write_statements(&self, rule: &ResolvedRule, matched: &MatchedRows) -> Vec<WriteStatement> {
-        let cleared_columns = |at: usize| self.rules.get(at).map_or(&[][..], |r| r.cleared_columns.as_slice());
+        let cleared_columns = |at: usize| {
+            self.rules
+                .get(at)
+                .map_or(&[][..], |r| r.cleared_columns.as_slice())
+        };
         let mut cleared: BTreeMap<Vec<usize>, Vec<&[Value]>> = BTreeMap::new();
         let mut deleted: Vec<&[Value]> = Vec::new();
         for MatchedRow { key, matched_by } in matched.values() {
@@ -287,7 +326,11 @@ impl<'r> TableEraser<'r> {
             }
         }
         let mut statements = Vec::new();
-        let key_columns: Vec<String> = rule.primary_key.iter().map(|(name, _)| quote_identifier(name)).collect();
+        let key_columns: Vec<String> = rule
+            .primary_key
+            .iter()
+            .map(|(name, _)| quote_identifier(name))
+            .collect();
         for (matched_by, rows) in &cleared {
             let mut clears: Vec<&ClearedColumn> = Vec::new();
             for clear in matched_by.iter().flat_map(|at| cleared_columns(*at)) {
@@ -297,14 +340,21 @@ impl<'r> TableEraser<'r> {
                 }
             }
             let salt = format!("{:032x}", rand::random::<u128>());
-            let (assignments, values): (Vec<String>, Vec<Vec<Value>>) =
-                clears.iter().map(|clear| clear.assignment(&key_columns, &salt)).unzip();
-            let (assignments, values): (String, Vec<Value>) =
-                (assignments.join(", "), values.into_iter().flatten().collect());
+            let (assignments, values): (Vec<String>, Vec<Vec<Value>>) = clears
+                .iter()
+                .map(|clear| clear.assignment(&key_columns, &salt))
+                .unzip();
+            let (assignments, values): (String, Vec<Value>) = (
+                assignments.join(", "),
+                values.into_iter().flatten().collect(),
+            );
             for rows in rows.chunks(MAX_ROWS_PER_STATEMENT) {
                 let (key_condition, keys) = primary_key_condition(&rule.primary_key, rows, "");
                 statements.push(WriteStatement {
-                    sql: format!("UPDATE {} SET {assignments} WHERE {key_condition}", rule.quoted_table),
+                    sql: format!(
+                        "UPDATE {} SET {assignments} WHERE {key_condition}",
+                        rule.quoted_table
+                    ),
                     parameters: [values.clone(), keys].concat(),
                     max_rows: rows.len() as u64,
                 });
@@ -320,7 +370,10 @@ impl<'r> TableEraser<'r> {
         for rows in deleted.chunks(MAX_ROWS_PER_STATEMENT) {
             let (key_condition, keys) = primary_key_condition(&rule.primary_key, rows, "");
             statements.push(WriteStatement {
-                sql: format!("DELETE FROM {} WHERE {key_condition}{order}", rule.quoted_table),
+                sql: format!(
+                    "DELETE FROM {} WHERE {key_condition}{order}",
+                    rule.quoted_table
+                ),
                 parameters: keys,
                 max_rows: rows.len() as u64,
             });
@@ -331,7 +384,11 @@ impl<'r> TableEraser<'r> {
 
 /// Returns a condition that selects `rows` by primary key. `prefix` is prepended to each column
 /// name.
-pub(super) fn primary_key_condition(key: &[(String, ColumnType)], rows: &[&[Value]], prefix: &str) -> SqlFragment {
+pub(super) fn primary_key_condition(
+    key: &[(String, ColumnType)],
+    rows: &[&[Value]],
+    prefix: &str,
+) -> SqlFragment {
     let rows = pad_in_list(rows);
     let quote = |name: &str| format!("{prefix}{}", quote_identifier(name));
     let values = rows.iter().flat_map(|row| row.iter().cloned()).collect();
@@ -381,7 +438,9 @@ fn build_evidence(
         evidence.insert("rows".into(), rows.into());
         evidence.insert(SERVER_KEY.into(), json!(server_id));
         evidence.insert(ERASED_AT_KEY.into(), json!(at));
-        let shared = shared.iter().filter(|(_, subject)| *subject == subject_index);
+        let shared = shared
+            .iter()
+            .filter(|(_, subject)| *subject == subject_index);
         let shared: BTreeSet<&String> = shared
             .filter_map(|(at, _)| Some(&rules.get(*at)?.name))
             .collect();

@@ -9,7 +9,7 @@ use mysql_async::{DriverError, Error, ServerError};
 
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::bisection::ConnectorError;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 #[must_use]
@@ -85,7 +85,11 @@ fn classify_server_error(error: &ServerError) -> (FailureReason, bool, String) {
             true,
             "the database does not exist. Correct the target's URL",
         ),
-        1051 | 1054 | 1146 => (FailureReason::Missing, true, "a table or column does not exist"),
+        1051 | 1054 | 1146 => (
+            FailureReason::Missing,
+            true,
+            "a table or column does not exist",
+        ),
         1044 | 1142 | 1143 | 1227 | 1370 => (
             FailureReason::Refused,
             true,
@@ -146,8 +150,14 @@ fn classify_server_error(error: &ServerError) -> (FailureReason, bool, String) {
             true,
             "the server is shutting down or closed the connection",
         ),
-        _ if error.state.starts_with("45") => (FailureReason::Refused, false, "a trigger raised an error"),
-        _ => (FailureReason::Refused, false, "MySQL rejected the statement"),
+        _ if error.state.starts_with("45") => {
+            (FailureReason::Refused, false, "a trigger raised an error")
+        }
+        _ => (
+            FailureReason::Refused,
+            false,
+            "MySQL rejected the statement",
+        ),
     };
     (reason, affects_all, message.to_owned())
 }

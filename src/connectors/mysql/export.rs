@@ -18,13 +18,13 @@ use super::columns::ColumnType;
 use super::connection::{MySqlConnection, positional_params};
 use super::erase::primary_key_condition;
 use super::error::{map_driver_error, timeout_error};
-use super::row_query::{SearchCriteria, RowQuery, row_key_string, rule_queries_with_shared};
+use super::row_query::{RowQuery, SearchCriteria, row_key_string, rule_queries_with_shared};
 use super::rules::ResolvedRule;
 use super::shared_rows::Locking;
 use super::{MySqlConnector, quote_identifier};
+use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
-use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::export_values::{self, CHUNK_SIZE};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
@@ -62,10 +62,17 @@ impl MySqlConnector {
             return Err(ConnectorError::for_batch(failure));
         }
         // One connection streams the rows, while the other reads their long values.
-        let (mut row_connection, mut value_connection) = (self.open_export_connection().await?, self.open_export_connection().await?);
+        let (mut row_connection, mut value_connection) = (
+            self.open_export_connection().await?,
+            self.open_export_connection().await?,
+        );
         let variables = row_connection.server_variables().await?;
-        variables.ensure_primary().map_err(ConnectorError::for_batch)?;
-        let (rules, catalog) = self.resolve_with_catalog(&mut row_connection, Duration::ZERO, Vec::new()).await?;
+        variables
+            .ensure_primary()
+            .map_err(ConnectorError::for_batch)?;
+        let (rules, catalog) = self
+            .resolve_with_catalog(&mut row_connection, Duration::ZERO, Vec::new())
+            .await?;
         let (rules, catalog, cascades) = self
             .add_cascades(&mut row_connection, rules, catalog, |_| BTreeSet::new())
             .await?;
@@ -96,14 +103,22 @@ impl MySqlConnector {
             // referencing row is exported in full.
             for references_only in [false, true] {
                 for (at, rule) in rules.iter().enumerate() {
-                    if rule.table_id != table.rule.table_id || rule.clears_reference != references_only {
+                    if rule.table_id != table.rule.table_id
+                        || rule.clears_reference != references_only
+                    {
                         continue;
                     }
                     let reference_rule = references_only.then_some(rule);
                     // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
                     for search in rule_queries_with_shared(&rules, &criteria, at) {
-                        self.export_rows(&mut row_connection, &search, reference_rule, &mut table, writer)
-                            .await?;
+                        self.export_rows(
+                            &mut row_connection,
+                            &search,
+                            reference_rule,
+                            &mut table,
+                            writer,
+                        )
+                        .await?;
                     }
                 }
             }
@@ -128,11 +143,14 @@ impl MySqlConnector {
         table: &mut TableExporter<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<(), ConnectorError> {
-        let is_exported =
-            |name: &str| reference_rule.is_none_or(|rule| rule.cleared_columns.iter().any(|c| c.column == name));
+        let is_exported = |name: &str| {
+            reference_rule.is_none_or(|rule| rule.cleared_columns.iter().any(|c| c.column == name))
+        };
         let columns: Vec<(String, ColumnInfo)> = table.columns.clone();
-        let columns: Vec<(String, ColumnInfo)> =
-            columns.into_iter().filter(|(n, _)| is_exported(n)).collect();
+        let columns: Vec<(String, ColumnInfo)> = columns
+            .into_iter()
+            .filter(|(n, _)| is_exported(n))
+            .collect();
         let key = &table.rule.primary_key;
         let keys = table.rule.key_expressions("t0").into_iter();
         let value_expressions = columns.iter().flat_map(|(name, column)| {
@@ -271,10 +289,12 @@ impl TableExporter<'_> {
             let inline_value = value.first().unwrap_or(&Sql::NULL);
             let json_value = if length > MAX_INLINE_VALUE_BYTES {
                 let file = format!("{}/{}/{name}", self.rule.name, self.row_count + 1);
-                writer.start_value_file(&self.rule.name, &[name.as_str()], &file)
+                writer
+                    .start_value_file(&self.rule.name, &[name.as_str()], &file)
                     .await
                     .map_err(ConnectorError::for_batch)?;
-                self.export_long_value(name, column, &key, writer, timeout).await?;
+                self.export_long_value(name, column, &key, writer, timeout)
+                    .await?;
                 export_values::file_reference(&file)
             } else {
                 value_to_json(column, inline_value)
@@ -298,7 +318,10 @@ impl TableExporter<'_> {
     ) -> Result<(), ConnectorError> {
         let value = match column.kind {
             ColumnType::Bytes => quote_identifier(name),
-            _ => format!("CAST(CONVERT({} USING utf8mb4) AS BINARY)", quote_identifier(name)),
+            _ => format!(
+                "CAST(CONVERT({} USING utf8mb4) AS BINARY)",
+                quote_identifier(name)
+            ),
         };
         let (key_condition, keys) = primary_key_condition(&self.rule.primary_key, &[key], "");
         let sql = format!(
@@ -322,7 +345,10 @@ impl TableExporter<'_> {
                 return Ok(());
             }
             position += chunk.len();
-            writer.write_bytes(&chunk).await.map_err(ConnectorError::for_batch)?;
+            writer
+                .write_bytes(&chunk)
+                .await
+                .map_err(ConnectorError::for_batch)?;
         }
     }
 }

@@ -6,15 +6,15 @@ use jiff::{SignedDuration, Timestamp};
 use mysql_async::Row;
 use serde_json::{Map, json};
 
+use super::binlog::BinlogRetention;
 use super::connection::{MySqlConnection, ServerVariables};
 use super::erase::{ERASED_AT_KEY, SERVER_KEY};
 use super::row_query::{SearchCriteria, rule_queries};
-use super::binlog::BinlogRetention;
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector};
-use domicile_erasure::connector::{SubjectResults, Presence, Residue, Subject, residue_or_default};
-use domicile_erasure::bisection::{ConnectorError, BatchItem, finalize_results};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_erasure::bisection::{BatchItem, ConnectorError, finalize_results};
+use domicile_erasure::connector::{Presence, Residue, Subject, SubjectResults, residue_or_default};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 /// The time after which a commit is on disk, whatever `innodb_flush_log_at_trx_commit` is.
@@ -33,11 +33,16 @@ impl MySqlConnector {
         for batch in valid_subjects.chunks(MAX_BATCH_SIZE) {
             let mut slot = self.probe_connection.lock().await;
             let (variables, binlog, has_rows) = loop {
-                let acquired = self.acquire_connection(&mut slot, "domicile-rights-prober").await;
+                let acquired = self
+                    .acquire_connection(&mut slot, "domicile-rights-prober")
+                    .await;
                 let (mut connection, reused) = acquired.map_err(|f| f.failure)?;
                 let result = Box::pin(self.probe_batch(&mut connection, batch)).await;
                 let error = result.as_ref().err();
-                if !self.release_connection(&mut slot, (connection, reused), error).await {
+                if !self
+                    .release_connection(&mut slot, (connection, reused), error)
+                    .await
+                {
                     break result.map_err(|f| f.failure)?;
                 }
             };
@@ -46,7 +51,12 @@ impl MySqlConnector {
                 let presence = if has_rows {
                     Ok(Presence::Present)
                 } else {
-                    self.absent_presence(&variables, &binlog, erasure_evidence.get(subject.index), now)
+                    self.absent_presence(
+                        &variables,
+                        &binlog,
+                        erasure_evidence.get(subject.index),
+                        now,
+                    )
                 };
                 if let Some(entry) = results.get_mut(subject.index) {
                     *entry = Some(presence);
@@ -64,7 +74,9 @@ impl MySqlConnector {
         batch: &[BatchItem<'_>],
     ) -> Result<(ServerVariables, BinlogRetention, Vec<bool>), ConnectorError> {
         let variables = connection.server_variables().await?;
-        variables.ensure_primary().map_err(ConnectorError::for_batch)?;
+        variables
+            .ensure_primary()
+            .map_err(ConnectorError::for_batch)?;
         let binlog = connection.binlog_retention(&variables).await?;
         let (rules, _) = self.load_rules(connection).await?;
         let mut criteria = SearchCriteria::new(&rules, batch);
@@ -119,7 +131,8 @@ impl MySqlConnector {
              data"
         };
         evidence.insert("replicas".into(), json!(replicas));
-        let erased_at = evidence_field(ERASED_AT_KEY).and_then(|time| time.parse::<Timestamp>().ok());
+        let erased_at =
+            evidence_field(ERASED_AT_KEY).and_then(|time| time.parse::<Timestamp>().ok());
         let age = erased_at.map(|time| now.duration_since(time));
         if !variables.is_durable() && age.is_some_and(|age| age < MAX_FLUSH_DELAY) {
             // A crash of the host could still undo the erasure.
@@ -130,7 +143,8 @@ impl MySqlConnector {
         }
         let days = residue_or_default(self.residue, &mut evidence).days;
         evidence.extend(
-            binlog.description()
+            binlog
+                .description()
                 .map(|message| ("binaryLogs".into(), json!(message))),
         );
         let days = match binlog.residue_days() {

@@ -10,13 +10,15 @@ use std::time::{Duration, Instant};
 
 use mysql_async::Value;
 
-use super::catalog::{Catalog, DELETE_RULES_SQL, FOREIGN_KEYS_SQL, ForeignKeyRows, QualifiedName, text_at};
+use super::catalog::{
+    Catalog, DELETE_RULES_SQL, FOREIGN_KEYS_SQL, ForeignKeyRows, QualifiedName, text_at,
+};
 use super::connection::MySqlConnection;
-use super::rules::{ResolvedRule, cascade_rule, rule_graph, has_exact_key, qualified_name};
-use super::{MySqlConnector, quote_table_name, quote_identifier};
+use super::rules::{ResolvedRule, cascade_rule, has_exact_key, qualified_name, rule_graph};
+use super::{MySqlConnector, quote_identifier, quote_table_name};
+use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::cascade_export::{self, CascadeExport};
 use domicile_erasure::coverage;
-use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
 use domicile_ledger::model::{Finding, Severity};
 
@@ -50,8 +52,11 @@ impl MySqlConnector {
                     .catalog_rows(FOREIGN_KEYS_SQL, parameters.clone())
                     .await?,
             );
-            rows.delete_rules
-                .extend(connection.catalog_rows(DELETE_RULES_SQL, parameters).await?);
+            rows.delete_rules.extend(
+                connection
+                    .catalog_rows(DELETE_RULES_SQL, parameters)
+                    .await?,
+            );
         }
         let rows = Arc::new(rows);
         *cached = Some((read_at, Arc::clone(&rows)));
@@ -67,8 +72,11 @@ impl MySqlConnector {
         let grants = connection.catalog_rows("SHOW GRANTS", Vec::new()).await?;
         let grants: Vec<String> = grants.iter().map(|row| text_at(row, 0)).collect();
         let mut databases = self.databases(&connection.database).into_iter();
-        let hidden =
-            databases.find(|database| !grants.iter().any(|grant| grant_shows_all_keys(grant, database)));
+        let hidden = databases.find(|database| {
+            !grants
+                .iter()
+                .any(|grant| grant_shows_all_keys(grant, database))
+        });
         Ok(hidden.map(|database| format!("GRANT REFERENCES ON {}.*", quote_identifier(&database))))
     }
 
@@ -92,7 +100,10 @@ impl MySqlConnector {
             )
         };
         let tables = [cascading.as_slice(), &others].concat();
-        if tables.iter().any(|table| !catalog.tables.contains_key(table)) {
+        if tables
+            .iter()
+            .any(|table| !catalog.tables.contains_key(table))
+        {
             (rules, catalog) = self
                 .resolve_with_catalog(connection, FOREIGN_KEYS_MAX_AGE, tables)
                 .await?;
@@ -113,9 +124,12 @@ impl MySqlConnector {
                 }
             }
         }
-        let export = cascade_export::plan_cascade_export(&rule_graph(&self.rules, &catalog, &database));
+        let export =
+            cascade_export::plan_cascade_export(&rule_graph(&self.rules, &catalog, &database));
         for cascade in &export.rules {
-            rules.push(cascade_rule(cascade, &catalog, &database).map_err(ConnectorError::for_batch)?);
+            rules.push(
+                cascade_rule(cascade, &catalog, &database).map_err(ConnectorError::for_batch)?,
+            );
         }
         Ok((rules, catalog, export))
     }
@@ -138,7 +152,10 @@ impl MySqlConnector {
             let graph = rule_graph(&self.rules, &catalog, &connection.database);
             let mut findings = coverage::findings(&graph, &columns.collect());
             for finding in coverage::restricting_key_findings(&graph) {
-                if findings.iter().all(|existing| existing.about != finding.about) {
+                if findings
+                    .iter()
+                    .all(|existing| existing.about != finding.about)
+                {
                     findings.push(finding);
                 }
             }
@@ -194,8 +211,8 @@ fn grant_shows_all_keys(grant: &str, database: &str) -> bool {
     };
     // A backslash escapes the wildcards `_` and `%` in a database's name.
     let object = object.replace('\\', "");
-    let covers =
-        object.starts_with("*.* ") || object.starts_with(&format!("{}.* ", quote_identifier(database)));
+    let covers = object.starts_with("*.* ")
+        || object.starts_with(&format!("{}.* ", quote_identifier(database)));
     let sufficient = ["ALL PRIVILEGES", "REFERENCES", "INSERT", "UPDATE", "DELETE"];
     covers
         && privileges

@@ -54,7 +54,8 @@ impl SearchCriteria {
             };
             for (subject_index, subject) in batch.iter().enumerate() {
                 let value_sets = value_combinations(&rule.columns, subject);
-                let has_identifier = |column: &IdentifierColumn| subject.subject.identifiers.has(&column.identifier);
+                let has_identifier =
+                    |column: &IdentifierColumn| subject.subject.identifiers.has(&column.identifier);
                 if value_sets.is_empty() && rule.columns.iter().all(has_identifier) {
                     candidates.unrepresentable.insert(subject_index);
                 }
@@ -62,7 +63,11 @@ impl SearchCriteria {
                     for (values, value) in candidates.values.iter_mut().zip(&value_set) {
                         values.push(value.clone());
                     }
-                    candidates.subjects_by_values.entry(value_set).or_default().push(subject_index);
+                    candidates
+                        .subjects_by_values
+                        .entry(value_set)
+                        .or_default()
+                        .push(subject_index);
                 }
             }
             for values in &mut candidates.values {
@@ -122,7 +127,11 @@ struct JoinTree {
 
 /// Returns every join tree for the rule at `rule_index`. The recursion ends because joins between
 /// rules are acyclic.
-fn join_trees(rules: &[ResolvedRule], criteria: &SearchCriteria, rule_index: usize) -> Vec<JoinTree> {
+fn join_trees(
+    rules: &[ResolvedRule],
+    criteria: &SearchCriteria,
+    rule_index: usize,
+) -> Vec<JoinTree> {
     if !criteria.collected.contains_key(&rule_index) {
         return expand_joins(rules, criteria, rule_index);
     }
@@ -136,7 +145,10 @@ fn join_trees(rules: &[ResolvedRule], criteria: &SearchCriteria, rule_index: usi
 fn expand_joins(rules: &[ResolvedRule], criteria: &SearchCriteria, rule: usize) -> Vec<JoinTree> {
     let mut product = vec![Vec::new()];
     for join in rules.get(rule).into_iter().flat_map(|rule| &rule.joins) {
-        let branches = join.rules.iter().flat_map(|index| join_trees(rules, criteria, *index));
+        let branches = join
+            .rules
+            .iter()
+            .flat_map(|index| join_trees(rules, criteria, *index));
         let branches: Vec<JoinTree> = branches.collect();
         product = product
             .into_iter()
@@ -174,7 +186,11 @@ pub struct RowQuery<'r> {
 
 /// Returns the queries that find a rule's rows, omitting those that cannot match any row.
 #[must_use]
-pub fn rule_queries<'r>(rules: &'r [ResolvedRule], criteria: &'r SearchCriteria, rule_index: usize) -> Vec<RowQuery<'r>> {
+pub fn rule_queries<'r>(
+    rules: &'r [ResolvedRule],
+    criteria: &'r SearchCriteria,
+    rule_index: usize,
+) -> Vec<RowQuery<'r>> {
     build_queries(rules, criteria, join_trees(rules, criteria, rule_index))
 }
 
@@ -188,7 +204,11 @@ pub fn rule_queries_with_shared<'r>(
     build_queries(rules, criteria, expand_joins(rules, criteria, rule_index))
 }
 
-fn build_queries<'r>(rules: &'r [ResolvedRule], criteria: &'r SearchCriteria, trees: Vec<JoinTree>) -> Vec<RowQuery<'r>> {
+fn build_queries<'r>(
+    rules: &'r [ResolvedRule],
+    criteria: &'r SearchCriteria,
+    trees: Vec<JoinTree>,
+) -> Vec<RowQuery<'r>> {
     let queries = trees.into_iter().filter_map(|tree| {
         let mut query = RowQuery {
             rules,
@@ -213,14 +233,16 @@ impl RowQuery<'_> {
         let (rules, criteria) = (self.rules, self.criteria);
         let rule = rules.get(tree.rule)?;
         let alias = format!("t{}", self.tables.len());
-        self.tables.push(format!("{} AS {alias}", rule.quoted_table));
+        self.tables
+            .push(format!("{} AS {alias}", rule.quoted_table));
         if tree.collected {
             let rows = criteria
                 .collected
                 .get(&tree.rule)
                 .filter(|rows| !rows.is_empty())?;
             let keys: Vec<&[Value]> = rows.values().map(|(key, _)| key.as_slice()).collect();
-            let (condition, parameters) = primary_key_condition(&rule.primary_key, &keys, &format!("{alias}."));
+            let (condition, parameters) =
+                primary_key_condition(&rule.primary_key, &keys, &format!("{alias}."));
             self.conditions.push(format!("({condition})"));
             self.parameters.extend(parameters);
             self.match_expressions.extend(rule.key_expressions(&alias));
@@ -246,7 +268,8 @@ impl RowQuery<'_> {
                 let (condition, parameters) = column.matcher.condition(&expression, values);
                 self.conditions.push(condition);
                 self.parameters.extend(parameters);
-                self.match_expressions.push(column.matcher.kind.select_expression(&expression));
+                self.match_expressions
+                    .push(column.matcher.kind.select_expression(&expression));
             }
             self.source_rules.push(tree.rule);
         }
@@ -269,7 +292,8 @@ impl RowQuery<'_> {
     /// Returns whether indexes lead to the rows, so that no full table scan is needed.
     #[must_use]
     pub fn is_indexed(&self) -> bool {
-        let can_use_index = |column: &IdentifierColumn| column.indexed && column.matcher.is_indexable();
+        let can_use_index =
+            |column: &IdentifierColumn| column.indexed && column.matcher.is_indexable();
         let sources = self
             .source_rules
             .iter()
@@ -294,8 +318,10 @@ impl RowQuery<'_> {
         let mut sql = format!("{} FROM {tables} WHERE {conditions}", columns.join(", "));
         let mut parameters = self.parameters.clone();
         if !cleared.is_empty() {
-            let (cleared, extra_columns): (Vec<String>, Vec<Vec<Value>>) =
-                cleared.iter().map(|clear| clear.uncleared_condition("t0")).unzip();
+            let (cleared, extra_columns): (Vec<String>, Vec<Vec<Value>>) = cleared
+                .iter()
+                .map(|clear| clear.uncleared_condition("t0"))
+                .unzip();
             sql.push_str(&format!(" AND ({})", cleared.join(" OR ")));
             parameters.extend(extra_columns.into_iter().flatten());
         }
@@ -311,7 +337,10 @@ impl RowQuery<'_> {
             let rule_owners = self.owners_for_rule(*index, &mut values);
             owners = Some(match owners {
                 None => rule_owners,
-                Some(prefix) => prefix.into_iter().filter(|p| rule_owners.contains(p)).collect(),
+                Some(prefix) => prefix
+                    .into_iter()
+                    .filter(|p| rule_owners.contains(p))
+                    .collect(),
             });
         }
         owners.unwrap_or_default()
@@ -319,7 +348,11 @@ impl RowQuery<'_> {
 
     /// Consumes the match values of the rule at `index`, and returns the data subjects that they
     /// belong to.
-    fn owners_for_rule(&self, index: usize, values: &mut std::slice::Iter<'_, Value>) -> Vec<usize> {
+    fn owners_for_rule(
+        &self,
+        index: usize,
+        values: &mut std::slice::Iter<'_, Value>,
+    ) -> Vec<usize> {
         let Some(rule) = self.rules.get(index) else {
             return Vec::new();
         };
@@ -343,7 +376,13 @@ impl RowQuery<'_> {
             .map(|(c, v)| c.matcher.normalize_value(v))
             .collect();
         let normalized: Option<Vec<String>> = normalized.into_iter().collect();
-        let owners = normalized.and_then(|normalized| self.criteria.by_rule.get(index)?.subjects_by_values.get(&normalized));
+        let owners = normalized.and_then(|normalized| {
+            self.criteria
+                .by_rule
+                .get(index)?
+                .subjects_by_values
+                .get(&normalized)
+        });
         owners.cloned().unwrap_or_default()
     }
 }
@@ -390,8 +429,13 @@ mod tests {
             rule("customer", &["mail"], &[]),
             rule("ticket", &["site"], &[(&[0], "of")]),
         ];
-        let identifiers_of = |mail: &str, site: &str| Identifiers::from_iter([("mail", mail), ("site", site)]);
-        let identifiers = [identifiers_of("Ada", "a"), identifiers_of("ada", "a"), identifiers_of("Bob", "b")];
+        let identifiers_of =
+            |mail: &str, site: &str| Identifiers::from_iter([("mail", mail), ("site", site)]);
+        let identifiers = [
+            identifiers_of("Ada", "a"),
+            identifiers_of("ada", "a"),
+            identifiers_of("Bob", "b"),
+        ];
         let batch = identifiers
             .iter()
             .enumerate()

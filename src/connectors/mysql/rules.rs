@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use super::catalog::{Catalog, ColumnInfo as Facts, QualifiedName, TableInfo};
 use super::cleared_column::ClearedColumn;
 use super::columns::{ColumnMatcher, ColumnType, OnlyFilter};
-use super::{quote_table_name, quote_identifier};
+use super::{quote_identifier, quote_table_name};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::table_name::split_or;
 use domicile_erasure::cascade_export::CascadeRule;
 use domicile_erasure::enums::check_enum_label;
 use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
-use domicile_erasure::rule_graph::{TableRule, RuleGraph};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_erasure::rule_graph::{RuleGraph, TableRule};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The storage engines that can roll back a partial erasure.
 const TRANSACTIONAL_ENGINES: [&str; 4] = ["InnoDB", "ROCKSDB", "TokuDB", "ndbcluster"];
@@ -58,7 +58,9 @@ impl ResolvedRule {
     pub fn key_expressions(&self, alias: &str) -> Vec<String> {
         let columns = self.primary_key.iter();
         columns
-            .map(|(name, kind)| kind.select_expression(&format!("{alias}.{}", quote_identifier(name))))
+            .map(|(name, kind)| {
+                kind.select_expression(&format!("{alias}.{}", quote_identifier(name)))
+            })
             .collect()
     }
 }
@@ -90,7 +92,10 @@ pub fn resolve_rules(
     let mut resolved_rules = Vec::with_capacity(rules.len());
     for rule in rules {
         let name = qualified_name(&rule.table, database);
-        let table = catalog.tables.get(&name).ok_or_else(|| missing_table_error(&name))?;
+        let table = catalog
+            .tables
+            .get(&name)
+            .ok_or_else(|| missing_table_error(&name))?;
         resolved_rules.push(resolve_rule(rule, table, &name)?);
     }
     let resolved_joins = joins::resolve(&rule_graph(rules, catalog, database))?;
@@ -112,7 +117,10 @@ pub fn rule_graph<'a>(
     database: &'a str,
 ) -> RuleGraph<'a> {
     let listed = rules.iter().filter_map(|rule| {
-        let table = catalog.tables.get(&qualified_name(&rule.table, database))?.id;
+        let table = catalog
+            .tables
+            .get(&qualified_name(&rule.table, database))?
+            .id;
         Some(TableRule { rule, table })
     });
     RuleGraph::new(listed.collect(), &catalog.keys, database)
@@ -126,10 +134,17 @@ pub fn cascade_rule(
     database: &str,
 ) -> Result<ResolvedRule, TargetError> {
     let name = qualified_name(&cascade.name, database);
-    let table = catalog.tables.get(&name).ok_or_else(|| missing_table_error(&name))?;
+    let table = catalog
+        .tables
+        .get(&name)
+        .ok_or_else(|| missing_table_error(&name))?;
     let mut rule = ResolvedRule {
         name: cascade.name.clone(),
-        quoted_table: format!("{}.{}", quote_identifier(&name.0), quote_identifier(&name.1)),
+        quoted_table: format!(
+            "{}.{}",
+            quote_identifier(&name.0),
+            quote_identifier(&name.1)
+        ),
         table_id: table.id,
         primary_key: primary_key(&cascade.name, table)?,
         ..ResolvedRule::default()
@@ -225,7 +240,11 @@ fn missing_table_error((schema, table): &QualifiedName) -> TargetError {
 }
 
 /// Looks up a column, and fails if it is not in the catalog.
-fn require_column<'t>(name: &str, table: &'t TableInfo, column: &str) -> Result<&'t Facts, TargetError> {
+fn require_column<'t>(
+    name: &str,
+    table: &'t TableInfo,
+    column: &str,
+) -> Result<&'t Facts, TargetError> {
     table.columns.get(column).ok_or_else(|| {
         let message = format!(
             "the database user can see no column {column} in table {name}: correct the rule in the workflow (names are matched exactly), \
@@ -334,10 +353,17 @@ fn resolve_rule(
             ))
         })
     });
-    let cleared_columns = rule.clear_columns.iter().map(|c| resolve_cleared_column(rule, table, c));
+    let cleared_columns = rule
+        .clear_columns
+        .iter()
+        .map(|c| resolve_cleared_column(rule, table, c));
     Ok(ResolvedRule {
         name: name.clone(),
-        quoted_table: format!("{}.{}", quote_identifier(schema), quote_identifier(table_name)),
+        quoted_table: format!(
+            "{}.{}",
+            quote_identifier(schema),
+            quote_identifier(table_name)
+        ),
         table_id: table.id,
         primary_key: primary_key(name, table)?,
         columns,
@@ -347,7 +373,11 @@ fn resolve_rule(
     })
 }
 
-fn resolve_cleared_column(rule: &TableErasure, table: &TableInfo, column: &str) -> Result<ClearedColumn, TargetError> {
+fn resolve_cleared_column(
+    rule: &TableErasure,
+    table: &TableInfo,
+    column: &str,
+) -> Result<ClearedColumn, TargetError> {
     let name = &rule.table;
     let info = require_column(name, table, column)?;
     if info.generated {
@@ -422,15 +452,19 @@ pub fn erasure_order(rules: &[ResolvedRule], catalog: &Catalog) -> Vec<Vec<usize
     while !remaining.is_empty() {
         let first_unreferenced = |edges: &BTreeSet<(u32, u32)>| {
             let is_referenced = |table: u32| {
-                remaining.iter()
+                remaining
+                    .iter()
                     .any(|o| *o != table && edges.contains(&(*o, table)))
             };
             remaining.iter().position(|table| !is_referenced(*table))
         };
         // If the foreign keys form a cycle, order by the rules' joins alone.
-        let next = first_unreferenced(&all_edges).or_else(|| first_unreferenced(&join_edges)).unwrap_or(0);
+        let next = first_unreferenced(&all_edges)
+            .or_else(|| first_unreferenced(&join_edges))
+            .unwrap_or(0);
         let table = remaining.remove(next);
-        let rule_indexes = (0..rules.len()).filter(|index| rules.get(*index).is_some_and(|r| r.table_id == table));
+        let rule_indexes =
+            (0..rules.len()).filter(|index| rules.get(*index).is_some_and(|r| r.table_id == table));
         order.push(rule_indexes.collect());
     }
     order

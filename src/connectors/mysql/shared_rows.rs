@@ -9,9 +9,9 @@ use mysql_async::{Row, Value};
 
 use super::connection::MySqlConnection;
 use super::erase::primary_key_condition;
-use super::row_query::{SearchCriteria, KeyedRows, row_key_string, rule_queries};
+use super::row_query::{KeyedRows, SearchCriteria, row_key_string, rule_queries};
 use super::rules::ResolvedRule;
-use super::{MySqlConnector, quote_table_name, quote_identifier};
+use super::{MySqlConnector, quote_identifier, quote_table_name};
 use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
 
@@ -60,7 +60,13 @@ impl MySqlConnector {
                     break;
                 }
                 let own_rows = self
-                    .find_keyed_rows(connection, rules, criteria, &referrer.own_rules, Locking::None)
+                    .find_keyed_rows(
+                        connection,
+                        rules,
+                        criteria,
+                        &referrer.own_rules,
+                        Locking::None,
+                    )
                     .await?;
                 let own_rule = referrer.own_rules.first().and_then(|at| rules.get(*at));
                 let (sql, parameters) =
@@ -141,7 +147,13 @@ fn shared_rows_query(
     let (candidates, mut parameters) = key_condition(rule, rows, "t0.");
     let links = referrer.column_pairs.iter();
     let mut conditions: Vec<String> = links
-        .map(|(referenced, referencing)| format!("r.{} = t0.{}", quote_identifier(referencing), quote_identifier(referenced)))
+        .map(|(referenced, referencing)| {
+            format!(
+                "r.{} = t0.{}",
+                quote_identifier(referencing),
+                quote_identifier(referenced)
+            )
+        })
         .collect();
     if let Some((rule, own)) = own.filter(|(_, own)| !own.is_empty()) {
         let (is_own, keys) = key_condition(rule, own, "r.");

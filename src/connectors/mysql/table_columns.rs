@@ -8,7 +8,7 @@ use super::MySqlConnector;
 use super::catalog::{QualifiedName, text_at};
 use super::connection::MySqlConnection;
 use super::related_tables::FOREIGN_KEYS_MAX_AGE;
-use super::rules::{rule_graph, qualified_name};
+use super::rules::{qualified_name, rule_graph};
 use domicile_erasure::export::TableColumns;
 use domicile_ledger::failure::TargetError;
 
@@ -18,11 +18,16 @@ impl MySqlConnector {
         more_tables: &[String],
     ) -> Result<Vec<TableColumns>, TargetError> {
         let program_name = "domicile-rights-catalog";
-        let mut connection = MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await?;
+        let mut connection =
+            MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await?;
         let database = connection.database.clone();
         let rules = self.rules.iter();
-        let mut exported: BTreeSet<QualifiedName> = rules.map(|rule| qualified_name(&rule.table, &database)).collect();
-        match Box::pin(self.resolve_with_catalog(&mut connection, FOREIGN_KEYS_MAX_AGE, Vec::new())).await {
+        let mut exported: BTreeSet<QualifiedName> = rules
+            .map(|rule| qualified_name(&rule.table, &database))
+            .collect();
+        match Box::pin(self.resolve_with_catalog(&mut connection, FOREIGN_KEYS_MAX_AGE, Vec::new()))
+            .await
+        {
             Ok((_, catalog)) => {
                 let graph = rule_graph(&self.rules, &catalog, &database);
                 for key in graph.cascades() {
@@ -42,7 +47,9 @@ impl MySqlConnector {
         let mut tables: BTreeMap<QualifiedName, Vec<String>> = BTreeMap::new();
         let collect = |row: Row| {
             let row = row.unwrap();
-            let columns = tables.entry((text_at(&row, 0), text_at(&row, 1))).or_default();
+            let columns = tables
+                .entry((text_at(&row, 0), text_at(&row, 1)))
+                .or_default();
             columns.push(text_at(&row, 2));
             true
         };

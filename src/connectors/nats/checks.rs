@@ -8,7 +8,7 @@ use super::connection::NatsConnection;
 use super::stream::StreamInfo;
 use crate::legacy_text;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 impl NatsConnector {
@@ -30,7 +30,11 @@ impl NatsConnector {
         let warnings = self.subjects.overmatch_warnings().into_iter();
         findings.extend(warnings.map(|message| Finding::new(Severity::Advice, message)));
         match connection.list_streams().await {
-            Ok(streams) => findings.extend(check_related_streams(&stream, &streams, &self.target_streams)),
+            Ok(streams) => findings.extend(check_related_streams(
+                &stream,
+                &streams,
+                &self.target_streams,
+            )),
             Err(failure) if failure.reason == FailureReason::Refused => {
                 findings.push(unlisted_streams(&self.stream, &failure));
             }
@@ -105,7 +109,11 @@ fn unmatched_subjects(stream: &str, subjects: &[&str]) -> Finding {
 
 /// Reports streams that retain erased messages or can redeliver them, and that are not `listed` as
 /// targets.
-fn check_related_streams(stream: &StreamInfo, streams: &[StreamInfo], listed: &[String]) -> Vec<Finding> {
+fn check_related_streams(
+    stream: &StreamInfo,
+    streams: &[StreamInfo],
+    listed: &[String],
+) -> Vec<Finding> {
     let stream_name = &stream.config.name;
     let is_unlisted = |name: &String| name != stream_name && !listed.contains(name);
     let downstream = streams.iter().filter(|s| s.has_origin(stream_name));
@@ -137,8 +145,8 @@ fn check_related_streams(stream: &StreamInfo, streams: &[StreamInfo], listed: &[
 mod tests {
     use serde_json::json;
 
-    use super::super::jetstream::map_api_error;
     use super::super::connection::JetStreamApiError;
+    use super::super::jetstream::map_api_error;
     use super::super::stream::tests::stream;
     use super::*;
 

@@ -21,10 +21,10 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::NatsConnector;
-use super::url::{NatsUrl, NatsCredentials};
+use super::url::{NatsCredentials, NatsUrl};
 use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// A connection to a NATS server. Clones share the connection.
 #[derive(Clone)]
@@ -102,7 +102,8 @@ impl NatsConnector {
     /// Opens a new connection with the target's current credentials.
     pub(super) async fn connect(&self) -> Result<NatsConnection, TargetError> {
         let (url, ca) = read_url_and_ca(&self.credentials_dir)?;
-        let credentials_error = |message: &str| TargetError::new(FailureReason::Credentials, message);
+        let credentials_error =
+            |message: &str| TargetError::new(FailureReason::Credentials, message);
         let nats_url = NatsUrl::parse(&url).ok_or_else(|| {
             credentials_error(
                 "failed to parse the NATS URL: expected nats://USER:PASSWORD@HOST:PORT or tls://…, with special characters in the \
@@ -126,13 +127,17 @@ impl NatsConnector {
         options = match nats_url.credentials {
             NatsCredentials::Anonymous => options,
             NatsCredentials::Token(token) => options.token(token),
-            NatsCredentials::UserPassword(user, password) => options.user_and_password(user, password),
+            NatsCredentials::UserPassword(user, password) => {
+                options.user_and_password(user, password)
+            }
         };
         options = match tls_client_config(ca.as_deref(), None) {
             Ok(tls) if nats_url.tls => options.tls_client_config(tls).require_tls(true),
             // Use TLS if the server requires it.
             Ok(tls) => options.tls_client_config(tls).tls_optional(),
-            Err(message) if nats_url.tls || ca.is_some() => return Err(credentials_error(&message)),
+            Err(message) if nats_url.tls || ca.is_some() => {
+                return Err(credentials_error(&message));
+            }
             Err(_) => options,
         };
         let connecting = Box::pin(options.connect(nats_url.hosts));
@@ -155,7 +160,8 @@ impl NatsConnector {
 
 impl NatsConnection {
     pub fn is_usable(&self) -> bool {
-        !self.async_errors.borrow().disconnected && self.client.connection_state() == State::Connected
+        !self.async_errors.borrow().disconnected
+            && self.client.connection_state() == State::Connected
     }
 
     /// Sends a JetStream API request, and parses the response. The inner error is an error that the
@@ -222,7 +228,10 @@ fn map_connect_error(error: ConnectErrorKind, timeout: Duration) -> TargetError 
             "the NATS client rejected the URL as invalid",
         ),
         ConnectErrorKind::TimedOut => return connect_timeout_error(timeout),
-        _ => (FailureReason::Unreachable, "failed to connect to the NATS server"),
+        _ => (
+            FailureReason::Unreachable,
+            "failed to connect to the NATS server",
+        ),
     };
     TargetError::new(reason, message)
 }
@@ -275,7 +284,11 @@ mod tests {
         async_errors.record(&server_error(
             "Permissions Violation for Subscription to \"_INBOX.x.*\"",
         ));
-        assert!(async_errors.error_for("$JS.API.STREAM.INFO.ORDERS").is_some());
+        assert!(
+            async_errors
+                .error_for("$JS.API.STREAM.INFO.ORDERS")
+                .is_some()
+        );
         async_errors.record(&Event::Disconnected);
         let tls_error = async_errors.error_for(purge).unwrap();
         assert_eq!(tls_error.reason, FailureReason::Unreachable);

@@ -14,7 +14,7 @@ use super::subjects::matches;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, decode_payload, text_or_bytes};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 impl NatsConnector {
@@ -39,7 +39,10 @@ impl NatsConnector {
                     break;
                 }
                 start_seq = message.seq + 1;
-                if earlier_filters.iter().any(|(_, f)| matches(f, &message.subject)) {
+                if earlier_filters
+                    .iter()
+                    .any(|(_, f)| matches(f, &message.subject))
+                {
                     continue;
                 }
                 self.export_message(message, writer).await?;
@@ -58,7 +61,11 @@ impl NatsConnector {
         Ok(Evidence(evidence))
     }
 
-    async fn export_message(&self, message: StoredMessage, writer: &mut dyn ExportWriter) -> Result<(), TargetError> {
+    async fn export_message(
+        &self,
+        message: StoredMessage,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<(), TargetError> {
         let decode = |text: &str| {
             let detail =
                 "failed to decode a JetStream message: its payload or headers are not valid base64";
@@ -75,7 +82,9 @@ impl NatsConnector {
         let bytes = decode(&message.data)?;
         let (field_name, value) = if bytes.len() > CHUNK_SIZE {
             let name = format!("{}/{}", self.stream, message.seq);
-            writer.start_value_file(&self.stream, &["file"], &name).await?;
+            writer
+                .start_value_file(&self.stream, &["file"], &name)
+                .await?;
             for chunk in bytes.chunks(CHUNK_SIZE) {
                 writer.write_bytes(chunk).await?;
             }

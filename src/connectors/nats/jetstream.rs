@@ -10,10 +10,10 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use super::connection::{NatsConnection, JetStreamApiError, parse_response};
+use super::connection::{JetStreamApiError, NatsConnection, parse_response};
 use super::stream::{ErasureMethods, StreamInfo};
 use super::subjects::matches;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 const ERR_STREAM_NOT_FOUND: u32 = 10059;
 const ERR_MESSAGE_NOT_FOUND: u32 = 10037;
@@ -100,7 +100,9 @@ impl EraseCounts {
 impl NatsConnection {
     /// Fetches the configuration and state of the target's stream.
     pub async fn stream_info(&self) -> Result<StreamInfo, TargetError> {
-        let response = self.request(&self.stream_endpoint("INFO"), &json!({})).await?;
+        let response = self
+            .request(&self.stream_endpoint("INFO"), &json!({}))
+            .await?;
         response.map_err(|e| self.map_error(e, "get stream info"))
     }
 
@@ -109,7 +111,9 @@ impl NatsConnection {
         let mut all_streams = Vec::new();
         loop {
             let request = json!({"offset": all_streams.len()});
-            let response = self.request::<StreamListResponse>("STREAM.LIST", &request).await?;
+            let response = self
+                .request::<StreamListResponse>("STREAM.LIST", &request)
+                .await?;
             let page = response.map_err(|e| self.map_error(e, "list the account's streams"))?;
             let streams = page.streams.unwrap_or_default();
             let is_last_page = streams.is_empty();
@@ -122,11 +126,17 @@ impl NatsConnection {
 
     /// Calls `visit` for every subject that matches `filter` and has messages. A subject may be
     /// visited more than once.
-    pub async fn for_each_subject(&self, filter: &str, mut visit: impl FnMut(&str)) -> Result<(), TargetError> {
+    pub async fn for_each_subject(
+        &self,
+        filter: &str,
+        mut visit: impl FnMut(&str),
+    ) -> Result<(), TargetError> {
         let mut offset = 0;
         loop {
             let request = json!({"subjects_filter": filter, "offset": offset});
-            let response = self.request_raw(&self.stream_endpoint("INFO"), &request).await?;
+            let response = self
+                .request_raw(&self.stream_endpoint("INFO"), &request)
+                .await?;
             let payload = response.map_err(|e| self.map_error(e, "list subjects"))?;
             let page: SubjectsPage<'_> = parse_response(&payload)?;
             let subjects = page.state.subjects.unwrap_or_default();
@@ -155,7 +165,11 @@ impl NatsConnection {
     }
 
     /// Returns the first message that matches `filter`, starting at sequence number `start_seq`.
-    pub async fn next_message(&self, filter: &str, start_seq: u64) -> Result<Option<StoredMessage>, TargetError> {
+    pub async fn next_message(
+        &self,
+        filter: &str,
+        start_seq: u64,
+    ) -> Result<Option<StoredMessage>, TargetError> {
         let request = json!({"next_by_subj": filter, "seq": start_seq});
         let found: Option<StoredMessage> = self.get_message(&request).await?;
         match found {
@@ -165,7 +179,11 @@ impl NatsConnection {
     }
 
     /// Erases all messages that match `filter`.
-    pub async fn erase(&self, filter: &str, methods: ErasureMethods) -> Result<EraseCounts, TargetError> {
+    pub async fn erase(
+        &self,
+        filter: &str,
+        methods: ErasureMethods,
+    ) -> Result<EraseCounts, TargetError> {
         let mut erased = EraseCounts::default();
         match self.delete_or_purge(filter, methods, &mut erased).await {
             Ok(()) => Ok(erased),
@@ -211,7 +229,9 @@ impl NatsConnection {
             }
         }
         let purge_request = json!({"filter": filter});
-        let response = self.request::<PurgeResponse>(&self.stream_endpoint("PURGE"), &purge_request).await?;
+        let response = self
+            .request::<PurgeResponse>(&self.stream_endpoint("PURGE"), &purge_request)
+            .await?;
         let purged = response.map_err(|e| self.map_error(e, "purge a subject"))?;
         erased.purged += purged.purged;
         Ok(())
@@ -219,7 +239,10 @@ impl NatsConnection {
 
     /// Sends each request that an erasure needs, in a form that matches no message. Returns the
     /// errors of those that the user may not send.
-    pub async fn check_permissions(&self, unused_subject: &str) -> Result<Vec<TargetError>, TargetError> {
+    pub async fn check_permissions(
+        &self,
+        unused_subject: &str,
+    ) -> Result<Vec<TargetError>, TargetError> {
         let mut denied = Vec::new();
         for (operation, request) in [
             ("MSG.GET", json!({"last_by_subj": unused_subject})),
@@ -227,7 +250,10 @@ impl NatsConnection {
             ("MSG.DELETE", json!({"seq": 0})),
             ("PURGE", json!({"filter": unused_subject})),
         ] {
-            match self.request::<IgnoredAny>(&self.stream_endpoint(operation), &request).await {
+            match self
+                .request::<IgnoredAny>(&self.stream_endpoint(operation), &request)
+                .await
+            {
                 Ok(_) => {}
                 Err(error) if error.reason == FailureReason::Refused => denied.push(error),
                 Err(error) => return Err(error),
@@ -236,9 +262,15 @@ impl NatsConnection {
         Ok(denied)
     }
 
-    async fn get_message<M: DeserializeOwned>(&self, request: &Value) -> Result<Option<M>, TargetError> {
+    async fn get_message<M: DeserializeOwned>(
+        &self,
+        request: &Value,
+    ) -> Result<Option<M>, TargetError> {
         let endpoint = self.stream_endpoint("MSG.GET");
-        match self.request::<GetMessageResponse<M>>(&endpoint, request).await? {
+        match self
+            .request::<GetMessageResponse<M>>(&endpoint, request)
+            .await?
+        {
             Ok(found) => Ok(Some(found.message)),
             Err(e) if e.err_code == ERR_MESSAGE_NOT_FOUND => Ok(None),
             Err(e) => Err(self.map_error(e, "read a message")),

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Time after which a write is on disk regardless of the server's `sync_interval`. Linux delays
 /// writeback for at most half as long.
@@ -157,7 +157,8 @@ impl StreamInfo {
         if dest.is_empty() {
             return Some(captured);
         }
-        let transforms_all = matches!(src.as_str(), "" | ">") || captured.iter().all(|subject| subject == src);
+        let transforms_all =
+            matches!(src.as_str(), "" | ">") || captured.iter().all(|subject| subject == src);
         let untransformed = captured.into_iter().filter(|_| !transforms_all);
         Some(untransformed.chain([destination_filter(dest)]).collect())
     }
@@ -258,9 +259,15 @@ impl StreamInfo {
             return StreamRemnants::Unknown;
         };
         if is_lagging && since_erasure < REPLICA_CATCH_UP_TIMEOUT {
-            StreamRemnants::MayReappear(since_erasure.clamp(MIN_RECHECK_DELAY, REPLICA_CATCH_UP_TIMEOUT))
+            StreamRemnants::MayReappear(
+                since_erasure.clamp(MIN_RECHECK_DELAY, REPLICA_CATCH_UP_TIMEOUT),
+            )
         } else if self.has_files() && since_erasure < WRITEBACK_DELAY {
-            StreamRemnants::MayReappear(WRITEBACK_DELAY.saturating_sub(since_erasure).max(Duration::from_secs(1)))
+            StreamRemnants::MayReappear(
+                WRITEBACK_DELAY
+                    .saturating_sub(since_erasure)
+                    .max(Duration::from_secs(1)),
+            )
         } else {
             StreamRemnants::Unserved
         }

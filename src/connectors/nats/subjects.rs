@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 
 use crate::templates::{IdentifierGuard, Template, expand_templates};
-use domicile_ledger::failure::{TargetError, FailureReason};
-use domicile_ledger::model::Identifiers;
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::identifier_variants::trim;
+use domicile_ledger::model::Identifiers;
 
 /// One data subject's NATS subject filters, each with the index of its rule. Filters may contain
 /// wildcards.
@@ -58,7 +58,9 @@ impl SubjectRule {
         let has_placeholder = |token: &str| token.contains('{');
         let positions = tokens.iter().enumerate();
         let positions = positions.filter(|(_, token)| has_placeholder(token));
-        let wildcard_tokens = tokens.iter().map(|t| if has_placeholder(t) { "*" } else { t });
+        let wildcard_tokens = tokens
+            .iter()
+            .map(|t| if has_placeholder(t) { "*" } else { t });
         Ok(Self {
             text: text.to_owned(),
             wildcard_filter: wildcard_tokens.collect::<Vec<_>>().join("."),
@@ -83,7 +85,10 @@ impl SubjectRule {
     /// Returns the tokens of a NATS subject or filter that identify the data subject.
     pub fn owner_key(&self, subject: &str) -> String {
         let tokens: Vec<&str> = subject.split('.').collect();
-        let owner_tokens = self.placeholder_positions.iter().filter_map(|position| tokens.get(*position));
+        let owner_tokens = self
+            .placeholder_positions
+            .iter()
+            .filter_map(|position| tokens.get(*position));
         owner_tokens.copied().collect::<Vec<_>>().join(".")
     }
 }
@@ -115,10 +120,15 @@ impl SubjectTemplates {
         for name in &self.identifier_names {
             for value in identifiers.values(name) {
                 let invalid_char = trim(value).chars().find(|c| {
-                    c.is_whitespace() || c.is_control() || ".*>".contains(*c) && (has_wildcard || *c != '.')
+                    c.is_whitespace()
+                        || c.is_control()
+                        || ".*>".contains(*c) && (has_wildcard || *c != '.')
                 });
                 if let Some(invalid_char) = invalid_char {
-                    return Err(invalid_identifier(name, &format!("contains {invalid_char:?}")));
+                    return Err(invalid_identifier(
+                        name,
+                        &format!("contains {invalid_char:?}"),
+                    ));
                 }
             }
         }
@@ -159,8 +169,15 @@ impl SubjectTemplates {
 
     /// Returns the first template that cannot match any message of a stream with these subjects.
     pub fn first_unmatched(&self, stream_subjects: &[String]) -> Option<&str> {
-        let is_unmatched = |rule: &&SubjectRule| !stream_subjects.iter().any(|stream_subjects| overlaps(&rule.text, stream_subjects));
-        self.rules.iter().find(is_unmatched).map(|rule| rule.text.as_str())
+        let is_unmatched = |rule: &&SubjectRule| {
+            !stream_subjects
+                .iter()
+                .any(|stream_subjects| overlaps(&rule.text, stream_subjects))
+        };
+        self.rules
+            .iter()
+            .find(is_unmatched)
+            .map(|rule| rule.text.as_str())
     }
 }
 

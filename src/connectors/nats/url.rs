@@ -54,7 +54,11 @@ impl NatsUrl {
             }
             hosts.push(format!("{scheme}{host}").parse().ok()?);
         }
-        Some(Self { hosts, credentials, tls })
+        Some(Self {
+            hosts,
+            credentials,
+            tls,
+        })
     }
 }
 
@@ -108,7 +112,9 @@ mod tests {
             assert!(urls.clone().all(|url| !url.contains('@')));
             address.credentials
         };
-        let user = |name: &str, password: &str| NatsCredentials::UserPassword(name.into(), password.into());
+        let user = |name: &str, password: &str| {
+            NatsCredentials::UserPassword(name.into(), password.into())
+        };
         assert!(credentials_of("nats://a") == NatsCredentials::Anonymous);
         assert!(credentials_of("nats://u:p@a") == user("u", "p"));
         assert!(credentials_of("nats://u:p%40%2C%3a%25@a,b") == user("u", "p@,:%"));

@@ -95,22 +95,33 @@ pub fn removal_script(array: &str, subjects: &[&[ElementCondition]]) -> Value {
 
 /// Reduces a document to the data subject's elements of the array. Returns `None` if it has none.
 #[must_use]
-pub fn extract_subject_elements(document: &Value, array: &str, conditions: &[ElementCondition]) -> Option<Value> {
+pub fn extract_subject_elements(
+    document: &Value,
+    array: &str,
+    conditions: &[ElementCondition],
+) -> Option<Value> {
     select_elements(document, Some(array), conditions)
 }
 
 /// Descends along `array_path` and keeps only the matching elements. `None` means that `value` is
 /// the array or one of its elements.
-fn select_elements(value: &Value, array_path: Option<&str>, subject_conditions: &[ElementCondition]) -> Option<Value> {
+fn select_elements(
+    value: &Value,
+    array_path: Option<&str>,
+    subject_conditions: &[ElementCondition],
+) -> Option<Value> {
     match (value, array_path) {
         (Value::Array(items), array_path) => {
-            let selected = items.iter().filter_map(|item| select_elements(item, array_path, subject_conditions));
+            let selected = items
+                .iter()
+                .filter_map(|item| select_elements(item, array_path, subject_conditions));
             let selected: Vec<Value> = selected.collect();
             (!selected.is_empty()).then(|| selected.into())
         }
         (item, None) => {
             let mut conditions = subject_conditions.iter();
-            let is_match = conditions.all(|c| c.paths.iter().any(|path| matches_condition(item, path, c)));
+            let is_match =
+                conditions.all(|c| c.paths.iter().any(|path| matches_condition(item, path, c)));
             is_match.then(|| item.clone())
         }
         (Value::Object(fields), Some(array_path)) => {
@@ -127,7 +138,9 @@ fn select_elements(value: &Value, array_path: Option<&str>, subject_conditions: 
 
 fn matches_condition(value: &Value, path: &str, condition: &ElementCondition) -> bool {
     match value {
-        Value::Array(items) => items.iter().any(|item| matches_condition(item, path, condition)),
+        Value::Array(items) => items
+            .iter()
+            .any(|item| matches_condition(item, path, condition)),
         Value::Object(fields) if !path.is_empty() => path_splits(path).any(|(head, tail)| {
             let value = fields.get(head);
             value.is_some_and(|value| matches_condition(value, tail.unwrap_or_default(), condition))
@@ -168,7 +181,9 @@ mod tests {
     #[test]
     fn export_omits_elements_of_other_subjects() {
         let chat = json!({"title": "Book club", "members": ["ada", "bob"], "owner.list": [{"id": 12, "kind": "a"}, {"id": 12}]});
-        let extract = |array: &str, conditions: &[ElementCondition]| extract_subject_elements(&chat, array, conditions);
+        let extract = |array: &str, conditions: &[ElementCondition]| {
+            extract_subject_elements(&chat, array, conditions)
+        };
         assert_eq!(
             extract("members", &[condition("", "ada")]),
             Some(json!({"members": ["ada"]}))

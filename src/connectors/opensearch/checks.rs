@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 
 use super::OpenSearch;
 use super::array_elements::removal_script;
-use super::indices::ResolvedIndices;
 use super::client::OpenSearchClient;
+use super::indices::ResolvedIndices;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 /// Maximum number of index names in a finding.
@@ -28,7 +28,12 @@ impl OpenSearch {
         for rule in &self.rules {
             match check_rule(&client, rule).await {
                 Ok(rule_findings) => findings.extend(rule_findings),
-                Err(failure) if matches!(failure.reason, FailureReason::Missing | FailureReason::Refused) => {
+                Err(failure)
+                    if matches!(
+                        failure.reason,
+                        FailureReason::Missing | FailureReason::Refused
+                    ) =>
+                {
                     findings.push(Finding::new(Severity::Blocking, failure.detail));
                 }
                 Err(failure) => return Err(failure),
@@ -49,7 +54,10 @@ impl OpenSearch {
     }
 }
 
-async fn check_rule(client: &OpenSearchClient, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
+async fn check_rule(
+    client: &OpenSearchClient,
+    rule: &IndexErasure,
+) -> Result<Vec<Finding>, TargetError> {
     let indices = ResolvedIndices::fetch(client, rule).await?;
     let (index, match_none) = (&rule.index, json!({"match_none": {}}));
     if indices.async_translog {
@@ -57,12 +65,20 @@ async fn check_rule(client: &OpenSearchClient, rule: &IndexErasure) -> Result<Ve
     }
     client.refresh(index).await?;
     let primary_only = indices.segment_replication;
-    client.count(index, &[&match_none], None, primary_only).await?;
+    client
+        .count(index, &[&match_none], None, primary_only)
+        .await?;
     let dry_run = match &rule.take_out {
-        None => client.delete_by_query(index, &match_none, 1, primary_only).await?,
+        None => {
+            client
+                .delete_by_query(index, &match_none, 1, primary_only)
+                .await?
+        }
         Some(array) => {
             let script = removal_script(array, &[]);
-            client.update_by_query(index, &match_none, &script, 1, primary_only).await?
+            client
+                .update_by_query(index, &match_none, &script, 1, primary_only)
+                .await?
         }
     };
     if let Some(failure) = dry_run.failure {

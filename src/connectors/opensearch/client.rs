@@ -9,11 +9,13 @@ use reqwest::{Method, RequestBuilder, Url};
 use serde_json::{Value, json};
 use tracing::debug;
 
-use super::responses::{ByQueryResult, ScrollPage, parse_counts, parse_by_query_result, parse_scroll_page, find_task_id};
 use super::error::{parse_response, unexpected_response};
-use domicile_buckets::http::{HttpClient, BufferedResponse};
+use super::responses::{
+    ByQueryResult, ScrollPage, find_task_id, parse_by_query_result, parse_counts, parse_scroll_page,
+};
+use domicile_buckets::http::{BufferedResponse, HttpClient};
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Expands patterns to hidden and closed indices too, so that a search fails instead of silently
 /// skipping an index.
@@ -42,10 +44,17 @@ pub struct OpenSearchClient {
 
 impl OpenSearchClient {
     /// Creates a client without connecting.
-    pub fn new(url: String, ca: Option<Vec<u8>>, limits: &ConnectorLimits) -> Result<Self, TargetError> {
-        let credentials_failure = |message: &str| TargetError::new(FailureReason::Credentials, message);
+    pub fn new(
+        url: String,
+        ca: Option<Vec<u8>>,
+        limits: &ConnectorLimits,
+    ) -> Result<Self, TargetError> {
+        let credentials_failure =
+            |message: &str| TargetError::new(FailureReason::Credentials, message);
         let base_url = Url::parse(url.trim()).ok().filter(|base_url| {
-            matches!(base_url.scheme(), "http" | "https") && base_url.query().is_none() && base_url.has_host()
+            matches!(base_url.scheme(), "http" | "https")
+                && base_url.query().is_none()
+                && base_url.has_host()
         });
         let base_url = base_url.ok_or_else(|| {
             credentials_failure(
@@ -99,7 +108,8 @@ impl OpenSearchClient {
         query: &str,
         body: Option<&Value>,
     ) -> Result<BufferedResponse, TargetError> {
-        self.send_with_id(&new_opaque_id(), method, path, query, body).await
+        self.send_with_id(&new_opaque_id(), method, path, query, body)
+            .await
     }
 
     async fn send_with_id(
@@ -133,8 +143,13 @@ impl OpenSearchClient {
     /// Returns the relevant settings of each matching index, keyed by index name.
     pub async fn settings(&self, index: &str) -> Result<Value, TargetError> {
         let query = format!("flat_settings=true&{EXPAND_ALL_INDICES}");
-        self.index_request(Method::GET, &[index, "_settings", RELEVANT_SETTINGS], &query, None)
-            .await
+        self.index_request(
+            Method::GET,
+            &[index, "_settings", RELEVANT_SETTINGS],
+            &query,
+            None,
+        )
+        .await
     }
 
     /// Returns the mapping of each matching index, limited to fields that start with one of
@@ -142,16 +157,25 @@ impl OpenSearchClient {
     pub async fn mappings(&self, index: &str, prefixes: &[&str]) -> Result<Value, TargetError> {
         let mut filter_paths = vec!["*.mappings.dynamic,*.mappings.enabled".to_owned()];
         let fields = prefixes.iter();
-        filter_paths.extend(fields.map(|b| format!("*.mappings.properties.{b}*,*.mappings.runtime.{b}*")));
-        let query = format!("filter_path={}&{EXPAND_ALL_INDICES}", filter_paths.join(","));
+        filter_paths
+            .extend(fields.map(|b| format!("*.mappings.properties.{b}*,*.mappings.runtime.{b}*")));
+        let query = format!(
+            "filter_path={}&{EXPAND_ALL_INDICES}",
+            filter_paths.join(",")
+        );
         self.index_request(Method::GET, &[index, "_mapping"], &query, None)
             .await
     }
 
     /// Runs a search and returns a single page. Hits from unavailable shards are missing.
     pub async fn search(&self, index: &str, body: &Value) -> Result<Value, TargetError> {
-        self.index_request(Method::POST, &[index, "_search"], EXPAND_ALL_INDICES, Some(body))
-            .await
+        self.index_request(
+            Method::POST,
+            &[index, "_search"],
+            EXPAND_ALL_INDICES,
+            Some(body),
+        )
+        .await
     }
 
     /// Calls an API that the server may not support or the user may not be allowed to use. Returns
@@ -171,7 +195,8 @@ impl OpenSearchClient {
 
     /// Returns the aliases of each matching index, keyed by index name.
     pub async fn aliases(&self, index: &str) -> Result<Value, TargetError> {
-        self.index_request(Method::GET, &[index, "_alias"], "", None).await
+        self.index_request(Method::GET, &[index, "_alias"], "", None)
+            .await
     }
 
     /// Makes all previous writes visible to searches.
@@ -185,7 +210,9 @@ impl OpenSearchClient {
     }
 
     async fn run_on_shards(&self, index: &str, endpoint: &str) -> Result<(), TargetError> {
-        let response = self.index_request(Method::POST, &[index, endpoint], EXPAND_ALL_INDICES, None).await?;
+        let response = self
+            .index_request(Method::POST, &[index, endpoint], EXPAND_ALL_INDICES, None)
+            .await?;
         let shards = |name: &str| response.pointer(&format!("/_shards/{name}"))?.as_u64();
         // Unassigned shard copies count as neither successful nor failed.
         match (shards("successful"), shards("failed")) {
@@ -221,9 +248,14 @@ impl OpenSearchClient {
         if let Some(only) = only {
             body["query"] = json!({"bool": {"filter": [only]}});
         }
-        let preference = if primary_only { "&preference=_primary" } else { "" };
-        let query =
-            format!("allow_partial_search_results=false&request_cache=false{preference}&{EXPAND_ALL_INDICES}");
+        let preference = if primary_only {
+            "&preference=_primary"
+        } else {
+            ""
+        };
+        let query = format!(
+            "allow_partial_search_results=false&request_cache=false{preference}&{EXPAND_ALL_INDICES}"
+        );
         let response = self
             .index_request(Method::POST, &[index, "_search"], &query, Some(&body))
             .await?;
@@ -241,7 +273,8 @@ impl OpenSearchClient {
     ) -> Result<ByQueryResult, TargetError> {
         let body = json!({"query": query});
         let endpoint = "_delete_by_query";
-        self.run_by_query(index, endpoint, &body, max_docs, primary_only).await
+        self.run_by_query(index, endpoint, &body, max_docs, primary_only)
+            .await
     }
 
     /// Runs a script on up to `max_docs` matching documents. Documents that are updated
@@ -256,7 +289,8 @@ impl OpenSearchClient {
     ) -> Result<ByQueryResult, TargetError> {
         let body = json!({"query": query, "script": script});
         let endpoint = "_update_by_query";
-        self.run_by_query(index, endpoint, &body, max_docs, primary_only).await
+        self.run_by_query(index, endpoint, &body, max_docs, primary_only)
+            .await
     }
 
     async fn run_by_query(
@@ -268,8 +302,13 @@ impl OpenSearchClient {
         primary_only: bool,
     ) -> Result<ByQueryResult, TargetError> {
         let opaque_id = new_opaque_id();
-        let preference = if primary_only { "&preference=_primary" } else { "" };
-        let options = format!("conflicts=proceed&max_docs={max_docs}{preference}&{EXPAND_ALL_INDICES}");
+        let preference = if primary_only {
+            "&preference=_primary"
+        } else {
+            ""
+        };
+        let options =
+            format!("conflicts=proceed&max_docs={max_docs}{preference}&{EXPAND_ALL_INDICES}");
         let path = [index, endpoint];
         let request = self.send_with_id(&opaque_id, Method::POST, &path, &options, Some(body));
         match request.await {
@@ -277,7 +316,9 @@ impl OpenSearchClient {
             Err(failure) => {
                 if failure.reason == FailureReason::Timeout {
                     // The task would otherwise keep running on the server.
-                    let canceled = tokio::time::timeout(self.cleanup_timeout, self.cancel_task(&opaque_id)).await;
+                    let canceled =
+                        tokio::time::timeout(self.cleanup_timeout, self.cancel_task(&opaque_id))
+                            .await;
                     debug!(done = ?canceled.ok().flatten(), "requested cancellation of a timed-out OpenSearch task");
                 }
                 Err(failure)
@@ -307,8 +348,14 @@ impl OpenSearchClient {
         primary_only: bool,
     ) -> Result<Option<ScrollPage>, TargetError> {
         let body = json!({"size": page_size, "sort": ["_doc"], "query": query});
-        let preference = if primary_only { "&preference=_primary" } else { "" };
-        let options = format!("scroll={SCROLL_KEEP_ALIVE}&allow_partial_search_results=false{preference}&{EXPAND_ALL_INDICES}");
+        let preference = if primary_only {
+            "&preference=_primary"
+        } else {
+            ""
+        };
+        let options = format!(
+            "scroll={SCROLL_KEEP_ALIVE}&allow_partial_search_results=false{preference}&{EXPAND_ALL_INDICES}"
+        );
         self.fetch_page(&[index, "_search"], &options, &body, max_bytes, index)
             .await
     }

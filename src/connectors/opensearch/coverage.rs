@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use super::indices::{ResolvedIndices, field_prefix};
-use super::queries::only_filter_query;
 use super::checks::summarize_names;
 use super::client::OpenSearchClient;
+use super::indices::{ResolvedIndices, field_prefix};
+use super::queries::only_filter_query;
 use crate::legacy_text;
-use crate::shared_documents::{CollateralLoss, polymorphic_id_finding, find_shared_array, shared_array_finding, relative_path};
+use crate::shared_documents::{
+    CollateralLoss, find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
+};
 use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Finding, Severity};
@@ -35,7 +37,9 @@ impl OpenSearchClient {
         if let Some(only_filter) = only_filter_query(rule, &indices.fields)? {
             let total = json!({"match_all": {}});
             let queries = [&only_filter, &total];
-            let counts = self.count(index, &queries, None, indices.segment_replication).await?;
+            let counts = self
+                .count(index, &queries, None, indices.segment_replication)
+                .await?;
             if matches!(counts[..], [0, total] if total > 0) {
                 let fields: Vec<&str> = rule.only.keys().map(String::as_str).collect();
                 let fields = fields.join(", ");
@@ -64,7 +68,11 @@ impl OpenSearchClient {
                     let array = find_shared_array(document, field)?;
                     erases_whole_array(rule, field, &array).then_some(array)
                 });
-                findings.extend(shared_arrays.map(|array| shared_array_finding(index, &array, CollateralLoss::Documents)));
+                findings.extend(
+                    shared_arrays.map(|array| {
+                        shared_array_finding(index, &array, CollateralLoss::Documents)
+                    }),
+                );
             }
         }
         Ok(findings.into_iter().collect())
@@ -72,7 +80,10 @@ impl OpenSearchClient {
 
     /// Reports fields that hold the IDs of several entity types, unless the rule restricts the
     /// type.
-    pub async fn check_polymorphic_ids(&self, rule: &IndexErasure) -> Result<Vec<Finding>, TargetError> {
+    pub async fn check_polymorphic_ids(
+        &self,
+        rule: &IndexErasure,
+    ) -> Result<Vec<Finding>, TargetError> {
         let mut findings = Vec::new();
         for field in rule.fields.keys() {
             let mut prefixes = vec![field_prefix(field)];
@@ -88,7 +99,12 @@ impl OpenSearchClient {
                 .flatten()
                 .collect();
             let matched_fields = rule.fields.keys().chain(rule.only.keys());
-            findings.extend(polymorphic_id_finding(&rule.index, field, matched_fields, siblings));
+            findings.extend(polymorphic_id_finding(
+                &rule.index,
+                field,
+                matched_fields,
+                siblings,
+            ));
         }
         Ok(findings)
     }
@@ -112,7 +128,9 @@ impl OpenSearchClient {
         });
         let ignored = json!({"terms": {"_ignored": names.collect::<BTreeSet<_>>()}});
         let queries = [&ignored];
-        let counts = self.count(index, &queries, None, indices.segment_replication).await?;
+        let counts = self
+            .count(index, &queries, None, indices.segment_replication)
+            .await?;
         let count: u64 = counts.into_iter().sum();
         let fields: Vec<&str> = rule.fields.keys().map(String::as_str).collect();
         let fields = fields.join(", ");
@@ -125,7 +143,10 @@ impl OpenSearchClient {
         let mut findings = Vec::new();
         let pattern = json!({"filters": {"index_pattern": index}});
         let cold_path = ["_cold", "indices", "_search"];
-        if let Some(listing) = self.try_request(Method::POST, &cold_path, Some(&pattern)).await {
+        if let Some(listing) = self
+            .try_request(Method::POST, &cold_path, Some(&pattern))
+            .await
+        {
             findings.extend(cold_storage_finding(&listing, index));
         }
         let streams_path = ["_data_stream", index];
@@ -138,7 +159,10 @@ impl OpenSearchClient {
 
 /// Returns the properties of the object that contains `field`. Returns `None` if that object is not
 /// mapped or `field` is a multi-field.
-fn sibling_fields<'m>(object: &'m Value, field: &str) -> Option<impl Iterator<Item = &'m str> + use<'m>> {
+fn sibling_fields<'m>(
+    object: &'m Value,
+    field: &str,
+) -> Option<impl Iterator<Item = &'m str> + use<'m>> {
     let mut object = object;
     let (parent_path, _) = field.rsplit_once('.').unwrap_or_default();
     for name in parent_path.split('.').filter(|name| !name.is_empty()) {
@@ -202,7 +226,8 @@ fn failure_store_finding(listing: &Value, index: &str) -> Option<Finding> {
     let streams = listing.get("data_streams")?.as_array()?.iter();
     let with_failures = streams.filter(|stream| {
         let failure_indices = stream.pointer("/failure_store/indices");
-        failure_indices.and_then(Value::as_array)
+        failure_indices
+            .and_then(Value::as_array)
             .is_some_and(|failure_indices| !failure_indices.is_empty())
     });
     let names = with_failures.filter_map(|stream| stream.get("name")?.as_str());
@@ -247,7 +272,8 @@ mod tests {
             assert_eq!(cold_storage_finding(&empty, "orders-*"), None);
         }
         let stream = |failure_indices: Value| json!({"data_streams": [{"name": "logs", "failure_store": {"enabled": true, "indices": failure_indices}}]});
-        let finding = failure_store_finding(&stream(json!([{"index_name": ".fs-logs-1"}])), "logs").unwrap();
+        let finding =
+            failure_store_finding(&stream(json!([{"index_name": ".fs-logs-1"}])), "logs").unwrap();
         assert_eq!(finding.about.as_deref(), Some("logs::failures"));
         assert_eq!(failure_store_finding(&stream(json!([])), "logs"), None);
         let no_failure_store = json!({"data_streams": [{"name": "logs", "indices": [{}]}]});

@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use super::responses::ByQueryResult;
 use super::array_elements::{ElementCondition, removal_script};
+use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
 use super::queries::{SubjectQuery, any_of, subjects_per_query};
-use super::client::OpenSearchClient;
+use super::responses::ByQueryResult;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Keeps each request within the response timeout.
 const MAX_DOCS_PER_REQUEST: u64 = 10_000;
@@ -45,41 +45,69 @@ pub struct RuleEraser<'a> {
 impl RuleEraser<'_> {
     /// Counts each data subject's current documents, restricted to those that match `only` if it is
     /// set.
-    async fn count(&self, pending: &[PendingSubject<'_>], only: Option<&Value>) -> Result<Vec<u64>, TargetError> {
-        let queries: Vec<&Value> = pending.iter().map(|subject| &subject.query.filter).collect();
+    async fn count(
+        &self,
+        pending: &[PendingSubject<'_>],
+        only: Option<&Value>,
+    ) -> Result<Vec<u64>, TargetError> {
+        let queries: Vec<&Value> = pending
+            .iter()
+            .map(|subject| &subject.query.filter)
+            .collect();
         let primary_only = self.indices.segment_replication;
-        let request = self.client.count(&self.rule.index, &queries, only, primary_only);
+        let request = self
+            .client
+            .count(&self.rule.index, &queries, only, primary_only);
         request.await
     }
 
-    async fn erase_group(&self, group: &[PendingSubject<'_>]) -> Result<ByQueryResult, TargetError> {
+    async fn erase_group(
+        &self,
+        group: &[PendingSubject<'_>],
+    ) -> Result<ByQueryResult, TargetError> {
         let queries: Vec<&Value> = group.iter().map(|subject| &subject.query.filter).collect();
-        let max_docs = group.iter().map(|subject| subject.count).sum::<u64>().min(MAX_DOCS_PER_REQUEST);
+        let max_docs = group
+            .iter()
+            .map(|subject| subject.count)
+            .sum::<u64>()
+            .min(MAX_DOCS_PER_REQUEST);
         let (index, primary_only) = (&self.rule.index, self.indices.segment_replication);
         let query = any_of(&queries);
         if let Some(array) = &self.rule.take_out {
-            let conditions = group.iter().map(|subject| subject.query.element_conditions.as_slice());
+            let conditions = group
+                .iter()
+                .map(|subject| subject.query.element_conditions.as_slice());
             let script = removal_script(array, &conditions.collect::<Vec<&[ElementCondition]>>());
-            let update = self.client.update_by_query(index, &query, &script, max_docs, primary_only);
+            let update =
+                self.client
+                    .update_by_query(index, &query, &script, max_docs, primary_only);
             return update.await;
         }
-        let deletion = self.client.delete_by_query(index, &query, max_docs, primary_only);
+        let deletion = self
+            .client
+            .delete_by_query(index, &query, max_docs, primary_only);
         deletion.await
     }
 
     /// Erases the documents of these data subjects. Returns the batch position and failure of each
     /// one whose documents remain.
-    pub async fn run(&self, mut pending: Vec<PendingSubject<'_>>) -> Result<Vec<(usize, TargetError)>, TargetError> {
+    pub async fn run(
+        &self,
+        mut pending: Vec<PendingSubject<'_>>,
+    ) -> Result<Vec<(usize, TargetError)>, TargetError> {
         let started_at = Instant::now();
         let mut failed = Vec::new();
         if !self.indices.blocked.is_empty() && !pending.is_empty() {
             // Fail early: the server would retry a blocked index for a minute.
-            let counts = self.count(&pending, Some(&self.indices.blocked_query())).await?;
+            let counts = self
+                .count(&pending, Some(&self.indices.blocked_query()))
+                .await?;
             let mut counts = counts.into_iter();
             pending.retain(|subject| {
                 let blocked = counts.next().is_none_or(|count| count > 0);
                 if blocked {
-                    let failure = TargetError::new(FailureReason::Refused, self.indices.blocked_message());
+                    let failure =
+                        TargetError::new(FailureReason::Refused, self.indices.blocked_message());
                     failed.push((subject.position, failure));
                 }
                 !blocked
@@ -115,15 +143,30 @@ impl RuleEraser<'_> {
                 subject.count = count;
             }
             pending.retain(|subject| subject.count > 0);
-            abandoned.retain(|(position, _)| pending.iter().any(|subject| subject.position == *position));
-            pending.retain(|subject| abandoned.iter().all(|(position, _)| *position != subject.position));
+            abandoned.retain(|(position, _)| {
+                pending.iter().any(|subject| subject.position == *position)
+            });
+            pending.retain(|subject| {
+                abandoned
+                    .iter()
+                    .all(|(position, _)| *position != subject.position)
+            });
             failed.append(&mut abandoned);
             let count_after: u64 = pending.iter().map(|subject| subject.count).sum();
-            stalled_attempts = if count_after < count_before { 0 } else { stalled_attempts + 1 };
+            stalled_attempts = if count_after < count_before {
+                0
+            } else {
+                stalled_attempts + 1
+            };
             let timed_out = started_at.elapsed() > self.limits.bisection;
             if stalled_attempts >= MAX_STALLED_ATTEMPTS || individually && timed_out {
-                let failure = last_failure.unwrap_or_else(|| self.remaining_documents_failure(conflicts));
-                failed.extend(pending.iter().map(|subject| (subject.position, failure.clone())));
+                let failure =
+                    last_failure.unwrap_or_else(|| self.remaining_documents_failure(conflicts));
+                failed.extend(
+                    pending
+                        .iter()
+                        .map(|subject| (subject.position, failure.clone())),
+                );
                 break;
             }
             individually |= last_failure.is_some();

@@ -5,7 +5,7 @@
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Returns the JSON object of a successful response, or the failure that the response describes.
 pub fn parse_response(status: StatusCode, body: &[u8], index: &str) -> Result<Value, TargetError> {
@@ -46,7 +46,9 @@ pub fn classify_error(status: StatusCode, error: Option<&Value>, index: &str) ->
             ),
         )
     } else if has_type("index_closed_exception") {
-        let closed = text("/index").filter(|name| is_plain_name(name)).unwrap_or(index);
+        let closed = text("/index")
+            .filter(|name| is_plain_name(name))
+            .unwrap_or(index);
         (
             FailureReason::Refused,
             format!(

@@ -10,17 +10,17 @@ use std::hash::{BuildHasher as _, RandomState};
 use serde_json::Value;
 
 use super::OpenSearch;
-use super::responses::{Document, ScrollPage};
 use super::array_elements::extract_subject_elements;
+use super::client::OpenSearchClient;
 use super::error::unexpected_response;
 use super::queries::SubjectQuery;
-use super::client::OpenSearchClient;
+use super::responses::{Document, ScrollPage};
 use domicile_api::rights_targets::IndexErasure;
 use domicile_buckets::http::MAX_RESPONSE_BYTES;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::parse_json_lossless;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 /// Page sizes to try in order, as (documents, maximum bytes). If a page is too large, documents are
@@ -77,7 +77,9 @@ impl DocumentExporter<'_> {
         let (exported_before, index) = (self.exported.len(), &rule.index);
         for (page_size, max_bytes) in PAGE_LIMITS {
             let filter = &query.filter;
-            let first_page = self.client.start_scroll(index, filter, (page_size, max_bytes), primary_only);
+            let first_page =
+                self.client
+                    .start_scroll(index, filter, (page_size, max_bytes), primary_only);
             let Some(mut page) = first_page.await? else {
                 continue;
             };
@@ -108,7 +110,9 @@ impl DocumentExporter<'_> {
                 received += 1;
                 self.export_document(rule, query, document).await?;
             }
-            let next_page = self.client.continue_scroll(index, &page.scroll_id, max_bytes);
+            let next_page = self
+                .client
+                .continue_scroll(index, &page.scroll_id, max_bytes);
             let Some(next_page) = next_page.await? else {
                 return Ok(false);
             };

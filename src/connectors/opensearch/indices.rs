@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use super::client::OpenSearchClient;
 use super::mappings::{FieldMapping, lookup_field, merge_across_indices};
 use super::queries::only_filter_query;
-use super::client::OpenSearchClient;
 use crate::shared_documents::relative_path;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +48,10 @@ pub fn field_prefix(name: &str) -> &str {
 
 impl ResolvedIndices {
     /// Reads the settings and mappings from the server.
-    pub async fn fetch(server: &OpenSearchClient, rule: &IndexErasure) -> Result<Self, TargetError> {
+    pub async fn fetch(
+        server: &OpenSearchClient,
+        rule: &IndexErasure,
+    ) -> Result<Self, TargetError> {
         let settings = server.settings(&rule.index).await?;
         let mut prefixes: Vec<&str> = field_names(rule).map(|name| field_prefix(name)).collect();
         prefixes.sort_unstable();
@@ -58,11 +61,7 @@ impl ResolvedIndices {
     }
 
     /// Parses settings and mappings, both keyed by index name.
-    fn parse(
-        rule: &IndexErasure,
-        settings: &Value,
-        mappings: &Value,
-    ) -> Result<Self, TargetError> {
+    fn parse(rule: &IndexErasure, settings: &Value, mappings: &Value) -> Result<Self, TargetError> {
         let null = Value::Null;
         let indices: BTreeMap<&str, &Value> = settings
             .as_object()
@@ -101,12 +100,16 @@ impl ResolvedIndices {
             if let Some(cause) = block_cause(&setting) {
                 resolved.blocked.insert((*index).to_owned(), cause);
             }
-            resolved.ignores_excess_fields |= is_set("index.mapping.total_fields.ignore_dynamic_beyond_limit");
+            resolved.ignores_excess_fields |=
+                is_set("index.mapping.total_fields.ignore_dynamic_beyond_limit");
             resolved.segment_replication |= setting("index.replication.type") == Some("SEGMENT");
             let durability = setting("index.translog.durability");
             resolved.async_translog |= durability.is_some_and(|d| d.eq_ignore_ascii_case("async"));
-            let retention_days = setting("index.soft_deletes.retention_lease.period").and_then(parse_days);
-            resolved.retention_lease_days = resolved.retention_lease_days.max(retention_days.unwrap_or(1));
+            let retention_days =
+                setting("index.soft_deletes.retention_lease.period").and_then(parse_days);
+            resolved.retention_lease_days = resolved
+                .retention_lease_days
+                .max(retention_days.unwrap_or(1));
         }
         for name in field_names(rule) {
             let lookups = indices.iter().map(|(index, settings)| {
@@ -157,7 +160,9 @@ impl ResolvedIndices {
     #[must_use]
     pub fn blocked_message(&self) -> String {
         let descriptions = self.blocked.iter();
-        let descriptions: Vec<String> = descriptions.map(|(index, cause)| format!("{index} {cause}")).collect();
+        let descriptions: Vec<String> = descriptions
+            .map(|(index, cause)| format!("{index} {cause}"))
+            .collect();
         format!(
             "cannot delete documents from index {}",
             descriptions.join(" or from index ")

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::error::is_plain_name;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// Maximum length of a Lucene term. Indexing a longer value fails.
 const MAX_TERM_BYTES: usize = 32766;
@@ -76,7 +76,10 @@ impl FieldMapping {
         if self.kind != other.kind || self.nested_path != other.nested_path {
             return None;
         }
-        self.ignore_above = [self.ignore_above, other.ignore_above].into_iter().flatten().min();
+        self.ignore_above = [self.ignore_above, other.ignore_above]
+            .into_iter()
+            .flatten()
+            .min();
         self.max_bytes = self.max_bytes.max(other.max_bytes);
         self.null_values.extend(other.null_values);
         self.null_values.sort_unstable();
@@ -191,7 +194,9 @@ fn parse_leaf(name: &str, node: &Value, nested: Option<&str>, settings: &Value) 
         Some("text" | "match_only_text") => return reject_analyzed_field(name, node),
         Some("alias") => {
             let path = text("path").unwrap_or("its target field");
-            return FieldLookup::Unusable(format!("field {name} is a field alias; use {path} instead"));
+            return FieldLookup::Unusable(format!(
+                "field {name} is a field alias; use {path} instead"
+            ));
         }
         Some(other) if is_plain_name(other) => return unsupported_type(name, other),
         _ => return unsupported_type(name, "object"),
@@ -200,9 +205,11 @@ fn parse_leaf(name: &str, node: &Value, nested: Option<&str>, settings: &Value) 
         return not_indexed(name);
     }
     let ignore_above = node.get("ignore_above").and_then(Value::as_u64);
-    let ignore_above = ignore_above.or_else(|| index_setting("index.mapping.ignore_above")?.parse().ok());
+    let ignore_above =
+        ignore_above.or_else(|| index_setting("index.mapping.ignore_above")?.parse().ok());
     let ignore_malformed = node.get("ignore_malformed").and_then(Value::as_bool);
-    let ignore_malformed = ignore_malformed.unwrap_or(index_setting("index.mapping.ignore_malformed") == Some("true"));
+    let ignore_malformed =
+        ignore_malformed.unwrap_or(index_setting("index.mapping.ignore_malformed") == Some("true"));
     let null_value = node.get("null_value").map(|value| match value {
         Value::String(text) => text.clone(),
         other => other.to_string(),

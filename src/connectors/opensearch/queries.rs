@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::array_elements::ElementCondition;
-use super::mappings::{FieldMapping, FieldKind};
+use super::mappings::{FieldKind, FieldMapping};
 use crate::shared_documents::relative_path;
 use crate::templates::spellings;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::identifiers::optional_values;
-use domicile_ledger::failure::{TargetError, FailureReason};
-use domicile_ledger::model::Identifiers;
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::identifier_variants::trim;
+use domicile_ledger::model::Identifiers;
 
 /// Half of the servers' default limit on clauses per query.
 const MAX_CLAUSES: usize = 512;
@@ -55,7 +55,12 @@ pub fn subject_query(
     }
     for (name, value) in &rule.only {
         let field = field_mapping(rule, fields, name)?;
-        query.add(rule, name, field, &only_filter_terms(rule, name, field, value)?);
+        query.add(
+            rule,
+            name,
+            field,
+            &only_filter_terms(rule, name, field, value)?,
+        );
     }
     Ok(query.build())
 }
@@ -69,7 +74,12 @@ pub fn only_filter_query(
     let mut query = QueryBuilder::default();
     for (name, value) in &rule.only {
         let field = field_mapping(rule, fields, name)?;
-        query.add(rule, name, field, &only_filter_terms(rule, name, field, value)?);
+        query.add(
+            rule,
+            name,
+            field,
+            &only_filter_terms(rule, name, field, value)?,
+        );
     }
     Ok((!rule.only.is_empty()).then(|| query.build().filter))
 }
@@ -128,11 +138,17 @@ impl<'r> QueryBuilder<'r> {
             let paths = paths.filter_map(|path| relative_path(path, array));
             self.element_conditions.push(ElementCondition {
                 paths: paths.map(str::to_owned).collect(),
-                texts: values.iter().flat_map(|v| source_texts(v, field.normalized)).collect(),
+                texts: values
+                    .iter()
+                    .flat_map(|v| source_texts(v, field.normalized))
+                    .collect(),
                 folded: field.normalized,
             });
         }
-        let clauses = self.clauses.entry(field.nested_path.as_deref()).or_default();
+        let clauses = self
+            .clauses
+            .entry(field.nested_path.as_deref())
+            .or_default();
         clauses.push(json!({"terms": {name: values}}));
     }
 
@@ -140,7 +156,10 @@ impl<'r> QueryBuilder<'r> {
         let element_conditions = self.element_conditions;
         if self.unsatisfiable || self.clauses.is_empty() {
             let filter = json!({"match_none": {}});
-            return SubjectQuery { filter, element_conditions };
+            return SubjectQuery {
+                filter,
+                element_conditions,
+            };
         }
         let clauses = self.clauses.into_iter();
         let clauses = clauses.flat_map(|(nested, group)| match nested {
@@ -153,7 +172,10 @@ impl<'r> QueryBuilder<'r> {
         });
         let clauses: Vec<Value> = clauses.collect();
         let filter = json!({"bool": {"filter": clauses}});
-        SubjectQuery { filter, element_conditions }
+        SubjectQuery {
+            filter,
+            element_conditions,
+        }
     }
 }
 
@@ -234,7 +256,9 @@ impl FieldMapping {
         };
         let is_null_value = |text: &String| {
             let lowercase = text.to_lowercase();
-            self.null_values.iter().any(|n| n.to_lowercase() == lowercase)
+            self.null_values
+                .iter()
+                .any(|n| n.to_lowercase() == lowercase)
         };
         if texts.iter().any(is_null_value) {
             return Err(

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::error::{parse_response, classify_error, unexpected_response};
 use super::client::OPAQUE_ID_HEADER;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use super::error::{classify_error, parse_response, unexpected_response};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The result of a delete or update by query.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,7 +81,11 @@ pub fn find_task_id<'a>(task_list: &'a Value, opaque_id: &str) -> Option<&'a str
 }
 
 /// Returns the document count per data subject from a complete search response.
-pub fn parse_counts(response: &Value, expected: usize, index: &str) -> Result<Vec<u64>, TargetError> {
+pub fn parse_counts(
+    response: &Value,
+    expected: usize,
+    index: &str,
+) -> Result<Vec<u64>, TargetError> {
     ensure_complete(response, index)?;
     let buckets = response.pointer("/aggregations/people/buckets");
     let buckets = buckets.and_then(Value::as_array).map(Vec::as_slice);
@@ -98,12 +102,16 @@ pub fn parse_counts(response: &Value, expected: usize, index: &str) -> Result<Ve
 }
 
 /// Parses one page of a scroll search, and fails if the search was incomplete.
-pub fn parse_scroll_page(status: StatusCode, body: &[u8], index: &str) -> Result<ScrollPage, TargetError> {
+pub fn parse_scroll_page(
+    status: StatusCode,
+    body: &[u8],
+    index: &str,
+) -> Result<ScrollPage, TargetError> {
     if !status.is_success() {
         parse_response(status, body, index)?;
     }
-    let response: ScrollResponse =
-        serde_json::from_slice(body).map_err(|_| unexpected_response(index, "it is not a valid search result"))?;
+    let response: ScrollResponse = serde_json::from_slice(body)
+        .map_err(|_| unexpected_response(index, "it is not a valid search result"))?;
     let completeness = json!({
         "_shards": response.shards,
         "timed_out": response.timed_out,
@@ -137,9 +145,15 @@ fn ensure_complete(response: &Value, index: &str) -> Result<(), TargetError> {
 
 /// Parses the response to a delete or update by query. If some documents failed, the HTTP status is
 /// that of the first failure.
-pub fn parse_by_query_result(status: StatusCode, body: &[u8], index: &str) -> Result<ByQueryResult, TargetError> {
+pub fn parse_by_query_result(
+    status: StatusCode,
+    body: &[u8],
+    index: &str,
+) -> Result<ByQueryResult, TargetError> {
     let response: Option<Value> = serde_json::from_slice(body).ok();
-    let failures = response.as_ref().and_then(|a| a.get("failures")?.as_array());
+    let failures = response
+        .as_ref()
+        .and_then(|a| a.get("failures")?.as_array());
     let (Some(response), Some(failures)) = (&response, failures) else {
         return match parse_response(status, body, index) {
             Ok(_) => Err(unexpected_response(

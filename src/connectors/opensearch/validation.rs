@@ -40,7 +40,8 @@ pub fn validate_rules(rules: &[IndexErasure]) -> anyhow::Result<()> {
         // Once an element is removed from one array, other rules can no longer match on it.
         let mut take_out_arrays = rules.iter().filter_map(|rule| rule.take_out.as_ref());
         let mut fields = rule.fields.keys().filter(is_outside_array);
-        if let Some(field) = fields.find(|field| take_out_arrays.any(|other| relative_path(field, other).is_some()))
+        if let Some(field) =
+            fields.find(|field| take_out_arrays.any(|other| relative_path(field, other).is_some()))
         {
             anyhow::bail!(
                 "the rule for index {index} sets takeOut: {array} and matches on {field}, but another rule removes the array elements \
@@ -68,7 +69,10 @@ mod tests {
     #[test]
     fn accepts_only_valid_index_names() {
         for name in ["orders-*", ".kibana", "kunden-größe", "a+b%", "2026.01"] {
-            assert!(validate_rules(&[rule(name, &["id"], None)]).is_ok(), "{name}");
+            assert!(
+                validate_rules(&[rule(name, &["id"], None)]).is_ok(),
+                "{name}"
+            );
         }
         for name in [
             "",

@@ -7,8 +7,8 @@ use redis::{ErrorKind, RedisResult, ServerErrorKind, Value};
 
 use super::Redis;
 use super::connection::Connection;
-use super::remnants::MAX_RECHECK_DELAY;
 use super::error::classify_error;
+use super::remnants::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_ledger::failure::TargetError;
@@ -32,7 +32,9 @@ impl Redis {
         let mut connection = self.connect().await?;
         let server = connection.server_info().await;
         let server = server.map_err(|e| classify_error(&e, "run INFO"))??;
-        let mut findings = self.check_erase_permissions(&mut connection, &server).await?;
+        let mut findings = self
+            .check_erase_permissions(&mut connection, &server)
+            .await?;
         findings.extend(self.check_export_permissions(&mut connection).await?);
         findings.extend(check_persistence(&server, self.residue.is_some()));
         let warnings = self
@@ -64,7 +66,10 @@ impl Redis {
             pipeline.cmd("SCAN").arg(0).arg("COUNT").arg(1);
             attempts.push((
                 "SCAN",
-                format!("(needed to find keys that match {})", wildcard_template.text),
+                format!(
+                    "(needed to find keys that match {})",
+                    wildcard_template.text
+                ),
             ));
         }
         if !server.replica_offsets.is_empty() {
@@ -114,7 +119,8 @@ impl Redis {
         }
         let replies: RedisResult<Vec<RedisResult<Value>>> =
             pipeline.query_async(&mut connection.multiplexed).await;
-        let replies = replies.map_err(|e| classify_error(&e, "check the user's ACL permissions"))?;
+        let replies =
+            replies.map_err(|e| classify_error(&e, "check the user's ACL permissions"))?;
         let denied = EXPORT_COMMANDS.iter().zip(replies).filter(|(_, reply)| {
             let kind = reply.as_ref().err().map(redis::RedisError::kind);
             kind == Some(ErrorKind::Server(ServerErrorKind::NoPerm))
@@ -137,7 +143,8 @@ impl Redis {
 fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (snapshot, aof) = (&server.snapshot, &server.aof);
-    let mut report_failure = |message: &str| findings.push(Finding::new(Severity::Blocking, message));
+    let mut report_failure =
+        |message: &str| findings.push(Finding::new(Severity::Blocking, message));
     if aof.enabled {
         if aof.last_write_failed {
             report_failure(
@@ -145,7 +152,10 @@ fn check_persistence(server: &ServerInfo, has_residue_days: bool) -> Vec<Finding
             );
         }
     } else if snapshot.may_exist && snapshot.outdated && !snapshot.assumed {
-        let age = server.time.as_second().saturating_sub(snapshot.last_save_time);
+        let age = server
+            .time
+            .as_second()
+            .saturating_sub(snapshot.last_save_time);
         if snapshot.last_save_failed {
             report_failure(
                 "the last Redis RDB snapshot failed, so a restart would restore the keys erased since the previous one. Requests stay \

@@ -10,7 +10,7 @@ use super::Redis;
 use super::error::{classify_error, connect_timeout};
 use super::server_info::ServerInfo;
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// A Redis connection and what is known about its user's permissions.
 pub struct Connection {
@@ -26,7 +26,8 @@ impl Redis {
     /// Opens a new connection with the current credentials.
     pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
         let (url, ca) = read_url_and_ca(&self.credentials)?;
-        let credentials_failure = |message: &str| TargetError::new(FailureReason::Credentials, message);
+        let credentials_failure =
+            |message: &str| TargetError::new(FailureReason::Credentials, message);
         let url = url.trim();
         let tls = url.starts_with("rediss://") || url.starts_with("valkeys://");
         if !tls && !url.starts_with("redis://") && !url.starts_with("valkey://") {
@@ -70,7 +71,9 @@ impl Redis {
             Ok(Err(e)) => Err(match classify_error(&e, "connect") {
                 // A generic error before any command was sent means that the server is not
                 // accepting connections.
-                f if e.code() == Some("ERR") => TargetError::new(FailureReason::Unreachable, f.detail),
+                f if e.code() == Some("ERR") => {
+                    TargetError::new(FailureReason::Unreachable, f.detail)
+                }
                 f if f.reason == FailureReason::Timeout => connect_timeout(self.limits.connect),
                 f if f.reason == FailureReason::Protocol && !tls => credentials_failure(
                     "failed to parse the Redis server's response; if the server requires TLS on this port, use a rediss:// URL",

@@ -18,7 +18,7 @@ use crate::templates::expand_templates;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, file_reference, text_or_bytes};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 /// The collection name of exported records.
@@ -127,7 +127,12 @@ impl KeyExporter<'_> {
         Ok(u64::from(exported))
     }
 
-    async fn write_record(&mut self, key: &[u8], key_type: &str, value: Value) -> Result<(), TargetError> {
+    async fn write_record(
+        &mut self,
+        key: &[u8],
+        key_type: &str,
+        value: Value,
+    ) -> Result<(), TargetError> {
         let record = json!({"key": text_or_bytes(key), "type": key_type, "value": value});
         self.writer.write_record(COLLECTION_NAME, &record).await
     }
@@ -138,11 +143,14 @@ impl KeyExporter<'_> {
             return Ok(false);
         }
         if first.len() < CHUNK_SIZE {
-            self.write_record(key, "string", text_or_bytes(&first)).await?;
+            self.write_record(key, "string", text_or_bytes(&first))
+                .await?;
             return Ok(true);
         }
         let name = format!("{COLLECTION_NAME}/{}", self.exported.len() + 1);
-        self.writer.start_value_file(COLLECTION_NAME, &["value"], &name).await?;
+        self.writer
+            .start_value_file(COLLECTION_NAME, &["value"], &name)
+            .await?;
         let (mut chunk, mut offset) = (first, 0);
         while !chunk.is_empty() {
             self.writer.write_bytes(&chunk).await?;
@@ -153,7 +161,8 @@ impl KeyExporter<'_> {
             let message = "failed to export a large Redis string: the key expired or was deleted while it was being read";
             return Err(TargetError::new(FailureReason::Locked, message));
         }
-        self.write_record(key, "string", file_reference(&name)).await?;
+        self.write_record(key, "string", file_reference(&name))
+            .await?;
         Ok(true)
     }
 
@@ -185,7 +194,8 @@ impl KeyExporter<'_> {
             next = collection.next_position(&position, &elements, cursor);
             buffered.extend(elements);
             if !buffered.is_empty() && (next.is_none() || total_bytes(&buffered) >= CHUNK_SIZE) {
-                self.write_record(key, key_type, collection.to_json(&buffered)).await?;
+                self.write_record(key, key_type, collection.to_json(&buffered))
+                    .await?;
                 buffered.clear();
                 exported = true;
             }
@@ -221,7 +231,9 @@ impl KeyExporter<'_> {
                     (cursor, strings) = (Some(next), page);
                 }
             }
-            let elements = strings.chunks(collection.strings_per_element()).map(<[_]>::to_vec);
+            let elements = strings
+                .chunks(collection.strings_per_element())
+                .map(<[_]>::to_vec);
             Ok((cursor, elements.collect()))
         }
         .await;

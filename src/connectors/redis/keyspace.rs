@@ -12,8 +12,8 @@ use redis::aio::MultiplexedConnection;
 
 use super::Redis;
 use super::error::classify_error;
-use crate::templates::{PatternIndex, KeyPattern};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use crate::templates::{KeyPattern, PatternIndex};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The `COUNT` of one `SCAN` call. The server serves no other client during the call.
 const SCAN_COUNT: usize = 1000;
@@ -65,13 +65,17 @@ impl Redis {
             for (template, pattern) in &member.patterns {
                 match pattern.exact_key() {
                     Some(key) => exact_keys.push((owner, *template, vec![key.to_vec()])),
-                    None => wildcard_patterns.entry(*template).or_default().push((owner, pattern)),
+                    None => wildcard_patterns
+                        .entry(*template)
+                        .or_default()
+                        .push((owner, pattern)),
                 }
             }
         }
         // One EXISTS for all keys is much faster than one per data subject.
         if operation == KeyOperation::Delete || !none_exist(connection, &exact_keys).await? {
-            self.apply_operation(connection, &exact_keys, operation, &mut counts).await?;
+            self.apply_operation(connection, &exact_keys, operation, &mut counts)
+                .await?;
         }
         let started_at = Instant::now();
         let pattern_count: usize = wildcard_patterns.values().map(Vec::len).sum();
@@ -87,7 +91,8 @@ impl Redis {
                         template: *template,
                         started_at,
                     };
-                    self.run_scan(connection, &scan, operation, &mut counts).await?;
+                    self.run_scan(connection, &scan, operation, &mut counts)
+                        .await?;
                 }
             } else {
                 let scan = KeyspaceScan {
@@ -96,7 +101,8 @@ impl Redis {
                     template: *template,
                     started_at,
                 };
-                self.run_scan(connection, &scan, operation, &mut counts).await?;
+                self.run_scan(connection, &scan, operation, &mut counts)
+                    .await?;
             }
         }
         Ok(counts)
@@ -129,7 +135,8 @@ impl Redis {
                     key_groups.push((owner, scan.template, keys.to_vec()));
                 }
             }
-            self.apply_operation(connection, &key_groups, operation, counts).await?;
+            self.apply_operation(connection, &key_groups, operation, counts)
+                .await?;
             cursor = next;
             if cursor == 0 {
                 return Ok(());
@@ -221,14 +228,23 @@ pub async fn scan_page(
     cursor: u64,
 ) -> Result<(u64, Vec<Vec<u8>>), TargetError> {
     let mut command = redis::cmd("SCAN");
-    command.arg(cursor).arg("MATCH").arg(glob).arg("COUNT").arg(SCAN_COUNT);
+    command
+        .arg(cursor)
+        .arg("MATCH")
+        .arg(glob)
+        .arg("COUNT")
+        .arg(SCAN_COUNT);
     let reply = command.query_async(connection).await;
     reply.map_err(|e| classify_error(&e, "scan the keyspace"))
 }
 
 /// Adds one reply to a data subject's counts. A failure is marked as possibly applied if other keys
 /// were deleted, because a retry will not find them.
-fn record_reply(count: &mut Result<Vec<u64>, TargetError>, template: usize, reply: Result<u64, TargetError>) {
+fn record_reply(
+    count: &mut Result<Vec<u64>, TargetError>,
+    template: usize,
+    reply: Result<u64, TargetError>,
+) {
     match (&mut *count, reply) {
         (Ok(by_template), Ok(n)) => {
             if let Some(total) = by_template.get_mut(template) {

@@ -132,7 +132,11 @@ enum FileState {
 /// Determines where erased keys may remain, as far as the server reports. `fsync_always` means that
 /// the AOF is flushed before each reply.
 #[must_use]
-pub fn assess_remnants(server: &ServerInfo, checkpoint: Option<&ErasureCheckpoint>, fsync_always: bool) -> KeyRemnants {
+pub fn assess_remnants(
+    server: &ServerInfo,
+    checkpoint: Option<&ErasureCheckpoint>,
+    fsync_always: bool,
+) -> KeyRemnants {
     if server.is_managed {
         return assess_managed_server(server, checkpoint);
     }
@@ -146,13 +150,21 @@ pub fn assess_remnants(server: &ServerInfo, checkpoint: Option<&ErasureCheckpoin
         return KeyRemnants::Unknown;
     };
     let since_erasure = server.time.duration_since(checkpoint.erased_at);
-    let since_erasure = Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
+    let since_erasure =
+        Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
     let recheck_delay = since_erasure.clamp(MIN_RECHECK_DELAY, MAX_RECHECK_DELAY);
-    let (snapshot, aof) = (snapshot_state(server, &checkpoint.counted), aof_state(server, &checkpoint.counted));
+    let (snapshot, aof) = (
+        snapshot_state(server, &checkpoint.counted),
+        aof_state(server, &checkpoint.counted),
+    );
     if server.aof.enabled {
         // A restart loads the AOF, not the snapshot.
-        if aof == FileState::Stale && (server.aof.last_write_failed || !fsync_always && since_erasure < WRITEBACK_DELAY) {
-            let recheck_after = WRITEBACK_DELAY.saturating_sub(since_erasure).max(Duration::from_secs(1));
+        if aof == FileState::Stale
+            && (server.aof.last_write_failed || !fsync_always && since_erasure < WRITEBACK_DELAY)
+        {
+            let recheck_after = WRITEBACK_DELAY
+                .saturating_sub(since_erasure)
+                .max(Duration::from_secs(1));
             return KeyRemnants::MayReappear {
                 recheck_after,
                 snapshot_overdue: false,
@@ -188,17 +200,23 @@ pub fn assess_remnants(server: &ServerInfo, checkpoint: Option<&ErasureCheckpoin
 
 /// Assesses a managed server that reports neither files nor replicas. Assumes that replicas apply
 /// writes at once and that writes reach the disk soon.
-fn assess_managed_server(server: &ServerInfo, checkpoint: Option<&ErasureCheckpoint>) -> KeyRemnants {
+fn assess_managed_server(
+    server: &ServerInfo,
+    checkpoint: Option<&ErasureCheckpoint>,
+) -> KeyRemnants {
     let Some(checkpoint) = checkpoint else {
         return KeyRemnants::Unknown;
     };
     let since_erasure = server.time.duration_since(checkpoint.erased_at);
-    let since_erasure = Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
+    let since_erasure =
+        Duration::try_from(since_erasure.max(SignedDuration::ZERO)).unwrap_or_default();
     if since_erasure >= WRITEBACK_DELAY {
         return KeyRemnants::Files;
     }
     KeyRemnants::MayReappear {
-        recheck_after: WRITEBACK_DELAY.saturating_sub(since_erasure).max(Duration::from_secs(1)),
+        recheck_after: WRITEBACK_DELAY
+            .saturating_sub(since_erasure)
+            .max(Duration::from_secs(1)),
         snapshot_overdue: false,
     }
 }
@@ -210,7 +228,10 @@ pub fn describe_disk_state(server: &ServerInfo, checkpoint: &ErasureCheckpoint) 
         return "unknown: the managed service does not report its persistence files or replicas";
     }
     let files = [
-        (server.snapshot.may_exist, snapshot_state(server, &checkpoint.counted)),
+        (
+            server.snapshot.may_exist,
+            snapshot_state(server, &checkpoint.counted),
+        ),
         (server.aof.exists, aof_state(server, &checkpoint.counted)),
     ];
     if files.iter().all(|(exists, _)| !exists) {
@@ -270,7 +291,13 @@ fn aof_state(server: &ServerInfo, at_erasure: &ServerCounters) -> FileState {
     }
     match (current.rewrite_count, at_erasure.rewrites) {
         (Some(count), Some(before))
-            if current.enabled && started_after(count, before, current.rewrite_in_progress, current.last_rewrite_failed) =>
+            if current.enabled
+                && started_after(
+                    count,
+                    before,
+                    current.rewrite_in_progress,
+                    current.last_rewrite_failed,
+                ) =>
         {
             FileState::Clean
         }

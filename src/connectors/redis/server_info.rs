@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The state of a Redis primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,8 @@ impl ServerInfo {
         let micros = field("server_time_usec").and_then(|t| t.parse().ok());
         let time = micros.and_then(|m| Timestamp::from_microsecond(m).ok());
         let time = time.unwrap_or(now);
-        let mut replicas: Vec<Option<u64>> = info.lines().filter_map(parse_replica_offset).collect();
+        let mut replicas: Vec<Option<u64>> =
+            info.lines().filter_map(parse_replica_offset).collect();
         let connected = number("connected_slaves").and_then(|n| usize::try_from(n).ok());
         replicas.resize(replicas.len().max(connected.unwrap_or(0)), None);
         let in_progress = !field_is("rdb_bgsave_in_progress", "0");
@@ -108,7 +109,9 @@ impl ServerInfo {
         let last_save_time: i64 = last_save_time.unwrap_or(0);
         let uptime_secs = number("uptime_in_seconds").and_then(|s| i64::try_from(s).ok());
         let started = time.as_second() - uptime_secs.unwrap_or(0);
-        let has_saved = in_progress || save_count.is_some_and(|n| n > 0) || last_save_time > started + STARTUP_TOLERANCE_SECS;
+        let has_saved = in_progress
+            || save_count.is_some_and(|n| n > 0)
+            || last_save_time > started + STARTUP_TOLERANCE_SECS;
         // The number of keys that the server read from a snapshot at startup.
         let loaded_keys = ["rdb_last_load_keys_loaded", "rdb_last_load_keys_expired"].map(number);
         let aof_enabled = !field_is("aof_enabled", "0");
@@ -119,7 +122,8 @@ impl ServerInfo {
         // Redis Software and Redis Cloud report an all-zero build ID and fewer fields.
         let build = field("redis_build_id").unwrap_or_default();
         let hosted = build.len() > 1 && build.bytes().all(|b| b == b'0');
-        let load_unreported = loaded_keys == [None, None] || has_aof && loaded_keys == [Some(0), Some(0)];
+        let load_unreported =
+            loaded_keys == [None, None] || has_aof && loaded_keys == [Some(0), Some(0)];
         Ok(Self {
             run_id: run_id.to_owned(),
             time,
@@ -136,8 +140,10 @@ impl ServerInfo {
                 last_save_time,
                 save_count,
                 // Evicted keys do not count as changes.
-                outdated: !field_is("rdb_changes_since_last_save", "0") || !field_is("evicted_keys", "0"),
-                has_expired_keys: !field_is("expired_keys", "0") || !field_is("rdb_last_load_keys_expired", "0"),
+                outdated: !field_is("rdb_changes_since_last_save", "0")
+                    || !field_is("evicted_keys", "0"),
+                has_expired_keys: !field_is("expired_keys", "0")
+                    || !field_is("rdb_last_load_keys_expired", "0"),
             },
             aof: AofStatus {
                 enabled: aof_enabled,
@@ -154,7 +160,9 @@ impl ServerInfo {
     /// Returns the number of replicas that have reached `offset`.
     #[must_use]
     pub fn replicas_at_offset(&self, offset: u64) -> usize {
-        let has_reached = |replica_offset: &&Option<u64>| replica_offset.is_some_and(|replica_offset| replica_offset >= offset);
+        let has_reached = |replica_offset: &&Option<u64>| {
+            replica_offset.is_some_and(|replica_offset| replica_offset >= offset)
+        };
         self.replica_offsets.iter().filter(has_reached).count()
     }
 }
@@ -169,7 +177,10 @@ fn parse_replica_offset(line: &str) -> Option<Option<u64>> {
         return None;
     }
     let part = |name: &str| {
-        let mut parts = attributes.trim().split(',').filter_map(|part| part.split_once('='));
+        let mut parts = attributes
+            .trim()
+            .split(',')
+            .filter_map(|part| part.split_once('='));
         parts.find_map(|(key, value)| (key == name).then_some(value))
     };
     let offset = part("offset").and_then(|n| n.parse().ok());

@@ -5,7 +5,9 @@
 use redis::Cmd;
 use serde_json::{Value, json};
 
-use domicile_erasure::export_values::{CHUNK_SIZE, encode_pairs, parse_json_lossless, text_or_bytes};
+use domicile_erasure::export_values::{
+    CHUNK_SIZE, encode_pairs, parse_json_lossless, text_or_bytes,
+};
 
 /// Page sizes are numbers of elements.
 const INITIAL_PAGE_SIZE: usize = 10;
@@ -119,7 +121,10 @@ impl CollectionType {
         let string_at = |element: &Element, n: usize| element.get(n).cloned().unwrap_or_default();
         match self {
             Self::Hash => fields_to_json(&elements.concat()),
-            Self::List | Self::Set => elements.iter().map(|e| text_or_bytes(&string_at(e, 0))).collect(),
+            Self::List | Self::Set => elements
+                .iter()
+                .map(|e| text_or_bytes(&string_at(e, 0)))
+                .collect(),
             Self::SortedSet => {
                 let pairs = elements.iter().map(|e| {
                     let score = text_or_bytes(&string_at(e, 1));
@@ -175,12 +180,20 @@ mod tests {
     fn next_page_starts_after_last_element() {
         let position = PagePosition::default();
         let next_start = |collection: CollectionType, elements: &[Element], cursor| {
-            collection.next_position(&position, elements, cursor).map(|p| p.start)
+            collection
+                .next_position(&position, elements, cursor)
+                .map(|p| p.start)
         };
         let two = [element(&["1-1"]), element(&["5-7", "a", "b"])];
-        assert_eq!(next_start(CollectionType::Stream, &two, None).unwrap(), "5-8");
+        assert_eq!(
+            next_start(CollectionType::Stream, &two, None).unwrap(),
+            "5-8"
+        );
         assert_eq!(next_start(CollectionType::List, &two, None).unwrap(), "2");
-        assert_eq!(next_start(CollectionType::Set, &[], Some(12)).unwrap(), "12");
+        assert_eq!(
+            next_start(CollectionType::Set, &[], Some(12)).unwrap(),
+            "12"
+        );
         assert_eq!(next_start(CollectionType::Set, &two, Some(0)), None);
         assert_eq!(next_start(CollectionType::List, &[], None), None);
         assert_eq!(next_stream_id("7-18446744073709551615").unwrap(), "8-0");
@@ -190,7 +203,9 @@ mod tests {
     fn page_size_adapts_to_element_size() {
         let first = PagePosition::default();
         let large = vec![vec![vec![0; CHUNK_SIZE]]; INITIAL_PAGE_SIZE];
-        let next = CollectionType::Set.next_position(&first, &large, Some(1)).unwrap();
+        let next = CollectionType::Set
+            .next_position(&first, &large, Some(1))
+            .unwrap();
         assert_eq!(next.count, 1);
         let next = CollectionType::Set.next_position(&next, &[element(&["a"])], Some(2));
         assert_eq!(next.unwrap().count, MAX_PAGE_SIZE);

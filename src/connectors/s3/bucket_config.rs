@@ -3,7 +3,7 @@
 //! A replication configuration that cannot be read is reported as unknown, never as absent.
 
 use super::key_templates::ObjectKeyTemplate;
-use domicile_buckets::{XmlElement, S3Error, S3Request, ObjectStoreClient};
+use domicile_buckets::{ObjectStoreClient, S3Error, S3Request, XmlElement};
 use domicile_ledger::failure::FailureReason;
 
 /// Where the object store replicates the bucket's objects.
@@ -18,7 +18,10 @@ pub enum BucketReplication {
 }
 
 /// Returns where objects that match these templates are replicated.
-pub async fn read_replication(store: &ObjectStoreClient, templates: &[ObjectKeyTemplate]) -> Result<BucketReplication, S3Error> {
+pub async fn read_replication(
+    store: &ObjectStoreClient,
+    templates: &[ObjectKeyTemplate],
+) -> Result<BucketReplication, S3Error> {
     let operation = "read the replication configuration (s3:GetReplicationConfiguration)";
     match store
         .send(S3Request::get(&[("replication", "")], operation))
@@ -34,7 +37,9 @@ pub async fn read_replication(store: &ObjectStoreClient, templates: &[ObjectKeyT
             Ok(BucketReplication::Unknown)
         }
         // The object store does not support replication.
-        Err(error) if error.failure.reason == FailureReason::Refused => Ok(BucketReplication::NotConfigured),
+        Err(error) if error.failure.reason == FailureReason::Refused => {
+            Ok(BucketReplication::NotConfigured)
+        }
         Err(error) => Err(error),
     }
 }
@@ -42,9 +47,15 @@ pub async fn read_replication(store: &ObjectStoreClient, templates: &[ObjectKeyT
 /// Returns the days after which lifecycle rules delete the noncurrent versions of all matching
 /// objects, and then their delete markers. Returns `None` if they do not, or if the access key may
 /// not read the rules.
-pub async fn read_noncurrent_expiration(store: &ObjectStoreClient, templates: &[ObjectKeyTemplate]) -> Result<Option<u32>, S3Error> {
+pub async fn read_noncurrent_expiration(
+    store: &ObjectStoreClient,
+    templates: &[ObjectKeyTemplate],
+) -> Result<Option<u32>, S3Error> {
     let operation = "read the lifecycle configuration (s3:GetLifecycleConfiguration)";
-    match store.send(S3Request::get(&[("lifecycle", "")], operation)).await {
+    match store
+        .send(S3Request::get(&[("lifecycle", "")], operation))
+        .await
+    {
         Ok(rules) => Ok(noncurrent_expiration_days(&rules, templates)),
         Err(error) if error.failure.reason == FailureReason::Refused => Ok(None),
         Err(error) => Err(error),
@@ -56,14 +67,17 @@ fn parse_destinations(rules: &XmlElement, templates: &[ObjectKeyTemplate]) -> Bu
     // Include disabled rules, because the replicas that they created remain.
     for rule in rules.children_named("Rule") {
         let prefix = rule_prefix(rule).unwrap_or_default();
-        let overlaps = |template: &ObjectKeyTemplate| template.head.starts_with(prefix) || prefix.starts_with(&template.head);
+        let overlaps = |template: &ObjectKeyTemplate| {
+            template.head.starts_with(prefix) || prefix.starts_with(&template.head)
+        };
         if templates.iter().any(overlaps) {
             let arn = rule
                 .child("Destination")
                 .map_or("", |destination| destination.child_text("Bucket"));
             let bucket = arn.rsplit(':').next().unwrap_or_default();
             let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-            let is_valid_name = !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(plain);
+            let is_valid_name =
+                !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(plain);
             // The fallback is the name of an omission in spec.acceptedOmissions and must not change.
             buckets.push(
                 if is_valid_name {
@@ -86,7 +100,9 @@ fn parse_destinations(rules: &XmlElement, templates: &[ObjectKeyTemplate]) -> Bu
 
 fn noncurrent_expiration_days(rules: &XmlElement, templates: &[ObjectKeyTemplate]) -> Option<u32> {
     let days = templates.iter().map(|template| {
-        let applies = |rule: &&XmlElement| rule_prefix(rule).is_some_and(|prefix| template.head.starts_with(prefix));
+        let applies = |rule: &&XmlElement| {
+            rule_prefix(rule).is_some_and(|prefix| template.head.starts_with(prefix))
+        };
         let expires_markers = enabled_rules(rules).filter(applies).any(|rule| {
             let expiration = rule.child("Expiration");
             expiration.is_some_and(|e| {
@@ -96,7 +112,8 @@ fn noncurrent_expiration_days(rules: &XmlElement, templates: &[ObjectKeyTemplate
         let versions = enabled_rules(rules).filter(applies).filter_map(|rule| {
             let noncurrent = rule.child("NoncurrentVersionExpiration")?;
             let expires_all = noncurrent.child("NewerNoncurrentVersions").is_none();
-            noncurrent.child_text("NoncurrentDays")
+            noncurrent
+                .child_text("NoncurrentDays")
                 .parse::<u32>()
                 .ok()
                 .filter(|_| expires_all)
@@ -148,7 +165,9 @@ mod tests {
             )
         };
         let parse = |rules: &str| parse_destinations(&parse_rules(rules), &templates());
-        let to = |buckets: &[&str]| BucketReplication::Destinations(buckets.iter().map(|b| (*b).to_owned()).collect());
+        let to = |buckets: &[&str]| {
+            BucketReplication::Destinations(buckets.iter().map(|b| (*b).to_owned()).collect())
+        };
         assert_eq!(parse(""), BucketReplication::NotConfigured);
         let one = rule("Enabled", "", "arn:aws:s3:::copy");
         assert_eq!(parse(&one), to(&["copy"]));
@@ -183,7 +202,8 @@ mod tests {
         };
         let markers =
             "<Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>";
-        let expiration_days = |rules: &str| noncurrent_expiration_days(&parse_rules(rules), &templates());
+        let expiration_days =
+            |rules: &str| noncurrent_expiration_days(&parse_rules(rules), &templates());
         assert_eq!(expiration_days(&rule(&(noncurrent(3) + markers))), Some(3));
         assert_eq!(
             expiration_days(&(rule(&noncurrent(3)) + &rule(markers) + &rule(&noncurrent(5)))),
@@ -194,8 +214,14 @@ mod tests {
         assert_eq!(expiration_days(""), None);
         // The rule covers only one of the templates.
         let filter = "<Filter><Prefix>u/</Prefix></Filter>";
-        assert_eq!(expiration_days(&rule(&(noncurrent(3) + markers + filter))), None);
+        assert_eq!(
+            expiration_days(&rule(&(noncurrent(3) + markers + filter))),
+            None
+        );
         let keeps_newest = "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays><NewerNoncurrentVersions>2</NewerNoncurrentVersions></NoncurrentVersionExpiration>";
-        assert_eq!(expiration_days(&rule(&(keeps_newest.to_owned() + markers))), None);
+        assert_eq!(
+            expiration_days(&rule(&(keeps_newest.to_owned() + markers))),
+            None
+        );
     }
 }

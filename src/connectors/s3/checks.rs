@@ -5,13 +5,16 @@
 use futures::future::join_all;
 
 use super::S3;
-use super::probe_result::MAX_LOCK_WAIT_DAYS;
-use super::key_templates::ObjectKeyTemplate;
 use super::bucket_config::{BucketReplication, read_noncurrent_expiration, read_replication};
+use super::key_templates::ObjectKeyTemplate;
+use super::probe_result::MAX_LOCK_WAIT_DAYS;
 use crate::legacy_text;
-use domicile_buckets::{XmlElement, S3Error, ObjectPath, S3Request, ObjectStoreClient, ObjectVersion, parse_bucket_location};
+use domicile_buckets::{
+    ObjectPath, ObjectStoreClient, ObjectVersion, S3Error, S3Request, XmlElement,
+    parse_bucket_location,
+};
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 /// The lifecycle rule that findings recommend for deleting noncurrent versions.
@@ -30,7 +33,10 @@ impl S3 {
     }
 
     /// Tries each required operation on keys with a random identifier.
-    async fn check_permissions(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
+    async fn check_permissions(
+        &self,
+        store: &ObjectStoreClient,
+    ) -> Result<Vec<Finding>, TargetError> {
         let random_id = rand::random::<u128>().to_string();
         let mut findings = Vec::new();
         for template in &self.templates {
@@ -60,7 +66,10 @@ impl S3 {
         Ok(findings)
     }
 
-    async fn check_bucket_settings(&self, store: &ObjectStoreClient) -> Result<Vec<Finding>, TargetError> {
+    async fn check_bucket_settings(
+        &self,
+        store: &ObjectStoreClient,
+    ) -> Result<Vec<Finding>, TargetError> {
         let subresources = ["location", "versioning", "object-lock"];
         let results = subresources.map(|subresource| async move {
             let result = store
@@ -71,16 +80,22 @@ impl S3 {
                 .await;
             // Treat a setting that is missing or may not be read as unset.
             match result {
-                Err(error) if error.failure.reason == FailureReason::Refused => Ok(XmlElement::default()),
+                Err(error) if error.failure.reason == FailureReason::Refused => {
+                    Ok(XmlElement::default())
+                }
                 result => result,
             }
         });
-        let results: Result<Vec<XmlElement>, S3Error> = join_all(results).await.into_iter().collect();
+        let results: Result<Vec<XmlElement>, S3Error> =
+            join_all(results).await.into_iter().collect();
         let results = results?;
         let [bucket_location, versioning, lock] = results.as_slice() else {
             return Ok(Vec::new());
         };
-        let warnings = self.templates.iter().filter_map(ObjectKeyTemplate::overmatch_warning);
+        let warnings = self
+            .templates
+            .iter()
+            .filter_map(ObjectKeyTemplate::overmatch_warning);
         let warnings = warnings.map(|message| Finding::new(Severity::Advice, message));
         let mut findings: Vec<Finding> = warnings.collect();
         if let Some(bucket_region) = parse_bucket_location(bucket_location)
@@ -101,7 +116,9 @@ impl S3 {
             findings.push(Finding::new(Severity::Blocking, message));
         }
         if lock.child_text("ObjectLockEnabled") == "Enabled"
-            && read_noncurrent_expiration(store, &self.templates).await?.is_none()
+            && read_noncurrent_expiration(store, &self.templates)
+                .await?
+                .is_none()
         {
             findings.push(object_lock_finding(lock));
         }
@@ -147,7 +164,8 @@ fn object_lock_finding(lock: &XmlElement) -> Finding {
     let default_retention = lock
         .child("Rule")
         .and_then(|rule| rule.child("DefaultRetention"));
-    let number = |name: &str| default_retention.and_then(|d| d.child_text(name).parse::<u32>().ok());
+    let number =
+        |name: &str| default_retention.and_then(|d| d.child_text(name).parse::<u32>().ok());
     let years = number("Years").unwrap_or(0);
     let days = number("Days")
         .unwrap_or(0)
@@ -167,10 +185,18 @@ fn object_lock_finding(lock: &XmlElement) -> Finding {
 }
 
 /// Records a rejected request as a finding. Other errors, such as timeouts, are returned.
-fn record_rejection<T>(findings: &mut Vec<Finding>, result: Result<T, S3Error>) -> Result<Option<T>, TargetError> {
+fn record_rejection<T>(
+    findings: &mut Vec<Finding>,
+    result: Result<T, S3Error>,
+) -> Result<Option<T>, TargetError> {
     match result {
         Ok(result) => Ok(Some(result)),
-        Err(error) if matches!(error.failure.reason, FailureReason::Refused | FailureReason::Missing) => {
+        Err(error)
+            if matches!(
+                error.failure.reason,
+                FailureReason::Refused | FailureReason::Missing
+            ) =>
+        {
             findings.push(Finding::new(Severity::Blocking, error.failure.detail));
             Ok(None)
         }

@@ -6,11 +6,11 @@
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
-use super::replication::{ReplicationStatus, record_replication_status};
-use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
 use super::listing::{ListedVersion, SubjectObjects, VersionLister, record_error};
-use domicile_buckets::{ObjectStoreClient, ObjectVersion, is_retryable_code, is_not_found_code};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
+use super::replication::{ReplicationStatus, record_replication_status};
+use domicile_buckets::{ObjectStoreClient, ObjectVersion, is_not_found_code, is_retryable_code};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The result of erasing one data subject.
 #[derive(Clone, Debug)]
@@ -147,7 +147,11 @@ async fn delete_versions(
                     locked.push(object_key(listed).to_owned());
                 }
             }
-            LockStatus::LegalHold => record_error(results, listed.owner, legal_hold_failure().mark_maybe_applied()),
+            LockStatus::LegalHold => record_error(
+                results,
+                listed.owner,
+                legal_hold_failure().mark_maybe_applied(),
+            ),
             LockStatus::Unlocked => {
                 let message = "the object store refused to delete some of the data subject's objects although they are not locked; grant \
                     the access key s3:DeleteObject and s3:DeleteObjectVersion";

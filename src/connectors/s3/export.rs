@@ -6,7 +6,7 @@
 
 use super::key_templates::ObjectLocation;
 use domicile_buckets::http::StreamingResponse;
-use domicile_buckets::{VersionEntry, Method, S3Request, ObjectStoreClient, ObjectVersion};
+use domicile_buckets::{Method, ObjectStoreClient, ObjectVersion, S3Request, VersionEntry};
 use domicile_erasure::export::ExportWriter;
 use domicile_ledger::failure::TargetError;
 
@@ -35,7 +35,9 @@ pub async fn export_objects(
         loop {
             let page = store.list_versions(&location.path, next.as_ref()).await?;
             for entry in &page.entries {
-                let already_exported = earlier_locations.iter().any(|p| p.path.matches(&entry.version.object));
+                let already_exported = earlier_locations
+                    .iter()
+                    .any(|p| p.path.matches(&entry.version.object));
                 if entry.is_delete_marker || already_exported {
                     continue;
                 }
@@ -63,7 +65,10 @@ pub async fn export_objects(
 }
 
 /// Opens the content of a version. Returns `None` if the version no longer exists.
-async fn open_version(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<Option<StreamingResponse>, TargetError> {
+async fn open_version(
+    store: &ObjectStoreClient,
+    version: &ObjectVersion,
+) -> Result<Option<StreamingResponse>, TargetError> {
     let id = version.id.as_deref();
     let query: Vec<(&str, &str)> = id.map(|id| ("versionId", id)).into_iter().collect();
     let request = S3Request {

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::templates::{identifier_combinations, prefix_overlap_warning};
 use domicile_buckets::ObjectPath;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Identifiers;
 
 /// A template for a key prefix or a complete object key.
@@ -116,7 +116,10 @@ impl ObjectKeyTemplate {
 
 /// Returns the locations of a data subject's objects. Fails if an identifier is missing or could
 /// match another data subject's objects.
-pub fn expand_locations(templates: &[ObjectKeyTemplate], identifiers: &Identifiers) -> Result<Vec<ObjectLocation>, TargetError> {
+pub fn expand_locations(
+    templates: &[ObjectKeyTemplate],
+    identifiers: &Identifiers,
+) -> Result<Vec<ObjectLocation>, TargetError> {
     let mut locations = Vec::new();
     for (template_index, name) in templates.iter().enumerate() {
         let mut required: Vec<String> = name.parts.iter().map(|(name, _)| name.clone()).collect();
@@ -125,7 +128,9 @@ pub fn expand_locations(templates: &[ObjectKeyTemplate], identifiers: &Identifie
         for combination in identifier_combinations(identifiers, &required)? {
             let path = name.substitute(|name| combination.get(name).map_or("", String::as_str));
             let own_values: BTreeSet<&str> = combination.values().map(String::as_str).collect();
-            if !is_traversal_safe(&own_values) || may_match_others(templates, &path, name.is_prefix, &own_values) {
+            if !is_traversal_safe(&own_values)
+                || may_match_others(templates, &path, name.is_prefix, &own_values)
+            {
                 return Err(TargetError::new(
                     FailureReason::Identifier,
                     format!(
@@ -156,12 +161,19 @@ fn is_traversal_safe(values: &BTreeSet<&str>) -> bool {
 }
 
 /// Returns whether this path could belong to another data subject, or be a prefix of their objects.
-fn may_match_others(templates: &[ObjectKeyTemplate], path: &str, is_prefix: bool, own_values: &BTreeSet<&str>) -> bool {
+fn may_match_others(
+    templates: &[ObjectKeyTemplate],
+    path: &str,
+    is_prefix: bool,
+    own_values: &BTreeSet<&str>,
+) -> bool {
     // Hyphens in a UUID are safe, because no other identifier is a prefix of a UUID.
     let is_own = |value: &str| {
         own_values.contains(value)
             || own_values.iter().any(|own_values| {
-                own_values.len() == 36 && own_values.starts_with(value) && Uuid::try_parse(own_values).is_ok()
+                own_values.len() == 36
+                    && own_values.starts_with(value)
+                    && Uuid::try_parse(own_values).is_ok()
             })
     };
     templates.iter().any(|template| {
@@ -187,7 +199,10 @@ mod tests {
             .unwrap()
     }
 
-    fn expand(templates: &[ObjectKeyTemplate], id: &str) -> Result<Vec<ObjectLocation>, TargetError> {
+    fn expand(
+        templates: &[ObjectKeyTemplate],
+        id: &str,
+    ) -> Result<Vec<ObjectLocation>, TargetError> {
         expand_locations(
             templates,
             &Identifiers::from_iter([("id", id), ("mail", "a.b@c.org")]),
@@ -212,23 +227,34 @@ mod tests {
         }
         assert!(locations[1].path.matches("a/12.png") && !locations[1].path.matches("a/12.png2"));
         // Glob characters are literal.
-        assert_eq!(expand(&templates, "*?[a]").unwrap()[0].path.path, "u/*?[a]/");
+        assert_eq!(
+            expand(&templates, "*?[a]").unwrap()[0].path.path,
+            "u/*?[a]/"
+        );
     }
 
     #[test]
     fn rejects_invalid_or_ambiguous_templates() {
         for bad in ["", "a/", "a/{id", "a/{id}{b}/", "a}/{id}/", "a/{id}/}"] {
             assert!(
-                ObjectKeyTemplate::parse(bad, true).is_err() && ObjectKeyTemplate::parse(bad, false).is_err(),
+                ObjectKeyTemplate::parse(bad, true).is_err()
+                    && ObjectKeyTemplate::parse(bad, false).is_err(),
                 "{bad}"
             );
         }
-        assert!(ObjectKeyTemplate::parse("a/{id}", true).is_err() && ObjectKeyTemplate::parse("a/{id}", false).is_ok());
+        assert!(
+            ObjectKeyTemplate::parse("a/{id}", true).is_err()
+                && ObjectKeyTemplate::parse("a/{id}", false).is_ok()
+        );
     }
 
     #[test]
     fn warns_about_prefix_that_matches_other_subjects() {
-        let warning = |text: &str, is_prefix| ObjectKeyTemplate::parse(text, is_prefix).unwrap().overmatch_warning();
+        let warning = |text: &str, is_prefix| {
+            ObjectKeyTemplate::parse(text, is_prefix)
+                .unwrap()
+                .overmatch_warning()
+        };
         assert!(
             warning("avatars/{userName}.", true)
                 .unwrap()

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 
 use super::key_templates::ObjectLocation;
-use domicile_buckets::{VersionEntry, ListCursor, ObjectStoreClient, MultipartUpload};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_buckets::{ListCursor, MultipartUpload, ObjectStoreClient, VersionEntry};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 pub const MAX_CONCURRENT_REQUESTS: usize = 16;
 
@@ -65,7 +65,8 @@ impl<'p> VersionLister<'p> {
 
     /// Stops listing for the data subjects whose result is already an error.
     pub fn skip_finished<T, E>(&mut self, results: &[Result<T, E>]) {
-        let is_undecided = |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);
+        let is_undecided =
+            |cursor: &Cursor<'_>| results.get(cursor.owner).is_some_and(Result::is_ok);
         self.cursors.retain(is_undecided);
     }
 
@@ -82,7 +83,8 @@ impl<'p> VersionLister<'p> {
                     "timed out after {}s processing the data subject's objects; the next attempt continues with the remaining objects",
                     self.timeout.as_secs()
                 );
-                let failure = TargetError::new(FailureReason::Timeout, message).mark_maybe_applied();
+                let failure =
+                    TargetError::new(FailureReason::Timeout, message).mark_maybe_applied();
                 record_error(results, cursor.owner, failure);
             }
         }
@@ -121,21 +123,28 @@ impl<'p> VersionLister<'p> {
                 });
             }
             let entries = page.entries.into_iter();
-            listed.extend(entries.map(|entry| ListedVersion { owner, template_index, entry }));
+            listed.extend(entries.map(|entry| ListedVersion {
+                owner,
+                template_index,
+                entry,
+            }));
         }
         Ok(Some(listed))
     }
 
     /// Returns the incomplete multipart uploads of the batch, each with its owner.
-    pub async fn list_uploads(&self, store: &ObjectStoreClient) -> Result<Vec<(usize, MultipartUpload)>, TargetError> {
+    pub async fn list_uploads(
+        &self,
+        store: &ObjectStoreClient,
+    ) -> Result<Vec<(usize, MultipartUpload)>, TargetError> {
         let mut owned_uploads = Vec::new();
         let mut next = None;
         loop {
             let (uploads, next_page) = store.list_uploads(next.as_ref()).await?;
             for upload in uploads {
                 let batch = self.batch.iter().enumerate();
-                let owners =
-                    batch.filter(|(_, p)| p.locations.iter().any(|p| p.path.matches(&upload.object)));
+                let owners = batch
+                    .filter(|(_, p)| p.locations.iter().any(|p| p.path.matches(&upload.object)));
                 owned_uploads.extend(owners.map(|(owner, _)| (owner, upload.clone())));
             }
             next = next_page;

@@ -4,8 +4,8 @@ use futures::future::join_all;
 use jiff::Timestamp;
 
 use super::listing::MAX_CONCURRENT_REQUESTS;
-use domicile_buckets::{XmlElement, S3Error, Method, S3Request, ObjectStoreClient, ObjectVersion};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_buckets::{Method, ObjectStoreClient, ObjectVersion, S3Error, S3Request, XmlElement};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The Object Lock status of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +24,10 @@ pub fn legal_hold_failure() -> TargetError {
 }
 
 /// Returns the lock status of each version, in order.
-pub async fn read_locks(store: &ObjectStoreClient, versions: &[&ObjectVersion]) -> Result<Vec<LockStatus>, TargetError> {
+pub async fn read_locks(
+    store: &ObjectStoreClient,
+    versions: &[&ObjectVersion],
+) -> Result<Vec<LockStatus>, TargetError> {
     let mut locks = Vec::with_capacity(versions.len());
     for chunk in versions.chunks(MAX_CONCURRENT_REQUESTS) {
         for result in join_all(chunk.iter().map(|version| read_lock(store, version))).await {
@@ -34,7 +37,10 @@ pub async fn read_locks(store: &ObjectStoreClient, versions: &[&ObjectVersion]) 
     Ok(locks)
 }
 
-async fn read_lock(store: &ObjectStoreClient, version: &ObjectVersion) -> Result<LockStatus, S3Error> {
+async fn read_lock(
+    store: &ObjectStoreClient,
+    version: &ObjectVersion,
+) -> Result<LockStatus, S3Error> {
     let operation = "read the legal hold status of objects (s3:GetObjectLegalHold)";
     let hold = read_subresource(store, version, "legal-hold", operation);
     if hold.await?.child_text("Status") == "ON" {
@@ -63,7 +69,9 @@ async fn read_subresource(
     };
     match store.send(request).await {
         // The version has no such setting. The error code for this differs between object stores.
-        Err(error) if error.failure.reason == FailureReason::Refused && error.code != "AccessDenied" => {
+        Err(error)
+            if error.failure.reason == FailureReason::Refused && error.code != "AccessDenied" =>
+        {
             Ok(XmlElement::default())
         }
         result => result,

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
 use super::listing::{ListedVersion, SubjectObjects, VersionLister, record_error};
+use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
 use domicile_buckets::{ObjectStoreClient, ObjectVersion};
 use domicile_ledger::failure::TargetError;
 
@@ -44,7 +44,8 @@ pub async fn probe_objects(
     batch: &[SubjectObjects],
     timeout: Duration,
 ) -> Result<Vec<Result<LockedVersions, ProbeStop>>, TargetError> {
-    let mut results: Vec<Result<LockedVersions, ProbeStop>> = vec![Ok(LockedVersions::default()); batch.len()];
+    let mut results: Vec<Result<LockedVersions, ProbeStop>> =
+        vec![Ok(LockedVersions::default()); batch.len()];
     let mut lister = VersionLister::new(batch, timeout);
     let mut markers: Vec<ListedVersion> = Vec::new();
     while let Some(listed) = lister.next_entries(store, &mut results).await? {
@@ -53,7 +54,9 @@ pub async fn probe_objects(
             match (listed.entry.is_latest, listed.entry.is_delete_marker) {
                 (true, true) => markers.push(listed),
                 (false, false) => noncurrent.push(listed),
-                (true, false) | (false, true) => record_error(&mut results, listed.owner, ProbeStop::Present),
+                (true, false) | (false, true) => {
+                    record_error(&mut results, listed.owner, ProbeStop::Present)
+                }
             }
         }
         noncurrent.retain(|listed| results.get(listed.owner).is_some_and(Result::is_ok));
@@ -62,8 +65,12 @@ pub async fn probe_objects(
         let mut locked = HashSet::new();
         for (listed, lock) in noncurrent.iter().zip(locks) {
             match lock {
-                LockStatus::Unlocked => record_error(&mut results, listed.owner, ProbeStop::Present),
-                LockStatus::LegalHold => record_error(&mut results, listed.owner, legal_hold_failure()),
+                LockStatus::Unlocked => {
+                    record_error(&mut results, listed.owner, ProbeStop::Present)
+                }
+                LockStatus::LegalHold => {
+                    record_error(&mut results, listed.owner, legal_hold_failure())
+                }
                 LockStatus::RetainedUntil(until) => {
                     locked.insert(listed.entry.version.object.as_str());
                     if let Some(Ok(remaining)) = results.get_mut(listed.owner) {

@@ -9,11 +9,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Map, json};
 
-use super::replication::ReplicationStatus;
-use super::probe::LockedVersions;
 use super::bucket_config::BucketReplication;
+use super::probe::LockedVersions;
+use super::replication::ReplicationStatus;
 use domicile_erasure::connector::{Presence, Residue, residue_or_default};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 /// A retention period that ends within this many days is waited out, so that the erasure completes
@@ -38,13 +38,19 @@ pub struct BucketState {
 impl BucketState {
     /// Returns the probe result for a data subject of whom only `locked` remains. `status` is the
     /// replication status that the erasure recorded.
-    pub fn presence(&self, locked: LockedVersions, status: ReplicationStatus) -> Result<Presence, TargetError> {
+    pub fn presence(
+        &self,
+        locked: LockedVersions,
+        status: ReplicationStatus,
+    ) -> Result<Presence, TargetError> {
         let mut details = Map::new();
         details.insert("readAt".into(), json!(self.read_at));
         match &self.replication {
-            BucketReplication::NotConfigured if !self.is_amazon || status == ReplicationStatus::NotReplicated => {}
+            BucketReplication::NotConfigured
+                if !self.is_amazon || status == ReplicationStatus::NotReplicated => {}
             BucketReplication::NotConfigured if status == ReplicationStatus::Replicated => {
-                let description = "another bucket, by a replication rule that has since been removed";
+                let description =
+                    "another bucket, by a replication rule that has since been removed";
                 details.insert("copiedTo".into(), json!(description));
             }
             BucketReplication::Destinations(buckets) => {
@@ -57,7 +63,9 @@ impl BucketState {
                 );
             }
         }
-        let may_have_copies = !self.is_amazon || self.replication != BucketReplication::NotConfigured || status != ReplicationStatus::NotReplicated;
+        let may_have_copies = !self.is_amazon
+            || self.replication != BucketReplication::NotConfigured
+            || status != ReplicationStatus::NotReplicated;
         let residue = (may_have_copies || self.residue.is_some())
             .then(|| residue_or_default(self.residue, &mut details).expires_at(self.read_at));
         let Some(until) = locked.until else {
@@ -70,19 +78,29 @@ impl BucketState {
         details.insert("lockedVersions".into(), json!(locked.versions));
         details.insert("lockedUntil".into(), json!(until));
         let days_after = |days: u32, from: Timestamp| Residue { days }.expires_at(from);
-        let removed_by = self
-            .noncurrent_expiration_days
-            .map(|days| days_after(LIFECYCLE_DELAY_DAYS, until.max(days_after(days, self.read_at))));
+        let removed_by = self.noncurrent_expiration_days.map(|days| {
+            days_after(
+                LIFECYCLE_DELAY_DAYS,
+                until.max(days_after(days, self.read_at)),
+            )
+        });
         // A target that sets residueDays takes responsibility for removing the data within that
         // period.
-        let declared = self.residue.and(residue).filter(|declared| *declared >= until);
+        let declared = self
+            .residue
+            .and(residue)
+            .filter(|declared| *declared >= until);
         if let Some(removed_by) = removed_by.or(declared) {
             let evidence = Evidence(details);
             let bounded = residue.max(Some(removed_by));
-            return Ok(Presence::Absent { evidence, residue_until: bounded });
+            return Ok(Presence::Absent {
+                evidence,
+                residue_until: bounded,
+            });
         }
         if until <= days_after(MAX_LOCK_WAIT_DAYS, self.read_at) {
-            let remaining = until.duration_since(self.read_at).unsigned_abs() + Duration::from_secs(1);
+            let remaining =
+                until.duration_since(self.read_at).unsigned_abs() + Duration::from_secs(1);
             return Ok(Presence::NotDurable {
                 evidence: Evidence(details),
                 retry_after: remaining.min(LOCK_RECHECK_INTERVAL),
@@ -122,8 +140,14 @@ mod tests {
     fn residue_bound(state: &BucketState, locked: Option<i64>) -> Option<Option<Timestamp>> {
         let versions = u64::from(locked.is_some());
         let until = locked.map(day);
-        match state.presence(LockedVersions { versions, until }, ReplicationStatus::NotReplicated) {
-            Ok(Presence::Absent { residue_until: bounded, .. }) => Some(bounded),
+        match state.presence(
+            LockedVersions { versions, until },
+            ReplicationStatus::NotReplicated,
+        ) {
+            Ok(Presence::Absent {
+                residue_until: bounded,
+                ..
+            }) => Some(bounded),
             _ => None,
         }
     }
@@ -136,26 +160,51 @@ mod tests {
             Some(Some(day(130)))
         );
         assert_eq!(
-            residue_bound(&bucket_state(|k| k.replication = BucketReplication::Unknown), None),
+            residue_bound(
+                &bucket_state(|k| k.replication = BucketReplication::Unknown),
+                None
+            ),
             Some(Some(day(130)))
         );
-        let replicated = bucket_state(|k| k.replication = BucketReplication::Destinations(vec!["b".into()]));
+        let replicated =
+            bucket_state(|k| k.replication = BucketReplication::Destinations(vec!["b".into()]));
         assert_eq!(residue_bound(&replicated, None), Some(Some(day(130))));
-        let with_residue_days = bucket_state(|k| (k.is_amazon, k.residue) = (false, Some(Residue { days: 7 })));
-        assert_eq!(residue_bound(&with_residue_days, None), Some(Some(day(107))));
+        let with_residue_days =
+            bucket_state(|k| (k.is_amazon, k.residue) = (false, Some(Residue { days: 7 })));
+        assert_eq!(
+            residue_bound(&with_residue_days, None),
+            Some(Some(day(107)))
+        );
     }
 
     #[test]
     fn replicas_from_removed_rule_add_residue_period() {
         for (status, until, expected) in [
             (ReplicationStatus::NotReplicated, None, None),
-            (ReplicationStatus::Replicated, Some(day(130)), Some("has since been removed")),
-            (ReplicationStatus::Unknown, Some(day(130)), Some("could not be read")),
+            (
+                ReplicationStatus::Replicated,
+                Some(day(130)),
+                Some("has since been removed"),
+            ),
+            (
+                ReplicationStatus::Unknown,
+                Some(day(130)),
+                Some("could not be read"),
+            ),
         ] {
-            match bucket_state(|_| ()).presence(LockedVersions::default(), status).unwrap() {
-                Presence::Absent { residue_until: bounded, evidence } => {
+            match bucket_state(|_| ())
+                .presence(LockedVersions::default(), status)
+                .unwrap()
+            {
+                Presence::Absent {
+                    residue_until: bounded,
+                    evidence,
+                } => {
                     assert_eq!(bounded, until);
-                    let copied_to = evidence.0.get("copiedTo").and_then(|copied_to| copied_to.as_str());
+                    let copied_to = evidence
+                        .0
+                        .get("copiedTo")
+                        .and_then(|copied_to| copied_to.as_str());
                     assert_eq!(copied_to.is_some(), expected.is_some(), "{copied_to:?}");
                     assert!(expected.is_none_or(|expected| copied_to.unwrap().contains(expected)));
                 }
@@ -167,10 +216,19 @@ mod tests {
     #[test]
     fn lock_is_bounded_by_lifecycle_rule_or_residue_days() {
         let with_lifecycle_rule = bucket_state(|k| k.noncurrent_expiration_days = Some(3));
-        assert_eq!(residue_bound(&with_lifecycle_rule, Some(900)), Some(Some(day(902))));
-        assert_eq!(residue_bound(&with_lifecycle_rule, Some(101)), Some(Some(day(105))));
+        assert_eq!(
+            residue_bound(&with_lifecycle_rule, Some(900)),
+            Some(Some(day(902)))
+        );
+        assert_eq!(
+            residue_bound(&with_lifecycle_rule, Some(101)),
+            Some(Some(day(105)))
+        );
         let with_residue_days = bucket_state(|k| k.residue = Some(Residue { days: 365 }));
-        assert_eq!(residue_bound(&with_residue_days, Some(300)), Some(Some(day(465))));
+        assert_eq!(
+            residue_bound(&with_residue_days, Some(300)),
+            Some(Some(day(465)))
+        );
         assert_eq!(residue_bound(&with_residue_days, Some(900)), None);
     }
 
@@ -181,18 +239,30 @@ mod tests {
             until: Some(until),
         };
         let soon = day(100) + jiff::SignedDuration::from_secs(60);
-        match bucket_state(|_| ()).presence(locked(soon), ReplicationStatus::NotReplicated).unwrap() {
-            Presence::NotDurable { retry_after: again, .. } => assert_eq!(again, Duration::from_secs(61)),
+        match bucket_state(|_| ())
+            .presence(locked(soon), ReplicationStatus::NotReplicated)
+            .unwrap()
+        {
+            Presence::NotDurable {
+                retry_after: again, ..
+            } => assert_eq!(again, Duration::from_secs(61)),
             other => panic!("{other:?}"),
         }
-        match bucket_state(|_| ()).presence(locked(day(110)), ReplicationStatus::NotReplicated).unwrap() {
-            Presence::NotDurable { retry_after: again, evidence } => {
+        match bucket_state(|_| ())
+            .presence(locked(day(110)), ReplicationStatus::NotReplicated)
+            .unwrap()
+        {
+            Presence::NotDurable {
+                retry_after: again,
+                evidence,
+            } => {
                 assert_eq!(again, LOCK_RECHECK_INTERVAL);
                 assert_eq!(evidence.0["lockedVersions"], 1);
             }
             other => panic!("{other:?}"),
         }
-        let result = bucket_state(|_| ()).presence(locked(day(900)), ReplicationStatus::NotReplicated);
+        let result =
+            bucket_state(|_| ()).presence(locked(day(900)), ReplicationStatus::NotReplicated);
         let failure = result.unwrap_err();
         assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("until 1972-06-19"), "{failure}");

@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use serde_json::{Value, json};
 
 use super::erase::ErasureResults;
-use super::listing::{MAX_CONCURRENT_REQUESTS, ListedVersion};
+use super::listing::{ListedVersion, MAX_CONCURRENT_REQUESTS};
 use domicile_buckets::ObjectStoreClient;
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
@@ -61,7 +61,11 @@ impl ReplicationStatus {
 }
 
 /// Reads the replication status of these versions and records the worst one for each data subject.
-pub async fn record_replication_status(store: &ObjectStoreClient, versions: &[ListedVersion], results: &mut ErasureResults) -> Result<(), TargetError> {
+pub async fn record_replication_status(
+    store: &ObjectStoreClient,
+    versions: &[ListedVersion],
+    results: &mut ErasureResults,
+) -> Result<(), TargetError> {
     let mut checks_by_owner: BTreeMap<usize, usize> = BTreeMap::new();
     let mut record_worst = |owner: usize, status: ReplicationStatus| {
         if let Some(Ok(erased)) = results.get_mut(owner) {
@@ -98,7 +102,7 @@ mod tests {
     use super::super::erase::ErasureSummary;
     use super::*;
     use domicile_buckets::http::HttpClient;
-    use domicile_buckets::{VersionEntry, ObjectVersion};
+    use domicile_buckets::{ObjectVersion, VersionEntry};
     use domicile_ledger::workflow_file::ObjectStore;
 
     /// Starts a mock versioned bucket in which an object's name determines its replication status.
@@ -118,8 +122,9 @@ mod tests {
                     "plain" => "200 OK".to_owned(),
                     status => format!("200 OK\r\nx-amz-replication-status: {status}"),
                 };
-                let response =
-                    format!("HTTP/1.1 {status_and_headers}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+                let response = format!(
+                    "HTTP/1.1 {status_and_headers}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                );
                 stream.write_all(response.as_bytes()).await.unwrap();
             }
         });
@@ -158,24 +163,48 @@ mod tests {
                 locked: 0,
                 replication: ReplicationStatus::NotReplicated,
             })];
-            record_replication_status(&mock_bucket().await, &versions, &mut results).await.unwrap();
+            record_replication_status(&mock_bucket().await, &versions, &mut results)
+                .await
+                .unwrap();
             results[0].as_ref().unwrap().replication
         };
-        assert_eq!(status_of(&["plain", "FAILED"]).await, ReplicationStatus::NotReplicated);
-        assert_eq!(status_of(&["plain", "COMPLETED"]).await, ReplicationStatus::Replicated);
+        assert_eq!(
+            status_of(&["plain", "FAILED"]).await,
+            ReplicationStatus::NotReplicated
+        );
+        assert_eq!(
+            status_of(&["plain", "COMPLETED"]).await,
+            ReplicationStatus::Replicated
+        );
         assert_eq!(status_of(&["REPLICA"]).await, ReplicationStatus::Replicated);
-        assert_eq!(status_of(&["plain", "secret"]).await, ReplicationStatus::Unknown);
-        assert_eq!(status_of(&["plain"; MAX_STATUS_CHECKS + 1]).await, ReplicationStatus::Unknown);
+        assert_eq!(
+            status_of(&["plain", "secret"]).await,
+            ReplicationStatus::Unknown
+        );
+        assert_eq!(
+            status_of(&["plain"; MAX_STATUS_CHECKS + 1]).await,
+            ReplicationStatus::Unknown
+        );
         assert_eq!(status_of(&[]).await, ReplicationStatus::NotReplicated);
     }
 
     #[test]
     fn status_round_trips_and_defaults_to_unknown() {
-        for status in [ReplicationStatus::NotReplicated, ReplicationStatus::Unknown, ReplicationStatus::Replicated] {
+        for status in [
+            ReplicationStatus::NotReplicated,
+            ReplicationStatus::Unknown,
+            ReplicationStatus::Replicated,
+        ] {
             let evidence = Evidence([status.to_evidence()].into_iter().collect());
             assert_eq!(ReplicationStatus::from_evidence(Some(&evidence)), status);
         }
-        assert_eq!(ReplicationStatus::from_evidence(Some(&Evidence::default())), ReplicationStatus::Unknown);
-        assert_eq!(ReplicationStatus::from_evidence(None), ReplicationStatus::Unknown);
+        assert_eq!(
+            ReplicationStatus::from_evidence(Some(&Evidence::default())),
+            ReplicationStatus::Unknown
+        );
+        assert_eq!(
+            ReplicationStatus::from_evidence(None),
+            ReplicationStatus::Unknown
+        );
     }
 }

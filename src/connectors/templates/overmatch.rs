@@ -23,9 +23,14 @@ impl Template {
         let text = &self.text;
         let mut warnings = Vec::new();
         let is_word = |segment: &Segment| matches!(segment, Segment::Literal(text) if text.contains(char::is_alphanumeric));
-        let first_placeholder = self.segments.iter().position(|p| matches!(p, Segment::Placeholder(_)));
+        let first_placeholder = self
+            .segments
+            .iter()
+            .position(|p| matches!(p, Segment::Placeholder(_)));
         let (before, after) = self.segments.split_at(first_placeholder.unwrap_or(0));
-        let last_wildcard = before.iter().rposition(|segment| *segment == Segment::Wildcard);
+        let last_wildcard = before
+            .iter()
+            .rposition(|segment| *segment == Segment::Wildcard);
         let after_wildcard = before.get(last_wildcard.unwrap_or(0)..).unwrap_or_default();
         let names_entity_type = after_wildcard.iter().any(is_word)
             || after.get(1).is_some_and(is_word)
@@ -38,7 +43,12 @@ impl Template {
             ));
         }
         for window in self.segments.windows(3) {
-            if let [Segment::Placeholder(name), Segment::Literal(after), Segment::Wildcard] = window {
+            if let [
+                Segment::Placeholder(name),
+                Segment::Literal(after),
+                Segment::Wildcard,
+            ] = window
+            {
                 warnings.extend(prefix_overlap_warning(noun, text, name, after));
             }
         }
@@ -49,9 +59,16 @@ impl Template {
 /// Returns a warning if `separator`, which is followed by arbitrary text, can also occur inside
 /// another data subject's identifier.
 #[must_use]
-pub fn prefix_overlap_warning(noun: &str, text: &str, identifier: &str, separator: &str) -> Option<String> {
+pub fn prefix_overlap_warning(
+    noun: &str,
+    text: &str,
+    identifier: &str,
+    separator: &str,
+) -> Option<String> {
     let lower = identifier.to_lowercase();
-    let is_name = NAME_LIKE_IDENTIFIERS.iter().any(|name| lower.contains(name));
+    let is_name = NAME_LIKE_IDENTIFIERS
+        .iter()
+        .any(|name| lower.contains(name));
     (is_name && NAME_PUNCTUATION.contains(&separator)).then(|| {
         format!(
             "{noun} {text} can match other data subjects: a request with the {identifier} 'ada' also matches the data of \
@@ -67,7 +84,11 @@ mod tests {
 
     #[test]
     fn warns_about_templates_that_match_other_subjects() {
-        let warnings_for = |text: &str, hierarchical| Template::parse(text).unwrap().overmatch_warnings("key", hierarchical);
+        let warnings_for = |text: &str, hierarchical| {
+            Template::parse(text)
+                .unwrap()
+                .overmatch_warnings("key", hierarchical)
+        };
         let warning_count = |text: &str| warnings_for(text, false).len();
         for text in [
             "*:{customerId}",

@@ -22,7 +22,12 @@ fn expand(templates: &[&str], value: &str) -> Result<Vec<KeyPattern>, TargetErro
 fn expands_every_spelling_of_every_value() {
     let keys = |template: &str, values: &[(&str, &str)]| {
         let template = [Template::parse(template).unwrap()];
-        let expanded = expand_templates(&template, &IdentifierGuard::from_templates(&template), &identifiers(values)).unwrap();
+        let expanded = expand_templates(
+            &template,
+            &IdentifierGuard::from_templates(&template),
+            &identifiers(values),
+        )
+        .unwrap();
         let keys = expanded
             .iter()
             .map(|(_, p)| String::from_utf8(p.exact_key().unwrap().to_vec()));
@@ -59,7 +64,12 @@ fn limits_number_of_combinations() {
     let template = [Template::parse("{a}:{b}").unwrap()];
     let many = |name: &'static str| (0..21).map(move |n| (name, format!("{n}")));
     let subject: Identifiers = many("a").chain(many("b")).collect();
-    let failure = expand_templates(&template, &IdentifierGuard::from_templates(&template), &subject).unwrap_err();
+    let failure = expand_templates(
+        &template,
+        &IdentifierGuard::from_templates(&template),
+        &subject,
+    )
+    .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(failure.detail.contains("a and b"), "{failure}");
 }

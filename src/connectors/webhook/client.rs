@@ -9,13 +9,13 @@ use reqwest::header::CONTENT_TYPE;
 use reqwest::{RequestBuilder, StatusCode, Url};
 use tokio::sync::Mutex;
 
+use super::message::{PendingMessages, SigningKeys, SubjectIdentifiers, WebhookMessage};
 use super::responses::{ResponseEntry, parse_response};
-use super::message::{SigningKeys, WebhookMessage, SubjectIdentifiers, PendingMessages};
 use domicile_api::rights_targets::files;
 use domicile_buckets::http::HttpClient;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::{read_ca_bundle, read_secret};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// One of the service's URLs.
 #[derive(Clone, Copy)]
@@ -81,7 +81,9 @@ impl WebhookClient {
     ) -> Result<Vec<S>, TargetError> {
         let (message_id, digest) = self.pending.message_id(endpoint.url, subjects);
         let message = WebhookMessage::new(message_id, subjects);
-        let (http, request) = self.build_request(credentials, limits, endpoint, &message).await?;
+        let (http, request) = self
+            .build_request(credentials, limits, endpoint, &message)
+            .await?;
         let reply = http.send(request).await?;
         check_status(reply.status, endpoint.field)?;
         let entries = parse_response(&message.subject_ids, &reply.body)?;
@@ -101,7 +103,9 @@ impl WebhookClient {
         // An export is safe to repeat, so a retry needs no stable message ID.
         self.pending.complete(&digest);
         let message = WebhookMessage::new(message_id, &[subject]);
-        let (http, request) = self.build_request(credentials, limits, endpoint, &message).await?;
+        let (http, request) = self
+            .build_request(credentials, limits, endpoint, &message)
+            .await?;
         let stream = http.send_streaming(request).await?;
         check_status(stream.status, endpoint.field)?;
         Ok(stream)

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::responses::invalid_response;
 use domicile_buckets::http::StreamingResponse;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -51,7 +51,11 @@ impl<'a> ExportReader<'a> {
     }
 
     /// Forwards the whole response. `timeout` limits the total time spent waiting for the service.
-    pub async fn forward(mut self, mut response: StreamingResponse, timeout: Duration) -> Result<Evidence, TargetError> {
+    pub async fn forward(
+        mut self,
+        mut response: StreamingResponse,
+        timeout: Duration,
+    ) -> Result<Evidence, TargetError> {
         let (mut line, mut waited) = (Vec::new(), Duration::ZERO);
         loop {
             let started_at = Instant::now();
@@ -96,11 +100,14 @@ impl<'a> ExportReader<'a> {
         if line.trim_ascii().is_empty() {
             return Ok(());
         }
-        let invalid_line =
-            || invalid_response("a line of the export is not a record, a file chunk or the end marker");
+        let invalid_line = || {
+            invalid_response("a line of the export is not a record, a file chunk or the end marker")
+        };
         let line: ExportLine = serde_json::from_slice(line).map_err(|_| invalid_line())?;
         if self.ended {
-            return Err(invalid_response("the export continues after the end marker"));
+            return Err(invalid_response(
+                "the export continues after the end marker",
+            ));
         }
         match line {
             ExportLine {
@@ -112,7 +119,9 @@ impl<'a> ExportReader<'a> {
             } => {
                 self.current_file = None;
                 self.records += 1;
-                self.writer.write_record(&collection, &Value::Object(record)).await
+                self.writer
+                    .write_record(&collection, &Value::Object(record))
+                    .await
             }
             ExportLine {
                 collection: None,
@@ -121,9 +130,9 @@ impl<'a> ExportReader<'a> {
                 base64: Some(bytes),
                 end: None,
             } => {
-                let bytes = STANDARD
-                    .decode(bytes)
-                    .map_err(|_| invalid_response("a file chunk of the export is not valid base64"))?;
+                let bytes = STANDARD.decode(bytes).map_err(|_| {
+                    invalid_response("a file chunk of the export is not valid base64")
+                })?;
                 if self.current_file.as_ref() != Some(&file) {
                     self.writer.start_file(&file).await?;
                     self.files += 1;

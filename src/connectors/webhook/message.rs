@@ -16,7 +16,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use domicile_erasure::identifiers::required_value;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 const KEY_PREFIX: &str = "whsec_";
 /// Shorter keys could be guessed.
@@ -127,12 +127,16 @@ impl PendingMessages {
     /// Returns the message ID for this request, and the digest under which it is remembered.
     pub fn message_id(&self, url: &str, subjects: &[&SubjectIdentifiers<'_>]) -> (Uuid, Vec<u8>) {
         let request_digest = serde_json::to_vec(&(url, subjects)).unwrap_or_default();
-        let request_digest = digest::digest(&digest::SHA256, &request_digest).as_ref().to_vec();
+        let request_digest = digest::digest(&digest::SHA256, &request_digest)
+            .as_ref()
+            .to_vec();
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if pending.len() >= MAX_PENDING_MESSAGES && !pending.contains_key(&request_digest) {
             pending.clear();
         }
-        let message_id = *pending.entry(request_digest.clone()).or_insert_with(Uuid::now_v7);
+        let message_id = *pending
+            .entry(request_digest.clone())
+            .or_insert_with(Uuid::now_v7);
         (message_id, request_digest)
     }
 
@@ -188,7 +192,8 @@ mod tests {
         let subject = SubjectIdentifiers::new(&names, &identifiers).unwrap();
         let message = WebhookMessage::new(Uuid::nil(), &[&subject]);
         let body: serde_json::Value = serde_json::from_slice(&message.body).unwrap();
-        let entry = serde_json::json!({"id": message.subject_ids[0], "identifiers": {"email": ["a", "b"]}});
+        let entry =
+            serde_json::json!({"id": message.subject_ids[0], "identifiers": {"email": ["a", "b"]}});
         assert_eq!(body, serde_json::json!({"people": [entry]}));
         let failure = SubjectIdentifiers::new(&names, &Identifiers::default()).unwrap_err();
         assert_eq!(failure.reason, FailureReason::Identifier);

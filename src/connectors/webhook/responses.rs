@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// One data subject's entry in an erase response.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -76,7 +76,10 @@ struct ResponseBody<S> {
 
 /// Parses a response and returns its entries in the order of `ids`. Fails unless it has exactly one
 /// entry per ID.
-pub fn parse_response<S: ResponseEntry>(ids: &[String], body: &[u8]) -> Result<Vec<S>, TargetError> {
+pub fn parse_response<S: ResponseEntry>(
+    ids: &[String],
+    body: &[u8],
+) -> Result<Vec<S>, TargetError> {
     let response: ResponseBody<S> = serde_json::from_slice(body).map_err(|e| {
         let (line, column) = (e.line(), e.column());
         invalid_response(&format!(
@@ -92,7 +95,9 @@ pub fn parse_response<S: ResponseEntry>(ids: &[String], body: &[u8]) -> Result<V
     let entry_for = |id: &String| {
         let actual = response.people.iter().find(|entry| entry.id() == id);
         actual.cloned().ok_or_else(|| {
-            invalid_response("an id from the request is missing, and another id is duplicated or unknown")
+            invalid_response(
+                "an id from the request is missing, and another id is duplicated or unknown",
+            )
         })
     };
     ids.iter().map(entry_for).collect()
@@ -119,7 +124,10 @@ mod tests {
     fn accepts_entries_in_any_order() {
         let body = r#" {"people": [{"state": "still-there", "id": "1-1"},
             {"id": "1-0", "state": "gone", "until": "2027-01-20T00:00:00+01:00"}]}"#;
-        assert_eq!(parse_states(body).unwrap(), [ProbeState::Gone, ProbeState::StillThere]);
+        assert_eq!(
+            parse_states(body).unwrap(),
+            [ProbeState::Gone, ProbeState::StillThere]
+        );
     }
 
     #[test]

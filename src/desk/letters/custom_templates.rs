@@ -134,7 +134,12 @@ impl CustomTemplates {
 
     /// Renders the first template in `names` that exists in `language`.
     #[must_use]
-    pub fn render(&self, language: &str, names: &[String], placeholders: &Placeholders) -> Option<String> {
+    pub fn render(
+        &self,
+        language: &str,
+        names: &[String],
+        placeholders: &Placeholders,
+    ) -> Option<String> {
         let mut rendered = names.iter().filter_map(|name| {
             let text = self.templates.get(&(language.to_owned(), name.clone()))?;
             render_template(text, language, placeholders).ok()
@@ -215,13 +220,18 @@ pub(super) fn example_placeholders(letter: Letter) -> Placeholders {
         Letter::Answer => &[("copies-until", &day), ("kept", &text), ("omitted", &text)],
     };
     let entries = common.iter().chain(specific);
-    entries.map(|(name, value)| (*name, Some((*value).clone())))
+    entries
+        .map(|(name, value)| (*name, Some((*value).clone())))
         .collect()
 }
 
 /// Fills in the placeholders of a template. Drops lines with a placeholder that has no value, and
 /// collapses consecutive blank lines.
-fn render_template(text: &str, language: &str, placeholders: &Placeholders) -> Result<String, String> {
+fn render_template(
+    text: &str,
+    language: &str,
+    placeholders: &Placeholders,
+) -> Result<String, String> {
     let mut lines: Vec<String> = Vec::new();
     for (number, line) in text.trim().lines().enumerate() {
         let filled = render_line(line.trim_end(), language, placeholders);
@@ -232,7 +242,11 @@ fn render_template(text: &str, language: &str, placeholders: &Placeholders) -> R
     Ok(lines.join("\n").trim_end().to_owned())
 }
 
-fn render_line(line: &str, language: &str, placeholders: &Placeholders) -> Result<Option<String>, String> {
+fn render_line(
+    line: &str,
+    language: &str,
+    placeholders: &Placeholders,
+) -> Result<Option<String>, String> {
     let mut filled = Some(String::new());
     let mut rest = line;
     while let Some((before, after)) = rest.split_once('{') {
@@ -243,7 +257,10 @@ fn render_line(line: &str, language: &str, placeholders: &Placeholders) -> Resul
             .split_once(':')
             .map_or((placeholder, None), |(n, f)| (n, Some(f)));
         let value = placeholders.get(name).ok_or_else(|| {
-            let supported: Vec<String> = placeholders.keys().map(|name| format!("{{{name}}}")).collect();
+            let supported: Vec<String> = placeholders
+                .keys()
+                .map(|name| format!("{{{name}}}"))
+                .collect();
             format!(
                 "unknown placeholder {{{placeholder}}}; this letter supports {}",
                 supported.join(", ")
@@ -342,7 +359,8 @@ mod tests {
         assert_eq!(templates.render("en", &names, &placeholders), None);
         let names = ["receipt-access", "receipt"].map(str::to_owned);
         let text = |language| {
-            templates.render(language, &names, &example_placeholders(Letter::Receipt))
+            templates
+                .render(language, &names, &example_placeholders(Letter::Receipt))
                 .unwrap()
         };
         assert_eq!(
@@ -354,7 +372,10 @@ mod tests {
     #[test]
     fn signature_key_replaces_default_signature() {
         assert_eq!(CustomTemplates::default().signature(), DEFAULT_SIGNATURE);
-        assert_eq!(load_templates(&[("signature", " \n")]).signature(), DEFAULT_SIGNATURE);
+        assert_eq!(
+            load_templates(&[("signature", " \n")]).signature(),
+            DEFAULT_SIGNATURE
+        );
         let custom = load_templates(&[("signature", "Privacy Office\nExample Inc.\n")]);
         assert_eq!(custom.signature(), "Privacy Office\nExample Inc.");
         assert_eq!(custom.errors, [""; 0]);
@@ -420,7 +441,10 @@ mod tests {
                 error.starts_with(&format!("{name}: ")) && error.contains(expected),
                 "{error}"
             );
-            assert!(templates.languages().contains("fr"), "valid templates are still loaded");
+            assert!(
+                templates.languages().contains("fr"),
+                "valid templates are still loaded"
+            );
         }
         assert!(load_templates(&[]).errors[0].contains("does not exist"));
         let dir = tempfile::tempdir().unwrap();

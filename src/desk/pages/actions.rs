@@ -12,11 +12,13 @@ use axum::extract::{Path, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::{Extension, Form};
-use domicile_ledger::actions::{ConditionalOutcome, AuditEvent, Refusal, RefusalReason, RequestVersion, is_legal_citation};
-use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::actions::{
+    AuditEvent, ConditionalOutcome, Refusal, RefusalReason, RequestVersion, is_legal_citation,
+};
 use domicile_ledger::deadline_extension::extended_deadline;
+use domicile_ledger::desk::{RequestDetails, TaskKind};
 use domicile_ledger::model::RequestState as Stand;
-use domicile_ledger::{RequestAction, ActionOutcome, Cursor, LedgerError, retry_while_unavailable};
+use domicile_ledger::{ActionOutcome, Cursor, LedgerError, RequestAction, retry_while_unavailable};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -24,12 +26,15 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::notice::Notice;
-use super::{UserExtension, ledger_unavailable, closing_checks, forbidden, page_not_found, encode_cursor, decode_cursor, request};
+use super::{
+    UserExtension, closing_checks, decode_cursor, encode_cursor, forbidden, ledger_unavailable,
+    page_not_found, request,
+};
 use crate::audit_events;
 use crate::letters::extension_notice_time;
 use crate::state::Desk;
-use crate::user::{Permissions, User};
 use crate::ui_text;
+use crate::user::{Permissions, User};
 
 /// How long an action waits for the ledger. The gateway uses the same timeout.
 pub(super) const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,9 +42,11 @@ pub(super) const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Deserialize)]
 pub(super) struct ActionForm {
     /// The version of the request that the page showed. See [`encode_version`].
-    #[serde(rename = "seen")] version: String,
+    #[serde(rename = "seen")]
+    version: String,
     /// The request's position in the task list. See [`encode_task_position`].
-    #[serde(rename = "among")] task_position: Option<String>,
+    #[serde(rename = "among")]
+    task_position: Option<String>,
     reason: Option<String>,
     section: Option<String>,
     outcome: Option<String>,
@@ -101,7 +108,10 @@ pub(super) async fn apply_action(
     Path((id, action_name)): Path<(String, String)>,
     submitted: Result<Form<ActionForm>, FormRejection>,
 ) -> Response {
-    let (Some((verb, is_allowed)), Ok(id)) = (required_verb(&action_name, user.permissions), id.parse::<Uuid>()) else {
+    let (Some((verb, is_allowed)), Ok(id)) = (
+        required_verb(&action_name, user.permissions),
+        id.parse::<Uuid>(),
+    ) else {
         return page_not_found().await;
     };
     if !is_allowed {
@@ -132,7 +142,8 @@ pub(super) async fn apply_action(
             Ok(action) => action,
             Err(message) if action_name == "refuse" && form.reason.as_deref() == Some("exempt") => {
                 let section = form.section.unwrap_or_default();
-                return request::page_with_invalid_section(&desk, &user, id, section, message).await;
+                return request::page_with_invalid_section(&desk, &user, id, section, message)
+                    .await;
             }
             Err(message) => return invalid_form(id, message),
         },
@@ -142,8 +153,16 @@ pub(super) async fn apply_action(
             closing_checks::check_replacement(&desk, id, form.replacement.as_deref()).await
         }
         // The `close` route also closes a request whose export is ready.
-        RequestAction::Close { .. } if version.state == Stand::Ready && form.confirmed.is_none() => {
-            closing_checks::check_downloaded(&desk, id, &form.version, form.task_position.as_deref()).await
+        RequestAction::Close { .. }
+            if version.state == Stand::Ready && form.confirmed.is_none() =>
+        {
+            closing_checks::check_downloaded(
+                &desk,
+                id,
+                &form.version,
+                form.task_position.as_deref(),
+            )
+            .await
         }
         _ => Ok(()),
     };
@@ -152,9 +171,14 @@ pub(super) async fn apply_action(
     }
     let actor = audit_events::actor_id(&user.name);
     let (ledger, actor, action) = (&desk.writer, &*actor, &action);
-    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.apply_action_if_unchanged(id, actor, action, version)).await;
+    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || {
+        ledger.apply_action_if_unchanged(id, actor, action, version)
+    })
+    .await;
     match outcome {
-        Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied | ActionOutcome::AlreadyApplied)) => {
+        Ok(ConditionalOutcome::Attempted(
+            ActionOutcome::Applied | ActionOutcome::AlreadyApplied,
+        )) => {
             if matches!(action, RequestAction::Approve | RequestAction::Retry) {
                 desk.notifier.notify();
             }
@@ -162,8 +186,12 @@ pub(super) async fn apply_action(
         }
         Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => too_late(id),
         Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request::request_not_found(),
-        Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => conflict(id, ui_text::NEEDS_OTHER_APPROVER),
-        Ok(ConditionalOutcome::Conflict(last_event)) => version_conflict(id, last_event.as_ref(), &user, Timestamp::now()),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => {
+            conflict(id, ui_text::NEEDS_OTHER_APPROVER)
+        }
+        Ok(ConditionalOutcome::Conflict(last_event)) => {
+            version_conflict(id, last_event.as_ref(), &user, Timestamp::now())
+        }
         Err(e) => outcome_unknown(id, &e),
     }
 }
@@ -201,7 +229,8 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &
             let reason = form.reason.as_deref().and_then(from_wire_name);
             let reason: RefusalReason = reason.ok_or("Select a reason for the denial.")?;
             let section = non_empty(&form.section).filter(|_| reason == RefusalReason::Exempt);
-            if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_legal_citation) {
+            if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_legal_citation)
+            {
                 return Err(
                     "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
                 );
@@ -212,13 +241,19 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &
 }
 
 /// Builds an extension to the latest deadline that the request's laws permit.
-async fn build_extension(desk: &Desk, id: Uuid, form: &ActionForm) -> Result<RequestAction, Box<Response>> {
+async fn build_extension(
+    desk: &Desk,
+    id: Uuid,
+    form: &ActionForm,
+) -> Result<RequestAction, Box<Response>> {
     let reason = form.reason.as_deref();
     let reason = reason.filter(|r| ["complexity", "number-of-requests", "other"].contains(r));
     let reason =
         reason.ok_or_else(|| Box::new(invalid_form(id, "Select a reason for the extension.")))?;
     let details = match desk.reader.get_request(id).await {
-        Ok(result) => result.value.ok_or_else(|| Box::new(request::request_not_found()))?,
+        Ok(result) => result
+            .value
+            .ok_or_else(|| Box::new(request::request_not_found()))?,
         Err(e) => return Err(Box::new(ledger_unavailable(&e))),
     };
     // The audit log may show that the extension notice was sent earlier.
@@ -239,7 +274,12 @@ async fn build_extension(desk: &Desk, id: Uuid, form: &ActionForm) -> Result<Req
 
 /// Redirects to the next request with the same kind of task, or back to this request if there is
 /// none.
-async fn redirect_to_next_task(desk: &Desk, user: &User, id: Uuid, task_position: Option<&str>) -> Response {
+async fn redirect_to_next_task(
+    desk: &Desk,
+    user: &User,
+    id: Uuid,
+    task_position: Option<&str>,
+) -> Response {
     let position = task_position.and_then(|task_position| {
         let (task, cursor) = task_position.split_once('.')?;
         Some((from_wire_name::<TaskKind>(task)?, decode_cursor(cursor)?))
@@ -279,11 +319,20 @@ pub(super) fn redirect(location: &str) -> Response {
 }
 
 /// Reports that the request changed after the page was loaded.
-fn version_conflict(id: Uuid, last_event: Option<&AuditEvent>, user: &User, now: Timestamp) -> Response {
+fn version_conflict(
+    id: Uuid,
+    last_event: Option<&AuditEvent>,
+    user: &User,
+    now: Timestamp,
+) -> Response {
     let message = match last_event {
         Some(event) => {
             let actor = audit_events::describe_actor(event, &user.name);
-            format!("{actor} {} {}.", audit_events::describe_action(event), audit_events::format_relative_time(event.at, now))
+            format!(
+                "{actor} {} {}.",
+                audit_events::describe_action(event),
+                audit_events::format_relative_time(event.at, now)
+            )
         }
         None => "The status of the request changed after you opened the page.".to_owned(),
     };
@@ -296,11 +345,13 @@ fn too_late(id: Uuid) -> Response {
 }
 
 pub(super) fn invalid_form(id: Uuid, message: &str) -> Response {
-    with_back_links(id, Notice::new("No changes were made").paragraph(message)).respond(StatusCode::BAD_REQUEST)
+    with_back_links(id, Notice::new("No changes were made").paragraph(message))
+        .respond(StatusCode::BAD_REQUEST)
 }
 
 fn conflict(id: Uuid, message: impl Into<String>) -> Response {
-    with_back_links(id, Notice::new("No changes were made").paragraph(message)).respond(StatusCode::CONFLICT)
+    with_back_links(id, Notice::new("No changes were made").paragraph(message))
+        .respond(StatusCode::CONFLICT)
 }
 
 fn outcome_unknown(id: Uuid, e: &LedgerError) -> Response {
@@ -363,7 +414,10 @@ mod tests {
             reason: RefusalReason::NotVerifiable,
             section: None,
         };
-        assert_eq!(refused("not-verifiable", "x"), Ok(RequestAction::Refuse(not_verifiable)));
+        assert_eq!(
+            refused("not-verifiable", "x"),
+            Ok(RequestAction::Refuse(not_verifiable))
+        );
         for section in [
             "",
             "she is a friend",

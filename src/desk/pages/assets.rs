@@ -3,7 +3,7 @@
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 
-use super::{etag_matches, compute_etag};
+use super::{compute_etag, etag_matches};
 
 pub(super) async fn stylesheet(headers: HeaderMap) -> Response {
     let style = concat!(
@@ -39,7 +39,10 @@ fn serve_asset(headers: &HeaderMap, content_type: &'static str, text: &'static s
     let response_headers = [
         (header::CACHE_CONTROL, "no-cache".to_owned()),
         (header::ETAG, etag.clone()),
-        (header::CONTENT_TYPE, format!("{content_type}; charset=utf-8")),
+        (
+            header::CONTENT_TYPE,
+            format!("{content_type}; charset=utf-8"),
+        ),
     ];
     if etag_matches(headers, &etag) {
         (StatusCode::NOT_MODIFIED, response_headers).into_response()

@@ -19,7 +19,10 @@ use uuid::Uuid;
 
 use super::actions::LEDGER_TIMEOUT;
 use super::request::DisplayTime;
-use super::{UserExtension, PAGE_SIZE, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, short_reference};
+use super::{
+    Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable,
+    short_reference,
+};
 use crate::audit_events;
 use crate::state::Desk;
 
@@ -99,7 +102,9 @@ impl AuditRow {
         Self {
             number,
             time,
-            user: user.map_or(audit_events::UNKNOWN_USER, audit_events::display_name).to_owned(),
+            user: user
+                .map_or(audit_events::UNKNOWN_USER, audit_events::display_name)
+                .to_owned(),
             action: audit_events::describe_action(&action),
             details: audit_events::describe_details(&action),
             request: request.map(|id| (id, short_reference(id))),
@@ -114,7 +119,10 @@ async fn read_entries(
 ) -> Result<(Vec<AuditRow>, Option<u64>), LedgerError> {
     let (mut rows, mut after) = (Vec::new(), filter.after);
     for _ in 0..MAX_BATCHES_PER_PAGE {
-        let batch = retry_while_unavailable(LEDGER_TIMEOUT, || desk.writer.read_audit_log_for_desk(after)).await?;
+        let batch = retry_while_unavailable(LEDGER_TIMEOUT, || {
+            desk.writer.read_audit_log_for_desk(after)
+        })
+        .await?;
         if batch.is_empty() {
             return Ok((rows, None));
         }
@@ -166,18 +174,32 @@ pub(super) async fn page(
         freshness: Freshness::now(),
         has_personal_data: false,
     };
-    page.respond(&desk, &headers, &AuditLogPage { filter, rows, next_url })
+    page.respond(
+        &desk,
+        &headers,
+        &AuditLogPage {
+            filter,
+            rows,
+            next_url,
+        },
+    )
 }
 
 /// Streams the audit log as a file for offline verification.
-pub(super) async fn download(State(desk): State<Arc<Desk>>, Extension(user): UserExtension) -> Response {
+pub(super) async fn download(
+    State(desk): State<Arc<Desk>>,
+    Extension(user): UserExtension,
+) -> Response {
     if !user.permissions.audit {
         return forbidden(&desk, &user, "audit");
     }
     let ledger = desk.writer.clone();
     let fetch = move |after| {
         let ledger = ledger.clone();
-        async move { retry_while_unavailable(LEDGER_TIMEOUT, || ledger.read_audit_log_for_desk(after)).await }.boxed()
+        async move {
+            retry_while_unavailable(LEDGER_TIMEOUT, || ledger.read_audit_log_for_desk(after)).await
+        }
+        .boxed()
     };
     let response = stream_audit_log(&desk.namespace, &desk.workflow_name, Box::new(fetch)).await;
     response.unwrap_or_else(|e| ledger_unavailable(&e))

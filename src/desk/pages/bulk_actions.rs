@@ -12,18 +12,18 @@ use axum::response::Response;
 use domicile_ledger::actions::BulkOutcome;
 use domicile_ledger::desk::TaskKind;
 use domicile_ledger::model::RequestState as Stand;
-use domicile_ledger::{RequestAction, LedgerError, retry_while_unavailable};
+use domicile_ledger::{LedgerError, RequestAction, retry_while_unavailable};
 use jiff::Timestamp;
 use tracing::warn;
 use uuid::Uuid;
 
 use super::actions::{LEDGER_TIMEOUT, from_wire_name, to_wire_name};
 use super::notice::Notice;
-use super::{UserExtension, ledger_unavailable, forbidden, bad_request};
+use super::{UserExtension, bad_request, forbidden, ledger_unavailable};
 use crate::audit_events;
 use crate::state::Desk;
-use crate::user::{Permissions, User};
 use crate::ui_text;
+use crate::user::{Permissions, User};
 
 /// The number of requests per transaction.
 const BATCH_SIZE: usize = 500;
@@ -116,14 +116,16 @@ impl BulkActionForm {
     fn existed_at_page_load(&self, id: Uuid) -> bool {
         let submitted_at = id.get_timestamp().map(|at| at.to_unix().0);
         let as_of = self.as_of.map(|as_of| as_of.as_second());
-        submitted_at
-            .zip(as_of)
-            .is_none_or(|(submitted_at, as_of)| i64::try_from(submitted_at).is_ok_and(|submitted_at| submitted_at <= as_of))
+        submitted_at.zip(as_of).is_none_or(|(submitted_at, as_of)| {
+            i64::try_from(submitted_at).is_ok_and(|submitted_at| submitted_at <= as_of)
+        })
     }
 
     /// Returns whether the user typed the correct number, or did not need to.
     fn is_confirmed(&self) -> bool {
-        let large_total = self.total.filter(|total| u32::from(*total) > CONFIRMATION_THRESHOLD);
+        let large_total = self
+            .total
+            .filter(|total| u32::from(*total) > CONFIRMATION_THRESHOLD);
         large_total.is_none_or(|total| self.typed_total == total.to_string())
     }
 }
@@ -140,7 +142,10 @@ pub(super) async fn apply_bulk_action(
         return bad_request("/");
     };
     let available = BulkAction::available(task, user.permissions);
-    let Some(bulk_action) = available.into_iter().find(|bulk_action| bulk_action.name == form.action) else {
+    let Some(bulk_action) = available
+        .into_iter()
+        .find(|bulk_action| bulk_action.name == form.action)
+    else {
         let verb = if task == TaskKind::Approve {
             "approve"
         } else {
@@ -199,15 +204,27 @@ async fn apply_to_batch(
 ) -> Result<BulkOutcome, LedgerError> {
     let actor = audit_events::actor_id(&user.name);
     let (ledger, actor, action) = (&desk.writer, &*actor, &bulk_action.to_request_action());
-    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.apply_bulk_action(ids, actor, action, bulk_action.expected_state)).await?;
+    let outcome = retry_while_unavailable(LEDGER_TIMEOUT, || {
+        ledger.apply_bulk_action(ids, actor, action, bulk_action.expected_state)
+    })
+    .await?;
     if outcome.changed > 0 && matches!(action, RequestAction::Approve | RequestAction::Retry) {
         desk.notifier.notify();
     }
     Ok(outcome)
 }
 
-fn result_page(bulk_action: BulkAction, totals: BulkOutcome, error: Option<&LedgerError>, back_url: &str) -> Response {
-    let mut notice = Notice::new(format!("{} {}", ui_text::request_count(totals.changed), bulk_action.past_tense));
+fn result_page(
+    bulk_action: BulkAction,
+    totals: BulkOutcome,
+    error: Option<&LedgerError>,
+    back_url: &str,
+) -> Response {
+    let mut notice = Notice::new(format!(
+        "{} {}",
+        ui_text::request_count(totals.changed),
+        bulk_action.past_tense
+    ));
     if totals.needs_other_approver > 0 {
         notice = notice.paragraph(format!(
             "{} skipped: you cannot approve requests that you submitted. Another user must approve them.",
@@ -240,7 +257,10 @@ mod tests {
         let body = format!("what=approve&r={id}&deed=approve&x=1");
         let form = BulkActionForm::parse(body.as_bytes()).unwrap();
         assert!(form.is_confirmed());
-        assert_eq!((form.task, form.selected), (Some(TaskKind::Approve), vec![id]));
+        assert_eq!(
+            (form.task, form.selected),
+            (Some(TaskKind::Approve), vec![id])
+        );
         assert_eq!(BulkActionForm::parse(b"what=everything"), None);
         assert_eq!(BulkActionForm::parse(b"r=1"), None);
     }
@@ -252,12 +272,20 @@ mod tests {
         let as_of = 1_798_106_400;
         assert!(form.existed_at_page_load(at(as_of)) && !form.existed_at_page_load(at(as_of + 1)));
         // Pages of earlier releases send no `until` field.
-        assert!(BulkActionForm::parse(b"all=2").unwrap().existed_at_page_load(at(as_of + 1)));
+        assert!(
+            BulkActionForm::parse(b"all=2")
+                .unwrap()
+                .existed_at_page_load(at(as_of + 1))
+        );
     }
 
     #[test]
     fn large_bulk_action_requires_typed_confirmation() {
-        let is_confirmed = |body: &str| BulkActionForm::parse(body.as_bytes()).unwrap().is_confirmed();
+        let is_confirmed = |body: &str| {
+            BulkActionForm::parse(body.as_bytes())
+                .unwrap()
+                .is_confirmed()
+        };
         assert!(is_confirmed("all=100"));
         assert!(is_confirmed("all=1000&number=1%2C000"));
         assert!(!is_confirmed("all=1000&number="));

@@ -21,7 +21,12 @@ struct DeliveryConfirmation<'a> {
 }
 
 async fn read_request(desk: &Desk, id: Uuid) -> Result<Option<RequestDetails>, Box<Response>> {
-    Ok(desk.reader.get_request(id).await.map_err(|e| ledger_unavailable(&e))?.value)
+    Ok(desk
+        .reader
+        .get_request(id)
+        .await
+        .map_err(|e| ledger_unavailable(&e))?
+        .value)
 }
 
 /// Returns a confirmation page as the error if the request's export is ready and was never
@@ -32,11 +37,20 @@ pub(super) async fn check_downloaded(
     version: &str,
     task_position: Option<&str>,
 ) -> Result<(), Box<Response>> {
-    let details = read_request(desk, id).await?.ok_or_else(request::request_not_found)?;
-    if details.view.state.is_terminal() || details.history.iter().any(|event| event.action == "fetch") {
+    let details = read_request(desk, id)
+        .await?
+        .ok_or_else(request::request_not_found)?;
+    if details.view.state.is_terminal()
+        || details.history.iter().any(|event| event.action == "fetch")
+    {
         return Ok(());
     }
-    let page = DeliveryConfirmation { id, version, task_position }.render();
+    let page = DeliveryConfirmation {
+        id,
+        version,
+        task_position,
+    }
+    .render();
     let page = page.map_err(|e| render_failed(&e))?;
     Err(Box::new((StatusCode::CONFLICT, Html(page)).into_response()))
 }
@@ -54,7 +68,9 @@ pub(super) async fn check_replacement(
             "Enter the full reference of the replacement request, as shown when it was submitted.",
         )
     })?;
-    let original = read_request(desk, id).await?.ok_or_else(request::request_not_found)?;
+    let original = read_request(desk, id)
+        .await?
+        .ok_or_else(request::request_not_found)?;
     let replacement = read_request(desk, reference).await?.ok_or_else(|| {
         reject("No request has this reference. Submit the replacement request first.")
     })?;
@@ -70,7 +86,10 @@ fn validate_replacement(
         Err("The replacement must be another request, submitted after this one.")
     } else if replacement.kind != original.kind {
         Err("The replacement must be the same type of request as this one.")
-    } else if matches!(replacement.state, RequestState::Withdrawn | RequestState::Unreadable) {
+    } else if matches!(
+        replacement.state,
+        RequestState::Withdrawn | RequestState::Unreadable
+    ) {
         Err("That request was closed without being fulfilled. Submit a new replacement request.")
     } else {
         Ok(())

@@ -14,12 +14,12 @@ use serde::Deserialize;
 use tracing::warn;
 
 use super::notice::Notice;
-use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request};
-use crate::compliance_metrics::{REQUEST_KINDS, MetricsReport, build_reports};
+use super::{Freshness, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable};
+use crate::compliance_metrics::{MetricsReport, REQUEST_KINDS, build_reports};
 use crate::legacy_text::Labels;
 use crate::state::Desk;
-use crate::user::User;
 use crate::ui_text;
+use crate::user::User;
 
 #[derive(Deserialize)]
 struct YearParams {
@@ -134,7 +134,11 @@ async fn load_reports(
     let (year_number, year) = parse_year(desk, uri).ok_or_else(|| bad_request("/figures"))?;
     // The semaphore is never closed, so this cannot fail.
     let _permit = desk.slow_query_permits.acquire().await;
-    let tallies = desk.writer.compliance_metrics(&year).await.map_err(|e| ledger_unavailable(&e))?;
+    let tallies = desk
+        .writer
+        .compliance_metrics(&year)
+        .await
+        .map_err(|e| ledger_unavailable(&e))?;
     Ok((year_number, build_reports(&tallies, labels)))
 }
 

@@ -7,10 +7,10 @@
 //! Replicas keep no state between these steps: the file travels encrypted in a hidden form field.
 //! Personal data never appears in a URL, a page title or a log.
 
-mod payload;
 mod choices;
-mod submission;
+mod payload;
 mod preview;
+mod submission;
 mod upload;
 
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
 use domicile_table::grid::MAX_FILE_BYTES;
-use domicile_table::settings::{Ambiguity, WorkflowContext, ImportSettings};
-use domicile_table::{SpreadsheetError, ParsedSpreadsheet, parse_spreadsheet};
+use domicile_table::settings::{Ambiguity, ImportSettings, WorkflowContext};
+use domicile_table::{ParsedSpreadsheet, SpreadsheetError, parse_spreadsheet};
 use futures::stream;
 use jiff::Timestamp;
 use tokio::sync::OwnedSemaphorePermit;
@@ -35,13 +35,13 @@ use tokio::time::timeout;
 use tracing::warn;
 use uuid::Uuid;
 
-use self::payload::PayloadKind;
 use self::choices::ImportChoices;
+use self::payload::PayloadKind;
 use self::preview::{InputControl, PreviousAnswer, Question, SheetPreview};
-use super::submit::submission_rejection;
 use super::notice::Notice;
 use super::subject_data::load_keyring;
-use super::{FormOption, UserExtension, Page, Tab, Freshness, render_failed};
+use super::submit::submission_rejection;
+use super::{FormOption, Freshness, Page, Tab, UserExtension, render_failed};
 use crate::state::Desk;
 use crate::user::User;
 
@@ -144,14 +144,17 @@ async fn handle_upload(
     let form = upload::read_form(request).await?;
     let keyring = load_keyring(desk, IMPORT_PATH)?;
     let retry_page = |message: &str| {
-        let page = page_layout(&user).respond(desk, headers, &upload_page(Some(message.to_owned())));
+        let page =
+            page_layout(&user).respond(desk, headers, &upload_page(Some(message.to_owned())));
         Box::new((StatusCode::UNPROCESSABLE_ENTITY, page).into_response())
     };
     let bytes = match (&form.file, &form.payload) {
         (Some(file), _) => file.clone(),
-        (None, Some(payload)) => payload::decrypt(&keyring, PayloadKind::Spreadsheet, &user.name, payload)
-            .map(Piece::from)
-            .map_err(|_| retry_page("This import has expired. Choose the file again."))?,
+        (None, Some(payload)) => {
+            payload::decrypt(&keyring, PayloadKind::Spreadsheet, &user.name, payload)
+                .map(Piece::from)
+                .map_err(|_| retry_page("This import has expired. Choose the file again."))?
+        }
         (None, None) => return Err(retry_page("Choose a file first.")),
     };
     let choices = ImportChoices::from_fields(&form.fields);
@@ -162,7 +165,8 @@ async fn handle_upload(
         choices,
     };
     let choices_digest = upload.choices.digest(&upload.channel);
-    let is_confirmed = form.field("do") == Some("file") && form.field("agreed") == Some(&choices_digest);
+    let is_confirmed =
+        form.field("do") == Some("file") && form.field("agreed") == Some(&choices_digest);
     let context = parser_context(&desk.workflow, Timestamp::now());
     let parse_task = tokio::task::spawn_blocking(move || {
         let parsed = parse_spreadsheet(&upload.bytes, &upload.settings, &context);
@@ -186,10 +190,17 @@ async fn handle_upload(
             return job.into_streaming_response(form, permit).map(Box::new);
         }
         Ok(parsed) => Ok(parsed),
-        Err(SpreadsheetError(ambiguity)) if ambiguity.choices.is_empty() => return Err(retry_page(&ambiguity.message)),
+        Err(SpreadsheetError(ambiguity)) if ambiguity.choices.is_empty() => {
+            return Err(retry_page(&ambiguity.message));
+        }
         Err(SpreadsheetError(ambiguity)) => Err(ambiguity),
     };
-    let payload = payload::encrypt(&keyring, PayloadKind::Spreadsheet, &user.name, &upload.bytes);
+    let payload = payload::encrypt(
+        &keyring,
+        PayloadKind::Spreadsheet,
+        &user.name,
+        &upload.bytes,
+    );
     let payload = payload.map_err(|error| {
         warn!(error = format!("{error:#}"), "failed to encrypt an uploaded spreadsheet");
         retry_page("The workflow's encryption key for today is missing. Ask the workflow administrator to check the operator's logs.")
@@ -199,12 +210,17 @@ async fn handle_upload(
         max_file_bytes: MAX_FILE_BYTES,
         preview: Some(build_preview(desk, &upload, &parse_result, choices_digest)),
     };
-    let marker = body.preview.as_ref().map_or("", |preview| &preview.payload_marker);
+    let marker = body
+        .preview
+        .as_ref()
+        .map_or("", |preview| &preview.payload_marker);
     let text = body.render().map_err(|e| Box::new(render_failed(&e)))?;
     let parts = page_layout(&user).render_split(desk, &text, marker)?;
     let chunks = [parts.0, payload, parts.1]
         .map(|chunk| Ok::<_, std::convert::Infallible>(Piece::from(chunk)));
-    Ok(Box::new(html_response(Bytes::from_stream(stream::iter(chunks)))))
+    Ok(Box::new(html_response(Bytes::from_stream(stream::iter(
+        chunks,
+    )))))
 }
 
 fn html_response(body: Bytes) -> Response {
@@ -256,7 +272,8 @@ fn build_preview(
         previous_answers: preview::previous_answers(choices, parsed, labels),
         channels: preview::channel_options(&upload.channel),
         laws: preview::law_options(&desk.workflow.regimes, choices.values("regime").next()),
-        sheet: parsed.map(|sheet| SheetPreview::new(sheet, choices, settings, &desk.identifiers, labels)),
+        sheet: parsed
+            .map(|sheet| SheetPreview::new(sheet, choices, settings, &desk.identifiers, labels)),
         choices_digest,
         payload_marker: Uuid::new_v4().to_string(),
     }

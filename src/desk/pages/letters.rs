@@ -16,12 +16,15 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::request::{DisplayTime, load_request, request_not_found};
-use super::{UserExtension, Page, actions, forbidden, subject_data, short_reference};
+use super::{Page, UserExtension, actions, forbidden, short_reference, subject_data};
 use crate::audit_events;
-use crate::letters::{LetterDraft, DEFAULT_LANGUAGE, CustomTemplates, REASON_PLACEHOLDER, available_drafts, find_sent_event};
+use crate::letters::{
+    CustomTemplates, DEFAULT_LANGUAGE, LetterDraft, REASON_PLACEHOLDER, available_drafts,
+    find_sent_event,
+};
 use crate::state::Desk;
-use crate::user::User;
 use crate::ui_text;
+use crate::user::User;
 
 struct LetterView {
     title: &'static str,
@@ -114,9 +117,14 @@ async fn render(
     let response_pending = details.is_response_pending();
     let to_view = |draft: LetterDraft| {
         let custom_text = templates.render(&language, &draft.template_names, &draft.placeholders);
-        let missing_template = (custom_text.is_none() && language != DEFAULT_LANGUAGE)
-            .then(|| draft.template_names.last().map(|name| format!("{name}.{language}")));
-        let text = custom_text.unwrap_or_else(|| format!("{}\n{}", draft.text, templates.signature()));
+        let missing_template = (custom_text.is_none() && language != DEFAULT_LANGUAGE).then(|| {
+            draft
+                .template_names
+                .last()
+                .map(|name| format!("{name}.{language}"))
+        });
+        let text =
+            custom_text.unwrap_or_else(|| format!("{}\n{}", draft.text, templates.signature()));
         LetterView {
             title: draft.title,
             language: if missing_template.is_some() {
@@ -128,15 +136,26 @@ async fn render(
             text,
             missing_template: missing_template.flatten(),
             name: actions::to_wire_name(&draft.letter),
-            sent: find_sent_event(&details.history, draft.letter)
-                .map(|event| (audit_events::describe_actor(event, &user.name), event.at.into())),
+            sent: find_sent_event(&details.history, draft.letter).map(|event| {
+                (
+                    audit_events::describe_actor(event, &user.name),
+                    event.at.into(),
+                )
+            }),
         }
     };
-    let languages: Vec<String> = templates.languages().into_iter().map(str::to_owned).collect();
+    let languages: Vec<String> = templates
+        .languages()
+        .into_iter()
+        .map(str::to_owned)
+        .collect();
     let body = LettersPage {
         id,
         short_reference: short_reference(id),
-        letters: available_drafts(&details.view, now).into_iter().map(to_view).collect(),
+        letters: available_drafts(&details.view, now)
+            .into_iter()
+            .map(to_view)
+            .collect(),
         languages: if languages.len() > 1 {
             languages
         } else {
@@ -145,7 +164,8 @@ async fn render(
         template_errors: templates.errors,
         language,
         version: actions::encode_version(details.version()),
-        task_position: response_pending.then(|| actions::encode_task_position(TaskKind::Respond, &details)),
+        task_position: response_pending
+            .then(|| actions::encode_task_position(TaskKind::Respond, &details)),
         can_mark_sent: user.permissions.update,
         can_show_contact: user.permissions.identify
             && (response_pending || !details.view.state.is_terminal()),
@@ -165,7 +185,11 @@ async fn render(
 
 /// Returns the first available of: the requested language, the browser's preferred languages, a
 /// custom language, and English.
-fn select_language(templates: &CustomTemplates, requested: Option<&str>, headers: &HeaderMap) -> String {
+fn select_language(
+    templates: &CustomTemplates,
+    requested: Option<&str>,
+    headers: &HeaderMap,
+) -> String {
     let available = templates.languages();
     let preferred = headers.get(header::ACCEPT_LANGUAGE);
     let preferred = preferred
@@ -178,6 +202,14 @@ fn select_language(templates: &CustomTemplates, requested: Option<&str>, headers
     });
     let requested = requested.into_iter().chain(preferred);
     let found = requested.into_iter().find(|tag| available.contains(tag));
-    let first_custom = || available.iter().find(|tag| **tag != DEFAULT_LANGUAGE).copied();
-    found.or_else(first_custom).unwrap_or(DEFAULT_LANGUAGE).to_owned()
+    let first_custom = || {
+        available
+            .iter()
+            .find(|tag| **tag != DEFAULT_LANGUAGE)
+            .copied()
+    };
+    found
+        .or_else(first_custom)
+        .unwrap_or(DEFAULT_LANGUAGE)
+        .to_owned()
 }

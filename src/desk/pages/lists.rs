@@ -11,9 +11,9 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::Cursor;
-use domicile_ledger::desk::{RequestRow, OpenFilter};
-use domicile_ledger::standby_reads::ReadResult;
+use domicile_ledger::desk::{OpenFilter, RequestRow};
 use domicile_ledger::model::{PrivacyRequestKind, RequestState as Stand};
+use domicile_ledger::standby_reads::ReadResult;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -23,10 +23,11 @@ use uuid::Uuid;
 use super::refusals::{ClosedPage, list_by_outcome};
 use super::tasks::deadline_context;
 use super::{
-    FormOption, UserExtension, PAGE_SIZE, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, encode_cursor, decode_cursor, short_reference,
+    FormOption, Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, decode_cursor,
+    encode_cursor, forbidden, ledger_unavailable, short_reference,
 };
-use crate::dates::{DueDate, format_timestamp};
 use crate::compliance_metrics::REQUEST_KINDS;
+use crate::dates::{DueDate, format_timestamp};
 use crate::state::Desk;
 use crate::ui_text;
 
@@ -196,11 +197,13 @@ pub(super) async fn open_page(
         Ok(result) => result,
         Err(e) => return ledger_unavailable(&e),
     };
-    let deadline_filters = DEADLINE_FILTERS.iter().map(|&(value, label, _)| FormOption {
-        value: value.to_owned(),
-        label: label.to_owned(),
-        selected: value == params.due,
-    });
+    let deadline_filters = DEADLINE_FILTERS
+        .iter()
+        .map(|&(value, label, _)| FormOption {
+            value: value.to_owned(),
+            label: label.to_owned(),
+            selected: value == params.due,
+        });
     let body = ListPage {
         path,
         title: "Open requests",
@@ -253,7 +256,12 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
 fn parse_params<const N: usize>(
     uri: &Uri,
     states: &[Stand; N],
-) -> Option<(ListParams, Vec<Stand>, Option<PrivacyRequestKind>, PageStart)> {
+) -> Option<(
+    ListParams,
+    Vec<Stand>,
+    Option<PrivacyRequestKind>,
+    PageStart,
+)> {
     let Query(params) = Query::<ListParams>::try_from_uri(uri).ok()?;
     let state: Option<Stand> = match &*params.state {
         REFUSED_FILTER => Some(Stand::Withdrawn),
@@ -291,14 +299,22 @@ pub(super) async fn closed_page(
             list_by_outcome(&desk.reader, state, kind, before).await
         }
         states => {
-            let result = desk.reader.list_closed(states, kind, before, PAGE_SIZE + 1).await;
-            result.map(|ReadResult { value: entries, as_of }| ReadResult {
-                value: ClosedPage {
-                    next: next_cursor(&entries),
-                    entries,
+            let result = desk
+                .reader
+                .list_closed(states, kind, before, PAGE_SIZE + 1)
+                .await;
+            result.map(
+                |ReadResult {
+                     value: entries,
+                     as_of,
+                 }| ReadResult {
+                    value: ClosedPage {
+                        next: next_cursor(&entries),
+                        entries,
+                    },
+                    as_of,
                 },
-                as_of,
-            })
+            )
         }
     };
     let result = match result {
@@ -306,14 +322,21 @@ pub(super) async fn closed_page(
         Err(e) => return ledger_unavailable(&e),
     };
     let mut outcomes = filter_options(&CLOSED_STATES, ui_text::state_label, &params.state);
-    outcomes.push(FormOption::new(REFUSED_FILTER, "Denied", params.state == REFUSED_FILTER));
+    outcomes.push(FormOption::new(
+        REFUSED_FILTER,
+        "Denied",
+        params.state == REFUSED_FILTER,
+    ));
     let body = ListPage {
         path,
         title: "Closed requests",
         states: outcomes,
         kinds: filter_options(&REQUEST_KINDS, ui_text::kind_label, &params.kind),
         deadline_filters: Vec::new(),
-        next_url: result.value.next.map(|last| params.next_page_url(path, last)),
+        next_url: result
+            .value
+            .next
+            .map(|last| params.next_page_url(path, last)),
         rows: list_rows(&result.value.entries, now),
         is_first_page: before.is_none(),
         closed: true,
@@ -336,7 +359,9 @@ fn list_rows(entries: &[RequestRow], now: Timestamp) -> Vec<ListRow> {
 /// Returns the cursor of the next page, if any. The query reads one row more than a page shows.
 fn next_cursor(entries: &[RequestRow]) -> Option<Cursor> {
     let page_size = usize::from(PAGE_SIZE);
-    let last = entries.get(page_size - 1).filter(|_| entries.len() > page_size);
+    let last = entries
+        .get(page_size - 1)
+        .filter(|_| entries.len() > page_size);
     last.map(RequestRow::cursor)
 }
 
@@ -347,12 +372,19 @@ mod tests {
     #[test]
     fn parses_filters_from_query_string() {
         let now = Timestamp::UNIX_EPOCH;
-        let parse = |query: &str| parse_open_filter(&format!("/open?{query}").parse().unwrap(), now);
+        let parse =
+            |query: &str| parse_open_filter(&format!("/open?{query}").parse().unwrap(), now);
         let (_, unfiltered, after) = parse("state=&kind=&due=").unwrap();
-        assert_eq!((&*unfiltered.states, unfiltered.kind, after), (&OPEN_STATES[..], None, None));
+        assert_eq!(
+            (&*unfiltered.states, unfiltered.kind, after),
+            (&OPEN_STATES[..], None, None)
+        );
         let (_, filtered, _) = parse("state=ready&kind=access&due=week").unwrap();
         assert_eq!(filtered.states, [Stand::Ready]);
-        assert_eq!(filtered.due_before.unwrap().to_string(), "1970-01-08T00:00:00Z");
+        assert_eq!(
+            filtered.due_before.unwrap().to_string(),
+            "1970-01-08T00:00:00Z"
+        );
         let (_, upcoming, start) = parse("due=upcoming").unwrap();
         assert_eq!(upcoming.due_before, filtered.due_before);
         assert_eq!(start.unwrap().at, now);

@@ -16,7 +16,7 @@ use serde::Deserialize;
 
 use super::actions::{LEDGER_TIMEOUT, redirect};
 use super::notice::Notice;
-use super::{UserExtension, Page, Freshness, ledger_unavailable, forbidden, bad_request};
+use super::{Freshness, Page, UserExtension, bad_request, forbidden, ledger_unavailable};
 use crate::audit_events;
 use crate::state::Desk;
 
@@ -81,7 +81,11 @@ pub(super) async fn reset_limit(
     };
     let actor = audit_events::actor_id(&user.name);
     let (ledger, limited_user, actor) = (&desk.writer, &*input.user, &*actor);
-    match retry_while_unavailable(LEDGER_TIMEOUT, || ledger.reset_access_limit(limited_user, actor)).await {
+    match retry_while_unavailable(LEDGER_TIMEOUT, || {
+        ledger.reset_access_limit(limited_user, actor)
+    })
+    .await
+    {
         // If nothing changed, the user is no longer limited, and the page shows that.
         Ok(_) => redirect("/looks"),
         Err(e) => ledger_unavailable(&e),

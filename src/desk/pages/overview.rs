@@ -14,9 +14,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::lists::{ListRow, OPEN_STATES};
-use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden};
-use crate::dates::format_date;
+use super::{Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable};
 use crate::compliance_metrics::REQUEST_KINDS;
+use crate::dates::format_date;
 use crate::state::Desk;
 use crate::ui_text;
 
@@ -122,7 +122,11 @@ pub(super) async fn page(
         reached_limit: overview
             .truncated
             .then(|| ui_text::capped_count(OVERVIEW_LIMIT, u32::MAX)),
-        rows: next.value.iter().map(|entry| ListRow::new(entry, now)).collect(),
+        rows: next
+            .value
+            .iter()
+            .map(|entry| ListRow::new(entry, now))
+            .collect(),
         closed: false,
     };
     page.respond(&desk, &headers, &body)

@@ -15,9 +15,11 @@ use tracing::warn;
 use uuid::Uuid;
 
 use super::actions::redirect;
-use super::subject_search::SearchResultRow;
 use super::request::request_not_found;
-use super::{UserExtension, PAGE_SIZE, Page, Freshness, ledger_unavailable, forbidden, short_reference};
+use super::subject_search::SearchResultRow;
+use super::{
+    Freshness, PAGE_SIZE, Page, UserExtension, forbidden, ledger_unavailable, short_reference,
+};
 use crate::state::Desk;
 
 /// Shows "Request not found", or "Permission denied" to a user without the verb `get`.

@@ -4,8 +4,8 @@
 //! as closed. So the desk reads batches in those states and filters them by outcome.
 
 use domicile_ledger::desk::RequestRow;
-use domicile_ledger::standby_reads::{ReadResult, LedgerReader};
 use domicile_ledger::model::{PrivacyRequestKind, RequestState};
+use domicile_ledger::standby_reads::{LedgerReader, ReadResult};
 use domicile_ledger::{Cursor, LedgerError};
 
 use super::PAGE_SIZE;
@@ -38,7 +38,11 @@ pub(super) async fn list_by_outcome(
     let (mut as_of, mut batches) = (first.as_of, vec![first.value]);
     if state.is_none() {
         // Each type has its own index range, so completed deletions need not be read.
-        for closed in [PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut] {
+        for closed in [
+            PrivacyRequestKind::Access,
+            PrivacyRequestKind::Correction,
+            PrivacyRequestKind::OptOut,
+        ] {
             if kind.is_none_or(|kind| kind == closed) {
                 let batch = ledger
                     .list_closed(&[RequestState::Closed], Some(closed), before, BATCH_SIZE)
@@ -58,7 +62,9 @@ fn merge_batches(batches: Vec<Vec<RequestRow>>, refused: bool) -> ClosedPage {
     let full = batches
         .iter()
         .filter_map(|batch| batch.get(usize::from(BATCH_SIZE) - 1));
-    let mut next = full.map(RequestRow::cursor).max_by_key(|cursor| order(*cursor));
+    let mut next = full
+        .map(RequestRow::cursor)
+        .max_by_key(|cursor| order(*cursor));
     let mut entries: Vec<RequestRow> = batches.into_iter().flatten().collect();
     entries.retain(|entry| {
         (entry.outcome.as_deref() == Some("refused")) == refused

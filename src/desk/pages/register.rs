@@ -13,7 +13,7 @@ use axum::body::Body as Stream;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use domicile_ledger::compliance_metrics::{RegisterPage, RegisterEntry, ReportingYear};
+use domicile_ledger::compliance_metrics::{RegisterEntry, RegisterPage, ReportingYear};
 use domicile_ledger::{LedgerError, retry_while_unavailable};
 use domicile_rights::gateway::delivery::DeliveryTracker;
 use domicile_table::csv_export;
@@ -24,9 +24,12 @@ use uuid::Uuid;
 
 use super::actions::LEDGER_TIMEOUT;
 use super::compliance_metrics::{csv_labels, csv_response, parse_year};
-use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, bad_request, short_reference};
-use crate::dates::format_date;
+use super::{
+    Freshness, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable,
+    short_reference,
+};
 use crate::compliance_metrics::denial_label;
+use crate::dates::format_date;
 use crate::legacy_text::Labels;
 use crate::register::{deadline_context, register_row};
 use crate::state::Desk;
@@ -172,7 +175,10 @@ async fn next_csv_chunk(
             .map(str::to_owned)])?);
     }
     text.push_str(&csv_export::encode_rows(
-        batch.entries.iter().map(|request| register_row(request, labels)),
+        batch
+            .entries
+            .iter()
+            .map(|request| register_row(request, labels)),
     )?);
     let next_batch = match batch.next {
         Some(after) => {
@@ -187,6 +193,13 @@ async fn next_csv_chunk(
     Ok(Some((text, (next_batch, false))))
 }
 
-async fn read_batch(desk: &Desk, year: &ReportingYear, after: Option<Uuid>) -> Result<RegisterPage, LedgerError> {
-    retry_while_unavailable(LEDGER_TIMEOUT, || desk.writer.register_page(year, after, BATCH_SIZE)).await
+async fn read_batch(
+    desk: &Desk,
+    year: &ReportingYear,
+    after: Option<Uuid>,
+) -> Result<RegisterPage, LedgerError> {
+    retry_while_unavailable(LEDGER_TIMEOUT, || {
+        desk.writer.register_page(year, after, BATCH_SIZE)
+    })
+    .await
 }

@@ -18,16 +18,16 @@ use serde::Deserialize;
 use uuid::Uuid;
 
 use super::notice::Notice;
-use super::subject_data::DataSubject;
 use super::steps::StepRow;
-use super::{UserExtension, Page, Freshness, actions, ledger_unavailable, forbidden, subject_data};
-use crate::dates::{DeadlineContext, DueDate, format_date, format_timestamp};
+use super::subject_data::DataSubject;
+use super::{Freshness, Page, UserExtension, actions, forbidden, ledger_unavailable, subject_data};
 use crate::audit_events;
-use crate::letters::{is_resubmitted, find_sent_event};
 use crate::available_actions::AvailableActions;
+use crate::dates::{DeadlineContext, DueDate, format_date, format_timestamp};
+use crate::letters::{find_sent_event, is_resubmitted};
 use crate::state::Desk;
-use crate::user::User;
 use crate::ui_text;
+use crate::user::User;
 
 /// A timestamp with its UTC text, which is shown when JavaScript is disabled.
 pub(super) struct DisplayTime {
@@ -201,7 +201,11 @@ pub(super) async fn load_request(
         return Err(Box::new(forbidden(desk, user, "get")));
     }
     let id = id.parse().map_err(|_| request_not_found())?;
-    let result = desk.reader.get_request(id).await.map_err(|e| ledger_unavailable(&e))?;
+    let result = desk
+        .reader
+        .get_request(id)
+        .await
+        .map_err(|e| ledger_unavailable(&e))?;
     let freshness = Freshness::from_read(&result, now);
     Ok((result.value.ok_or_else(request_not_found)?, freshness))
 }
@@ -245,7 +249,8 @@ async fn render(
 /// Returns the latest audit event of a request if `user` caused it.
 async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<PreviousAction> {
     let details = desk.reader.get_request(id).await.ok()?.value?;
-    let is_own = |event: &&AuditEvent| event.by.as_ref() == Some(&audit_events::actor_id(&user.name));
+    let is_own =
+        |event: &&AuditEvent| event.by.as_ref() == Some(&audit_events::actor_id(&user.name));
     let event = details.history.first().filter(is_own)?;
     Some(PreviousAction {
         id,
@@ -296,7 +301,8 @@ fn build_page(
 ) -> RequestPage {
     let response_pending = details.is_response_pending();
     let task = pending_task(&details.view).or(response_pending.then_some(TaskKind::Respond));
-    let needs_other_approver = task == Some(TaskKind::Approve) && audit_events::is_submitted_by(&user.name, &details.history);
+    let needs_other_approver = task == Some(TaskKind::Approve)
+        && audit_events::is_submitted_by(&user.name, &details.history);
     let mut actions = AvailableActions::new(&details, task, user.permissions, now);
     actions.approve &= !needs_other_approver;
     let version = actions::encode_version(details.version());

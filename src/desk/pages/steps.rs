@@ -1,7 +1,7 @@
 //! Builds the per-target status rows of the request page.
 
 use domicile_ledger::desk::PERSISTENT_FAILURE_THRESHOLD;
-use domicile_ledger::model::{Acceptance, Evidence, Omission, FinalOutcome};
+use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission};
 use domicile_ledger::{StepState, StepView};
 use jiff::Timestamp;
 
@@ -28,7 +28,11 @@ pub(super) struct StepRow {
 
 impl StepRow {
     pub(super) fn new(step: StepView, request_closed: bool, now: Timestamp) -> Self {
-        let evidence = step.evidence.as_ref().map(EvidenceSummary::new).unwrap_or_default();
+        let evidence = step
+            .evidence
+            .as_ref()
+            .map(EvidenceSummary::new)
+            .unwrap_or_default();
         let withheld = step.withheld().map(|(entry, _)| entry.to_owned()).collect();
         let possible_secrets = step.possible_secrets().map(str::to_owned).collect();
         let nothing_found = step.evidence.as_ref().and_then(Evidence::found) == Some(false);
@@ -38,14 +42,18 @@ impl StepRow {
                 "info",
                 ui_text::step_status_label(step.state, step.settling, step.failures),
             ),
-            Some(FinalOutcome::Absent | FinalOutcome::Exported) if nothing_found => ("neutral", "No match"),
+            Some(FinalOutcome::Absent | FinalOutcome::Exported) if nothing_found => {
+                ("neutral", "No match")
+            }
             Some(FinalOutcome::Absent | FinalOutcome::Bounded { .. }) => ("success", "Deleted"),
             Some(FinalOutcome::Excepted { .. }) => ("warning", "Retained"),
             Some(FinalOutcome::Retired) => ("neutral", "Closed manually"),
             Some(FinalOutcome::Exported) => ("success", "Exported"),
         };
         let (residue_expires, exemption) = match &step.outcome {
-            Some(FinalOutcome::Bounded { until: residue_expires }) => (Some(*residue_expires), None),
+            Some(FinalOutcome::Bounded {
+                until: residue_expires,
+            }) => (Some(*residue_expires), None),
             Some(FinalOutcome::Excepted { section }) => (None, Some(section.clone())),
             _ => (None, None),
         };
@@ -64,10 +72,7 @@ impl StepRow {
                     label: "Blocked",
                     tone: "danger",
                 },
-                None => ui_text::Badge {
-                    label,
-                    tone,
-                },
+                None => ui_text::Badge { label, tone },
             },
             exemption,
             residue_expires: residue_expires.map(DisplayTime::from),

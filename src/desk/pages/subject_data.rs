@@ -11,9 +11,9 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use domicile_ledger::data_access::SubjectAccess;
+use domicile_ledger::encryption::{CryptoError, Keyring};
 use domicile_ledger::model::{Identifiers, SubjectMessage};
 use domicile_ledger::retry_while_unavailable;
-use domicile_ledger::encryption::{Keyring, CryptoError};
 use domicile_rights::gateway::archive::ArchiveContents;
 use domicile_rights::gateway::archive_stream::stream_archive;
 use domicile_rules::deadlines::receipt_date;
@@ -24,7 +24,7 @@ use uuid::Uuid;
 use super::actions::LEDGER_TIMEOUT;
 use super::notice::Notice;
 use super::request::request_not_found;
-use super::{UserExtension, ledger_unavailable, forbidden, lookup_limits};
+use super::{UserExtension, forbidden, ledger_unavailable, lookup_limits};
 use crate::audit_events;
 use crate::state::Desk;
 use crate::user::User;
@@ -91,11 +91,16 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
         let error = "The desk is already serving the maximum number of export downloads. Try again in a moment.";
         data_unavailable(id, error, StatusCode::SERVICE_UNAVAILABLE)
     })?;
-    let result = desk.reader.get_request(id).await.map_err(|e| ledger_unavailable(&e))?;
+    let result = desk
+        .reader
+        .get_request(id)
+        .await
+        .map_err(|e| ledger_unavailable(&e))?;
     let details = result.value.ok_or_else(request_not_found)?;
     let actor = audit_events::actor_id(&user.name);
     let (ledger, actor) = (&desk.writer, &*actor);
-    let archive = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.access_archive(id, actor)).await;
+    let archive =
+        retry_while_unavailable(LEDGER_TIMEOUT, || ledger.access_archive(id, actor)).await;
     let archive = archive.map_err(|e| ledger_unavailable(&e))?;
     // The omissions come from `details`, which a lagging standby may have returned from before the
     // export finished.
@@ -112,7 +117,11 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
     let contents = ArchiveContents {
         request: id,
         received_at: details.view.received_at,
-        received_on: receipt_date(&details.view.regimes, details.view.kind, details.view.received_at),
+        received_on: receipt_date(
+            &details.view.regimes,
+            details.view.kind,
+            details.view.received_at,
+        ),
         ready_at: archive.ready_at,
         parts: archive.parts,
         omitted: details.view.export_omissions(),
@@ -121,7 +130,10 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
     let fetch = move |queue, first_chunk| {
         let ledger = ledger.clone();
         async move {
-            let fetched = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.read_chunks_for_desk(id, queue, first_chunk)).await;
+            let fetched = retry_while_unavailable(LEDGER_TIMEOUT, || {
+                ledger.read_chunks_for_desk(id, queue, first_chunk)
+            })
+            .await;
             fetched.map_err(|e| e.to_string())
         }
         .boxed()

@@ -12,7 +12,9 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::{Extension, Form};
 use domicile_ledger::desk::RequestRow;
-use domicile_ledger::identifier_variants::{code_variants, normalize, phone_variants, text_variants, trim, trimmed_text_variants};
+use domicile_ledger::identifier_variants::{
+    code_variants, normalize, phone_variants, text_variants, trim, trimmed_text_variants,
+};
 use domicile_ledger::{LedgerError, retry_while_unavailable};
 use serde::Deserialize;
 use tracing::warn;
@@ -21,9 +23,12 @@ use uuid::Uuid;
 use super::actions::{LEDGER_TIMEOUT, redirect};
 use super::subject_data::load_keyring;
 use super::tasks::deadline_context;
-use super::{UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, lookup_limits, short_reference};
-use crate::dates::format_date;
+use super::{
+    Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable, lookup_limits,
+    short_reference,
+};
 use crate::audit_events;
+use crate::dates::format_date;
 use crate::state::Desk;
 use crate::ui_text;
 
@@ -65,7 +70,8 @@ pub(super) struct SubjectSearchForm {
 /// The result of a search: its ID in the ledger, or [`RATE_LIMITED`] or [`LEDGER_UNAVAILABLE`].
 #[derive(Deserialize)]
 pub(super) struct SearchResultParams {
-    #[serde(rename = "look")] search_id: Option<String>,
+    #[serde(rename = "look")]
+    search_id: Option<String>,
 }
 
 const RATE_LIMITED: &str = "many";
@@ -94,7 +100,11 @@ pub(super) async fn page(
         }
         Some(search_id) => {
             let actor = audit_events::actor_id(&user.name);
-            match desk.writer.search_results(search_id.parse().unwrap_or(0), &actor).await {
+            match desk
+                .writer
+                .search_results(search_id.parse().unwrap_or(0), &actor)
+                .await
+            {
                 Ok(results) => results,
                 Err(e) => return ledger_unavailable(&e),
             }
@@ -125,7 +135,8 @@ pub(super) async fn search(
     if !user.permissions.identify {
         return redirect("/find");
     }
-    let is_known_identifier = |input: &SubjectSearchForm| desk.identifiers.contains(&input.identifier);
+    let is_known_identifier =
+        |input: &SubjectSearchForm| desk.identifiers.contains(&input.identifier);
     let Some(Form(input)) = form.ok().filter(|Form(input)| is_known_identifier(input)) else {
         return redirect("/find");
     };
@@ -177,7 +188,10 @@ mod tests {
     fn search_covers_case_and_whitespace_variants() {
         let variants = search_variants(" Ada@Example.com ");
         for variant in [" Ada@Example.com ", "Ada@Example.com", "ada@example.com"] {
-            assert!(variants.iter().any(|value| value == variant), "{variant}: {variants:?}");
+            assert!(
+                variants.iter().any(|value| value == variant),
+                "{variant}: {variants:?}"
+            );
         }
         assert_eq!(search_variants("  "), Vec::<String>::new());
     }

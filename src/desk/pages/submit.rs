@@ -19,8 +19,10 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
-use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission, retry_while_unavailable};
-use domicile_rights::gateway::preparation::{PreparedSubmission, scoped_idempotency_key, prepare_submission};
+use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult, retry_while_unavailable};
+use domicile_rights::gateway::preparation::{
+    PreparedSubmission, prepare_submission, scoped_idempotency_key,
+};
 use domicile_rights::gateway::validate::SubmissionMode;
 use domicile_rights::log_fields::RequestIds;
 use domicile_rules::deadlines::rules;
@@ -32,17 +34,19 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use self::duplicates::find_open_duplicate;
-use self::form::{SubmissionForm, IDENTIFIER_FIELD_PREFIX, FieldError};
+use self::form::{FieldError, IDENTIFIER_FIELD_PREFIX, SubmissionForm};
 use super::actions::{LEDGER_TIMEOUT, to_wire_name};
 use super::notice::Notice;
-use super::subject_data::load_keyring;
 use super::request::{DisplayTime, request_not_found};
-use super::{FormOption, UserExtension, Page, Tab, Freshness, ledger_unavailable, forbidden, short_reference};
-use crate::dates::{DeadlineContext, DueDate};
+use super::subject_data::load_keyring;
+use super::{
+    FormOption, Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable, short_reference,
+};
 use crate::audit_events;
+use crate::dates::{DeadlineContext, DueDate};
 use crate::state::Desk;
-use crate::user::User;
 use crate::ui_text;
+use crate::user::User;
 
 /// How many times a new request is read while waiting for it to reach a standby.
 const MAX_READ_ATTEMPTS: usize = 10;
@@ -81,14 +85,17 @@ struct SubmitPage<'a> {
 impl SubmitPage<'_> {
     fn field_error(&self, field: &str) -> Option<&str> {
         let mut errors = self.errors.iter();
-        errors.find(|error| error.field == field).map(|error| error.message.as_str())
+        errors
+            .find(|error| error.field == field)
+            .map(|error| error.message.as_str())
     }
 }
 
 #[derive(Default, Deserialize)]
 pub(super) struct SubmitParams {
     /// The request to replace because it lacks an identifier.
-    #[serde(rename = "again")] replaces: Option<Uuid>,
+    #[serde(rename = "again")]
+    replaces: Option<Uuid>,
 }
 
 pub(super) async fn page(
@@ -144,10 +151,11 @@ pub(super) async fn submit_request(
         return rejection;
     }
     let mut form = SubmissionForm::parse(&body);
-    let form_with_error = |form: &SubmissionForm, status: StatusCode, alert: &str, errors: &[FieldError]| {
-        let page = render_form(&desk, &user, &headers, form, Some(alert), errors);
-        (status, page).into_response()
-    };
+    let form_with_error =
+        |form: &SubmissionForm, status: StatusCode, alert: &str, errors: &[FieldError]| {
+            let page = render_form(&desk, &user, &headers, form, Some(alert), errors);
+            (status, page).into_response()
+        };
     let prepared = match validate_and_encrypt(&desk, &user, &form) {
         Ok(prepared) => prepared,
         Err(PrepareError::InvalidFields(errors)) => {
@@ -194,7 +202,11 @@ enum PrepareError {
     Rejected(Box<Response>),
 }
 
-fn validate_and_encrypt(desk: &Desk, user: &User, form: &SubmissionForm) -> Result<PreparedSubmission, PrepareError> {
+fn validate_and_encrypt(
+    desk: &Desk,
+    user: &User,
+    form: &SubmissionForm,
+) -> Result<PreparedSubmission, PrepareError> {
     let request = form
         .to_request(&desk.workflow, Timestamp::now(), |kind, laws| {
             desk.requires_two_person_approval(kind, laws)
@@ -227,7 +239,10 @@ pub(super) async fn submit_batch(
 ) -> Result<Vec<SubmitResult>, LedgerError> {
     let actor = audit_events::actor_id(&user.name);
     let (ledger, targets, actor) = (&desk.writer, &*desk.workflow.targets, &*actor);
-    let results = retry_while_unavailable(LEDGER_TIMEOUT, || ledger.submit_from_desk(encrypted, targets, actor)).await?;
+    let results = retry_while_unavailable(LEDGER_TIMEOUT, || {
+        ledger.submit_from_desk(encrypted, targets, actor)
+    })
+    .await?;
     let pairs = encrypted.iter().zip(&results);
     let created = pairs.filter(|(_, results)| **results == SubmitResult::Created);
     let created = RequestIds(created.map(|(encrypted, _)| encrypted.id));
@@ -256,7 +271,12 @@ fn render_form(
         let is_selected = value == selected;
         FormOption::new(value, label, is_selected)
     };
-    let kinds = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+    let kinds = [
+        PrivacyRequestKind::Deletion,
+        PrivacyRequestKind::Access,
+        PrivacyRequestKind::Correction,
+        PrivacyRequestKind::OptOut,
+    ];
     let channels = [
         Channel::Operator,
         Channel::Agent,
@@ -280,7 +300,11 @@ fn render_form(
                 .iter()
                 .find(|error| error.field == name)
                 .map(|error| error.message.clone()),
-            value: form.identifiers.get(identifier).cloned().unwrap_or_default(),
+            value: form
+                .identifiers
+                .get(identifier)
+                .cloned()
+                .unwrap_or_default(),
             label: desk.identifier_labels.label(identifier),
             required_by: required_by.join(", "),
             name,
@@ -303,7 +327,13 @@ fn render_form(
             .collect(),
         received: &form.received,
         channels: channels
-            .map(|channel| option(to_wire_name(&channel), ui_text::channel_label(channel), &form.channel))
+            .map(|channel| {
+                option(
+                    to_wire_name(&channel),
+                    ui_text::channel_label(channel),
+                    &form.channel,
+                )
+            })
             .into(),
         identifiers: identifier_fields.collect(),
         incomplete: can_be_incomplete.then_some(form.incomplete),

@@ -8,21 +8,25 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use domicile_ledger::desk::{TASK_COUNT_LIMIT, RequestRow, RequestBlocker, TaskList, TaskKind};
+use domicile_ledger::desk::{RequestBlocker, RequestRow, TASK_COUNT_LIMIT, TaskKind, TaskList};
 use domicile_ledger::standby_reads::ReadResult;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use super::bulk_actions::{CONFIRMATION_THRESHOLD, BulkAction};
-use super::{UserExtension, PAGE_SIZE, Page, Tab, Freshness, actions, ledger_unavailable, forbidden, bad_request, encode_cursor, decode_cursor, short_reference};
+use super::bulk_actions::{BulkAction, CONFIRMATION_THRESHOLD};
+use super::{
+    Freshness, PAGE_SIZE, Page, Tab, UserExtension, actions, bad_request, decode_cursor,
+    encode_cursor, forbidden, ledger_unavailable, short_reference,
+};
 use crate::dates::{DeadlineContext, DueDate};
 use crate::state::Desk;
-use crate::user::User;
 use crate::ui_text;
+use crate::user::User;
 
 #[derive(Debug, Default, Deserialize)]
 struct TaskListParams {
-    #[serde(rename = "what")] task: Option<TaskKind>,
+    #[serde(rename = "what")]
+    task: Option<TaskKind>,
     after: Option<String>,
 }
 
@@ -121,7 +125,12 @@ struct BulkActionBar {
 }
 
 impl BulkActionBar {
-    fn new(list: &TaskList, selected_task: Option<TaskKind>, user: &User, as_of: Timestamp) -> Option<Self> {
+    fn new(
+        list: &TaskList,
+        selected_task: Option<TaskKind>,
+        user: &User,
+        as_of: Timestamp,
+    ) -> Option<Self> {
         let task = selected_task.filter(|_| !list.entries.is_empty())?;
         let actions = BulkAction::available(task, user.permissions);
         let total = list.counts.get(&task).copied().unwrap_or(0);
@@ -163,8 +172,13 @@ pub(super) async fn page(
         after => after.flatten(),
     };
     let now = Timestamp::now();
-    let task_kinds = params.task.map_or(TaskKind::ALL.to_vec(), |selected_task| vec![selected_task]);
-    let result = desk.reader.list_tasks(&task_kinds, after, PAGE_SIZE + 1).await;
+    let task_kinds = params
+        .task
+        .map_or(TaskKind::ALL.to_vec(), |selected_task| vec![selected_task]);
+    let result = desk
+        .reader
+        .list_tasks(&task_kinds, after, PAGE_SIZE + 1)
+        .await;
     let (ReadResult { value: list, .. }, freshness) = match result {
         Ok(result) => {
             let freshness = Freshness::from_read(&result, now);
@@ -245,7 +259,8 @@ fn task_filters(list: &TaskList, selected: Option<TaskKind>) -> Vec<TaskFilter> 
 }
 
 fn tasks_url(selected_task: Option<TaskKind>, after: Option<String>) -> String {
-    let selected_task = selected_task.and_then(|selected_task| serde_json::to_value(selected_task).ok());
+    let selected_task =
+        selected_task.and_then(|selected_task| serde_json::to_value(selected_task).ok());
     let selected_task = selected_task
         .as_ref()
         .and_then(serde_json::Value::as_str)

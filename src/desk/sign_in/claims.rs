@@ -222,7 +222,10 @@ mod tests {
             (json!(null), vec![]),
         ] {
             let claims = test_claims(json!({"email_verified": true, "groups": received}));
-            assert_eq!(resolve_identity(&claims, &settings()).unwrap().groups, expected);
+            assert_eq!(
+                resolve_identity(&claims, &settings()).unwrap().groups,
+                expected
+            );
         }
     }
 }

@@ -23,8 +23,10 @@ pub(super) struct CookieSpec {
 /// The plaintext of a cookie. `expires_at` is in Unix seconds.
 #[derive(Deserialize, Serialize)]
 struct CookiePayload<T> {
-    #[serde(rename = "until")] expires_at: i64,
-    #[serde(rename = "says")] value: T,
+    #[serde(rename = "until")]
+    expires_at: i64,
+    #[serde(rename = "says")]
+    value: T,
 }
 
 /// Encrypts and decrypts cookies.
@@ -52,7 +54,9 @@ impl CookieCodec {
             (name == cookie.name).then_some(value)
         });
         let ciphertext = URL_SAFE_NO_PAD.decode(values.next()?).ok()?;
-        let plaintext = self.keyring.decrypt_token(&self.purpose(cookie), &ciphertext);
+        let plaintext = self
+            .keyring
+            .decrypt_token(&self.purpose(cookie), &ciphertext);
         let payload: CookiePayload<T> = serde_json::from_slice(&plaintext.ok()?).ok()?;
         (Timestamp::now().as_second() < payload.expires_at).then_some(payload.value)
     }
@@ -63,10 +67,15 @@ impl CookieCodec {
         cookie: CookieSpec,
         value: &T,
     ) -> anyhow::Result<HeaderValue> {
-        let CookieSpec { name, max_age_seconds } = cookie;
+        let CookieSpec {
+            name,
+            max_age_seconds,
+        } = cookie;
         let expires_at = Timestamp::now().as_second().saturating_add(max_age_seconds);
         let plaintext = serde_json::to_vec(&CookiePayload { expires_at, value })?;
-        let ciphertext = self.keyring.encrypt_token(&self.purpose(cookie), &plaintext)?;
+        let ciphertext = self
+            .keyring
+            .encrypt_token(&self.purpose(cookie), &plaintext)?;
         let encoded = URL_SAFE_NO_PAD.encode(ciphertext);
         let header = format!("{name}={encoded}; Max-Age={max_age_seconds}; {COOKIE_ATTRIBUTES}");
         Ok(header.try_into()?)

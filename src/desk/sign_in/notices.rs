@@ -77,11 +77,7 @@ impl SignInNotices {
             .into_response()
     }
 
-    pub(super) fn access_denied(
-        &self,
-        user: &User,
-        mismatch: Option<&GroupMismatch>,
-    ) -> Response {
+    pub(super) fn access_denied(&self, user: &User, mismatch: Option<&GroupMismatch>) -> Response {
         let (namespace, workflow) = (&self.namespace, &self.workflow);
         let user_name = &user.name;
         let subject_flag = match user_name.strip_prefix(SERVICE_ACCOUNT_PREFIX) {
@@ -164,7 +160,9 @@ impl SignInNotices {
             Some(url) => notice.link(url, "Sign out of your identity provider"),
             None => notice,
         };
-        notice.link(SIGN_IN_LINK.0, SIGN_IN_LINK.1).respond(StatusCode::OK)
+        notice
+            .link(SIGN_IN_LINK.0, SIGN_IN_LINK.1)
+            .respond(StatusCode::OK)
     }
 }
 

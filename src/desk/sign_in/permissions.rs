@@ -6,7 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use domicile_rights::gateway::auth::cache::{AccessDecision, AccessCache, CacheTtls, get_or_review};
+use domicile_rights::gateway::auth::cache::{
+    AccessCache, AccessDecision, CacheTtls, get_or_review,
+};
 use domicile_rights::gateway::auth::review_client::ReviewClient;
 use futures::future::try_join_all;
 use k8s_openapi::api::authentication::v1::UserInfo;
@@ -59,7 +61,9 @@ impl PermissionChecker {
     /// result applies.
     pub(super) async fn check(&self, principal: Principal) -> Option<AccessDecision<User>> {
         let (slot, permits) = match &principal {
-            Principal::Bearer(token) => (self.cache.entry(&["bearer", token]), &self.bearer_permits),
+            Principal::Bearer(token) => {
+                (self.cache.entry(&["bearer", token]), &self.bearer_permits)
+            }
             Principal::OidcUser { user, groups } => {
                 let groups = groups.iter().map(String::as_str);
                 let cache_key: Vec<&str> = ["person", user].into_iter().chain(groups).collect();
@@ -73,7 +77,9 @@ impl PermissionChecker {
                     let _permit = permits.acquire().await.map_err(|_| "closing")?;
                     review_access(&reviewer, principal).await
                 };
-                let result = timeout(REVIEW_TIMEOUT, review).await.unwrap_or(Err("timeout"));
+                let result = timeout(REVIEW_TIMEOUT, review)
+                    .await
+                    .unwrap_or(Err("timeout"));
                 if let Err(error) = result {
                     warn!(
                         error = error,
@@ -88,13 +94,19 @@ impl PermissionChecker {
     }
 }
 
-async fn review_access(reviewer: &ReviewClient, principal: Principal) -> Result<AccessDecision<User>, &'static str> {
+async fn review_access(
+    reviewer: &ReviewClient,
+    principal: Principal,
+) -> Result<AccessDecision<User>, &'static str> {
     let (name, user_info) = match principal {
         Principal::Bearer(token) => match reviewer.review_token(&token).await? {
             Some(identity) => identity,
             None => return Ok(AccessDecision::Unauthenticated),
         },
-        Principal::OidcUser { user: user_info, groups } => {
+        Principal::OidcUser {
+            user: user_info,
+            groups,
+        } => {
             let info = UserInfo {
                 username: Some(user_info.clone()),
                 // Do not add `system:authenticated`, which is for users whom the API server itself

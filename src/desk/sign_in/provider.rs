@@ -338,12 +338,13 @@ impl Provider {
         })?;
         let secret = ClientSecret::new(String::from_utf8_lossy(&secret).trim().to_owned());
         let methods = discovery.metadata.token_endpoint_auth_methods_supported();
-        let auth_type =
-            if methods.is_none_or(|supported| supported.contains(&CoreClientAuthMethod::ClientSecretBasic)) {
-                AuthType::BasicAuth
-            } else {
-                AuthType::RequestBody
-            };
+        let auth_type = if methods
+            .is_none_or(|supported| supported.contains(&CoreClientAuthMethod::ClientSecretBasic))
+        {
+            AuthType::BasicAuth
+        } else {
+            AuthType::RequestBody
+        };
         let redirect_uri = RedirectUrl::new(self.redirect_uri.clone())
             .map_err(|e| SignInError::failed_to("parse spec.desk.url", &e))?;
         let id = ClientId::new(self.settings.client_id.clone());

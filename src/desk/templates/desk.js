@@ -1,273 +1,275 @@
-// Adds to pages that are whole without it: fresh rows, times in the reader's own zone, keys. Keeps nothing but whether keys are wanted.
+// Progressive enhancement for the desk: live updates, local times and keyboard shortcuts. Every page also works without this script.
+// The only thing that it stores in the browser is whether shortcuts are enabled.
 'use strict'
 
 const main = document.getElementById('main')
-const truth = document.getElementById('truth')
-const news = document.getElementById('news')
-const fresh = Number(document.body.dataset.fresh) * 1000
-const every = 4000
+const freshnessBanner = document.getElementById('truth')
+const liveRegion = document.getElementById('news')
+const MAX_FRESH_AGE_MS = Number(document.body.dataset.fresh) * 1000
+const POLL_INTERVAL_MS = 4000
 
-// ---- Times, as the reader's clock has them.
+// ---- Local times
 
 // "15 Dec 2026, 23:59" in the user's time zone. The browser's locale would differ from the dates that the server renders.
-function formatMoment(at) {
-  const [, month, day, year] = at.toDateString().split(' ')
-  return `${Number(day)} ${month} ${year}, ${at.toTimeString().slice(0, 5)}`
+function formatTimestamp(date) {
+  const [, month, day, year] = date.toDateString().split(' ')
+  return `${Number(day)} ${month} ${year}, ${date.toTimeString().slice(0, 5)}`
 }
 
-function localise(root) {
-  for (const it of root.querySelectorAll('[data-language]')) it.textContent = new Intl.DisplayNames([it.lang], { type: 'language' }).of(it.lang)
-  for (const it of root.querySelectorAll('time[datetime]')) {
-    const at = new Date(it.dateTime)
-    if (isNaN(at)) continue
-    if ('moment' in it.dataset) it.textContent = formatMoment(at)
-    // A day that ends at the reader's own midnight needs no second time. Nor does one that is far, or over.
-    const near = at > Date.now() && at - Date.now() < 3 * 86400e3
-    if ('here' in it.dataset && near && at.getMinutes() + at.getHours() * 60 !== 1439) it.textContent = `${formatMoment(at)} your time`
+function localize(root) {
+  for (const link of root.querySelectorAll('[data-language]')) link.textContent = new Intl.DisplayNames([link.lang], { type: 'language' }).of(link.lang)
+  for (const time of root.querySelectorAll('time[datetime]')) {
+    const date = new Date(time.dateTime)
+    if (isNaN(date)) continue
+    if ('moment' in time.dataset) time.textContent = formatTimestamp(date)
+    // Show a deadline in local time only if it is in the next three days and does not fall on the user's own end of day.
+    const isNear = date > Date.now() && date - Date.now() < 3 * 86400e3
+    if ('here' in time.dataset && isNear && date.getMinutes() + date.getHours() * 60 !== 1439) time.textContent = `${formatTimestamp(date)} your time`
   }
 }
 
-// ---- Fresh rows: the same page is asked for again, and only what differs takes the place of what was there.
+// ---- Live updates: fetch the same page again, and replace only the elements that changed.
 
-// Parts as the server sent them: what the reader has opened, or this script has changed, is no difference.
-const sent = new Map()
+// The HTML that the server last sent, by element ID. Comparing against it ignores changes by the user and by this script.
+const serverHtml = new Map()
 
-function remember(root) {
-  for (const it of [root, ...root.querySelectorAll('[id]')]) if (it.id) sent.set(it.id, it.outerHTML)
+function saveServerHtml(root) {
+  for (const element of [root, ...root.querySelectorAll('[id]')]) if (element.id) serverHtml.set(element.id, element.outerHTML)
 }
 
-const changed = { come: 0, gone: 0, other: 0 }
+const changes = { added: 0, removed: 0, other: 0 }
 
-function replace(old, part) {
-  const focused = old.contains(document.activeElement) ? document.activeElement : null
-  const opened = [...old.querySelectorAll('details')].map(it => it.open)
-  const ticked = new Set([...old.querySelectorAll('input:checked')].map(it => it.name + it.value))
-  old.replaceWith(part)
-  part.querySelectorAll('input').forEach(it => { it.checked ||= ticked.has(it.name + it.value) })
-  part.querySelectorAll('details').forEach((it, i) => { it.open = opened[i] ?? false })
+function replaceElement(current, updated) {
+  const focused = current.contains(document.activeElement) ? document.activeElement : null
+  const openStates = [...current.querySelectorAll('details')].map(details => details.open)
+  const checkedInputs = new Set([...current.querySelectorAll('input:checked')].map(input => input.name + input.value))
+  current.replaceWith(updated)
+  updated.querySelectorAll('input').forEach(input => { input.checked ||= checkedInputs.has(input.name + input.value) })
+  updated.querySelectorAll('details').forEach((details, i) => { details.open = openStates[i] ?? false })
   if (focused) {
-    const same = focused.id ? part.querySelector('#' + CSS.escape(focused.id)) : [...part.querySelectorAll(focused.localName)][0]
-    ;(same ?? main).focus({ preventScroll: true })
+    const focusTarget = focused.id ? updated.querySelector('#' + CSS.escape(focused.id)) : [...updated.querySelectorAll(focused.localName)][0]
+    ;(focusTarget ?? main).focus({ preventScroll: true })
   }
-  localise(part)
+  localize(updated)
 }
 
-function patch(old, part) {
-  // Who asked: the page that comes again doesn't say it.
-  if ('keep' in old.dataset) return
-  if (sent.get(old.id) === part.outerHTML) return
-  const text = part.outerHTML
-  if (!('parts' in old.dataset && 'parts' in part.dataset)) {
-    changed.other++
-    remember(part)
-    replace(old, part)
+function patch(current, updated) {
+  // Elements with `data-keep` are never replaced. For example, a polled page omits the revealed data subject.
+  if ('keep' in current.dataset) return
+  if (serverHtml.get(current.id) === updated.outerHTML) return
+  const html = updated.outerHTML
+  if (!('parts' in current.dataset && 'parts' in updated.dataset)) {
+    changes.other++
+    saveServerHtml(updated)
+    replaceElement(current, updated)
     return
   }
-  const rows = 'rows' in old.dataset
-  const wanted = [...part.children]
-  const ids = new Set(wanted.map(it => it.id))
-  for (const it of [...old.children]) {
-    if (ids.has(it.id)) continue
-    if (it.contains(document.activeElement)) (it.nextElementSibling?.querySelector('a') ?? main).focus({ preventScroll: true })
-    it.remove()
-    rows ? changed.gone++ : changed.other++
+  const hasRows = 'rows' in current.dataset
+  const updatedChildren = [...updated.children]
+  const ids = new Set(updatedChildren.map(element => element.id))
+  for (const element of [...current.children]) {
+    if (ids.has(element.id)) continue
+    if (element.contains(document.activeElement)) (element.nextElementSibling?.querySelector('a') ?? main).focus({ preventScroll: true })
+    element.remove()
+    hasRows ? changes.removed++ : changes.other++
   }
-  let place = old.firstElementChild
-  for (const it of wanted) {
-    const there = [...old.children].find(child => child.id === it.id)
-    if (!there) {
-      remember(it)
-      old.insertBefore(it, place)
-      localise(it)
-      rows ? changed.come++ : changed.other++
+  let cursor = current.firstElementChild
+  for (const element of updatedChildren) {
+    const existing = [...current.children].find(child => child.id === element.id)
+    if (!existing) {
+      saveServerHtml(element)
+      current.insertBefore(element, cursor)
+      localize(element)
+      hasRows ? changes.added++ : changes.other++
       continue
     }
-    if (there === place) place = place.nextElementSibling
-    else old.insertBefore(there, place)
-    patch(there, it)
+    if (existing === cursor) cursor = cursor.nextElementSibling
+    else current.insertBefore(existing, cursor)
+    patch(existing, element)
   }
-  sent.set(old.id, text)
+  serverHtml.set(current.id, html)
 }
 
-function announce() {
-  const { come, gone, other } = changed
-  if (come || gone) news.textContent = `List updated: ${come} added, ${gone} removed.`
-  else if (other) news.textContent = 'Page updated.'
-  changed.come = changed.gone = changed.other = 0
+function announceChanges() {
+  const { added, removed, other } = changes
+  if (added || removed) liveRegion.textContent = `List updated: ${added} added, ${removed} removed.`
+  else if (other) liveRegion.textContent = 'Page updated.'
+  changes.added = changes.removed = changes.other = 0
 }
 
-// ---- How old the page is. The reader's clock may be wrong: it is only compared with itself.
+// ---- Freshness. The browser's clock may be wrong, so it is only compared with itself.
 
-let trueSince = NaN
+// The time, on the browser's clock, at which the displayed data was current. NaN suspends the staleness check.
+let freshAt = NaN
 
-function isTrue(at) {
-  // Who is done with all of a sort means those who were there then.
-  for (const it of document.getElementsByName('until')) it.value = at
-  const it = document.createElement('time')
-  it.textContent = formatMoment(new Date(at))
-  truth.className = ''
-  truth.removeAttribute('role')
-  truth.replaceChildren('Updated ', it)
+function markFresh(asOf) {
+  // A bulk action on all requests covers only those that existed at this time.
+  for (const input of document.getElementsByName('until')) input.value = asOf
+  const time = document.createElement('time')
+  time.textContent = formatTimestamp(new Date(asOf))
+  freshnessBanner.className = ''
+  freshnessBanner.removeAttribute('role')
+  freshnessBanner.replaceChildren('Updated ', time)
 }
 
-function isOld(words, loud) {
-  if (loud) truth.setAttribute('role', 'alert')
-  if (truth.className === 'old') return
-  truth.className = 'old'
-  truth.textContent = words
+function markStale(message, isAlert) {
+  if (isAlert) freshnessBanner.setAttribute('role', 'alert')
+  if (freshnessBanner.className === 'old') return
+  freshnessBanner.className = 'old'
+  freshnessBanner.textContent = message
 }
 
-function age() {
-  if (!(Date.now() - trueSince > fresh)) return
-  const at = truth.querySelector('time')?.textContent
-  isOld(`This page may be out of date. It was last updated on ${at}. Retrying every few seconds.`, false)
-  trueSince = NaN
+function checkStaleness() {
+  if (!(Date.now() - freshAt > MAX_FRESH_AGE_MS)) return
+  const lastUpdate = freshnessBanner.querySelector('time')?.textContent
+  markStale(`This page may be out of date. It was last updated on ${lastUpdate}. Retrying every few seconds.`, false)
+  freshAt = NaN
 }
 
 // Polls the page. Returns the delay until the next poll, in milliseconds.
 async function refresh() {
   const headers = { 'if-none-match': document.body.dataset.tag }
-  const asked = Date.now()
-  const answer = await fetch(location, { headers, cache: 'no-store', redirect: 'manual', signal: AbortSignal.timeout(every) })
-  if (answer.type === 'opaqueredirect' || answer.status === 401) {
+  const requestedAt = Date.now()
+  const response = await fetch(location, { headers, cache: 'no-store', redirect: 'manual', signal: AbortSignal.timeout(POLL_INTERVAL_MS) })
+  if (response.type === 'opaqueredirect' || response.status === 401) {
     // A new tab keeps this page's form input, and polling resumes with the new session.
-    if (!truth.querySelector('a')) {
-      truth.className = ''
-      isOld('Your session has expired. ', true)
-      truth.append(Object.assign(document.createElement('a'), { href: '/', target: '_blank', textContent: 'Sign in again in a new tab' }))
+    if (!freshnessBanner.querySelector('a')) {
+      freshnessBanner.className = ''
+      markStale('Your session has expired. ', true)
+      freshnessBanner.append(Object.assign(document.createElement('a'), { href: '/', target: '_blank', textContent: 'Sign in again in a new tab' }))
     }
-    trueSince = NaN
-    return every
+    freshAt = NaN
+    return POLL_INTERVAL_MS
   }
-  // How old it was when it was sent.
-  const lag = Number(answer.headers.get('desk-age'))
-  if (answer.status === 304) {
-    isTrue(answer.headers.get('desk-true-at'))
-  } else if (answer.ok) {
-    const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
-    const [body, now] = [page.getElementById('main'), page.getElementById('truth')]
-    if (!body || !now) return every
+  // The age of the data when the server sent it, in milliseconds.
+  const lag = Number(response.headers.get('desk-age'))
+  if (response.status === 304) {
+    markFresh(response.headers.get('desk-true-at'))
+  } else if (response.ok) {
+    const page = new DOMParser().parseFromString(await response.text(), 'text/html')
+    const [updatedMain, updatedBanner] = [page.getElementById('main'), page.getElementById('truth')]
+    if (!updatedMain || !updatedBanner) return POLL_INTERVAL_MS
     document.body.dataset.tag = page.body.dataset.tag
-    patch(main, document.adoptNode(body))
-    announce()
-    if (now.className === 'old') {
-      truth.className = 'old'
-      truth.setAttribute('role', 'alert')
-      truth.replaceChildren(...now.childNodes)
-      localise(truth)
-      trueSince = NaN
-      return every
+    patch(main, document.adoptNode(updatedMain))
+    announceChanges()
+    if (updatedBanner.className === 'old') {
+      freshnessBanner.className = 'old'
+      freshnessBanner.setAttribute('role', 'alert')
+      freshnessBanner.replaceChildren(...updatedBanner.childNodes)
+      localize(freshnessBanner)
+      freshAt = NaN
+      return POLL_INTERVAL_MS
     }
-    isTrue(answer.headers.get('desk-true-at'))
+    markFresh(response.headers.get('desk-true-at'))
   } else {
-    return every
+    return POLL_INTERVAL_MS
   }
-  trueSince = asked - lag
-  return Math.max(every - lag, 1000)
+  freshAt = requestedAt - lag
+  return Math.max(POLL_INTERVAL_MS - lag, 1000)
 }
 
-async function watch() {
-  let next = every
+async function pollForever() {
+  let delay = POLL_INTERVAL_MS
   for (;;) {
-    await new Promise(done => setTimeout(done, next))
-    if (document.hidden) await new Promise(done => document.addEventListener('visibilitychange', done, { once: true }))
+    await new Promise(resolve => setTimeout(resolve, delay))
+    if (document.hidden) await new Promise(resolve => document.addEventListener('visibilitychange', resolve, { once: true }))
     try {
-      next = await refresh()
+      delay = await refresh()
     } catch {
-      next = every
-      truth.setAttribute('role', 'alert')
+      delay = POLL_INTERVAL_MS
+      freshnessBanner.setAttribute('role', 'alert')
     }
   }
 }
 
-// ---- Keys. They sleep in fields, and can be turned off.
+// ---- Keyboard shortcuts. They are inactive in form fields and dialogs, and the user can disable them.
 
-const keys = document.getElementById('keys')
-const wanted = document.getElementById('keys-on')
-const open = document.getElementById('keys-open')
+const shortcutsDialog = document.getElementById('keys')
+const shortcutsToggle = document.getElementById('keys-on')
+const shortcutsButton = document.getElementById('keys-open')
 
-function step(by) {
+function moveRowFocus(offset) {
   const links = [...document.querySelectorAll('[data-rows] a')]
-  const now = links.indexOf(document.activeElement)
-  links[now < 0 ? 0 : Math.min(Math.max(now + by, 0), links.length - 1)]?.focus()
+  const index = links.indexOf(document.activeElement)
+  links[index < 0 ? 0 : Math.min(Math.max(index + offset, 0), links.length - 1)]?.focus()
 }
 
-const does = {
-  j: () => step(1),
-  k: () => step(-1),
+const SHORTCUTS = {
+  j: () => moveRowFocus(1),
+  k: () => moveRowFocus(-1),
   u: () => { if (history.length > 1) history.back(); else location = '/' },
   '/': () => document.querySelector('#reference-search input')?.focus(),
-  '?': () => keys.showModal(),
+  '?': () => shortcutsDialog.showModal(),
 }
 
 document.addEventListener('keydown', event => {
   const inField = event.target.closest('input, select, textarea, dialog')
-  if (!wanted.checked || inField || event.ctrlKey || event.metaKey || event.altKey || !Object.hasOwn(does, event.key)) return
+  if (!shortcutsToggle.checked || inField || event.ctrlKey || event.metaKey || event.altKey || !Object.hasOwn(SHORTCUTS, event.key)) return
   event.preventDefault()
-  does[event.key]()
+  SHORTCUTS[event.key]()
 })
-open.hidden = false
-open.addEventListener('click', () => keys.showModal())
+shortcutsButton.hidden = false
+shortcutsButton.addEventListener('click', () => shortcutsDialog.showModal())
 try {
-  wanted.checked = localStorage.getItem('keys') !== 'off'
-  wanted.addEventListener('change', () => localStorage.setItem('keys', wanted.checked ? 'on' : 'off'))
+  shortcutsToggle.checked = localStorage.getItem('keys') !== 'off'
+  shortcutsToggle.addEventListener('change', () => localStorage.setItem('keys', shortcutsToggle.checked ? 'on' : 'off'))
 } catch {
-  // The browser keeps nothing: they are on.
+  // Local storage is unavailable, so shortcuts stay enabled.
 }
 
-// ---- A file that is too large is refused before it is sent.
+// ---- Reject an oversized file before it is uploaded.
 
-for (const it of document.querySelectorAll('input[data-most]')) {
-  const most = Number(it.dataset.most)
-  it.addEventListener('change', () => {
-    const tooLarge = `The maximum file size is ${most / 2 ** 20} MiB. Split the spreadsheet into smaller files.`
-    it.setCustomValidity(it.files[0]?.size > most ? tooLarge : '')
-    it.reportValidity()
+for (const input of document.querySelectorAll('input[data-most]')) {
+  const maxBytes = Number(input.dataset.most)
+  input.addEventListener('change', () => {
+    const tooLarge = `The maximum file size is ${maxBytes / 2 ** 20} MiB. Split the spreadsheet into smaller files.`
+    input.setCustomValidity(input.files[0]?.size > maxBytes ? tooLarge : '')
+    input.reportValidity()
   })
 }
 
-// Says why nothing was done, such as that somebody is signed out, above what they have filled in.
-function keepForm(form, why) {
-  const said = document.createElement('section')
-  Object.assign(said, { id: 'said', className: 'said', tabIndex: -1 })
-  said.setAttribute('role', 'alert')
-  said.append(...why.childNodes)
-  for (const it of said.querySelectorAll('a')) it.target = '_blank'
+// Shows the content of an error page, such as an expired session, above the form, so that the user's input is preserved.
+function showErrorAboveForm(form, errorContent) {
+  const errorBox = document.createElement('section')
+  Object.assign(errorBox, { id: 'said', className: 'said', tabIndex: -1 })
+  errorBox.setAttribute('role', 'alert')
+  errorBox.append(...errorContent.childNodes)
+  for (const link of errorBox.querySelectorAll('a')) link.target = '_blank'
   document.getElementById('said')?.remove()
-  form.before(said)
-  said.focus()
+  form.before(errorBox)
+  errorBox.focus()
 }
 
-// ---- A browser writes down what was posted to the page that it shows. What this sends, it doesn't.
+// ---- Submit `data-quiet` forms with fetch(). Browsers store the form data of a page that they display, but not that of a fetch.
 
 document.addEventListener('submit', async event => {
   const form = event.target
   if (!('quiet' in form.dataset)) return
   event.preventDefault()
   try {
-    const answer = await fetch(form.action, { method: 'post', body: new URLSearchParams(new FormData(form)) })
-    if (answer.redirected) {
-      location = answer.url
+    const response = await fetch(form.action, { method: 'post', body: new URLSearchParams(new FormData(form)) })
+    if (response.redirected) {
+      location = response.url
       return
     }
-    const page = new DOMParser().parseFromString(await answer.text(), 'text/html')
+    const page = new DOMParser().parseFromString(await response.text(), 'text/html')
     if (!page.getElementById(form.id)) {
-      keepForm(form, document.adoptNode(page.querySelector('main')))
+      showErrorAboveForm(form, document.adoptNode(page.querySelector('main')))
       return
     }
     main.replaceChildren(...document.adoptNode(page.querySelector('main')).childNodes)
-    localise(main)
+    localize(main)
     main.querySelector('#said')?.focus()
   } catch {
-    news.textContent = 'The desk is unreachable. Submit the form again. This does not create a duplicate.'
+    liveRegion.textContent = 'The desk is unreachable. Submit the form again. This does not create a duplicate.'
   }
 })
 
-remember(main)
-localise(document)
-// What somebody fills in, or has asked for by a form, isn't asked for again.
+saveServerHtml(main)
+localize(document)
+// Pages with `data-still`, such as forms and their results, are not polled.
 if (!main.querySelector('[data-still]')) {
-  if (truth.className !== 'old') trueSince = Date.now() - Number(document.body.dataset.age)
-  setInterval(age, 500)
-  watch()
+  if (freshnessBanner.className !== 'old') freshAt = Date.now() - Number(document.body.dataset.age)
+  setInterval(checkStaleness, 500)
+  pollForever()
 }

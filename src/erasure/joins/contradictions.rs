@@ -8,7 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::JoinError;
-use crate::key_names::{NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name};
+use crate::key_names::{
+    NameMatch, entity_name, is_generic, is_named_after, is_variant_of, match_name,
+};
 use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
@@ -46,7 +48,11 @@ fn is_primary_key(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool
 
 /// Returns whether the database generates the two keys independently of each other. Archives and
 /// shards are exempt: they copy the original's column definition, but hold the original's keys.
-fn have_separate_sequences(graph: &RuleGraph<'_>, key: ColumnRef<'_>, original: ColumnRef<'_>) -> bool {
+fn have_separate_sequences(
+    graph: &RuleGraph<'_>,
+    key: ColumnRef<'_>,
+    original: ColumnRef<'_>,
+) -> bool {
     graph.is_auto_increment(key.0, key.1)
         && graph.is_auto_increment(original.0, original.1)
         && !is_variant_of(graph.table_name(key.0), graph.table_name(original.0))
@@ -221,7 +227,12 @@ fn check_matches(
     // The identifier is meant for the keys that are named most like it.
     let best = matches.iter().map(|m| m.name_match).max();
     let any_intended = best > Some(NameMatch::Unrelated);
-    let anchors = || matches.iter().copied().filter(|m| Some(m.name_match) == best);
+    let anchors = || {
+        matches
+            .iter()
+            .copied()
+            .filter(|m| Some(m.name_match) == best)
+    };
     let suspects = matches.iter().copied();
     for suspect in suspects.filter(|m| !any_intended || Some(m.name_match) != best) {
         let agrees = |anchor: &KeyMatch<'_>| !keys_conflict(graph, identifier, anchor, suspect);
@@ -260,7 +271,10 @@ fn keys_conflict(
             && entity_name(s.1).is_some()
             && !is_named_like(graph, s, a)
             && !is_named_like(graph, a, s)
-            && (is_referenced(graph, s) || are_own_keys(a, s) || reaches(a.0, s.0) || reaches(s.0, a.0))
+            && (is_referenced(graph, s)
+                || are_own_keys(a, s)
+                || reaches(a.0, s.0)
+                || reaches(s.0, a.0))
     };
     let mut anchors = anchor.origins.iter();
     anchors.all(|a| suspect.origins.iter().all(|s| differ(*a, *s)))
@@ -273,7 +287,10 @@ fn conflict_error(
     suspect: &KeyMatch<'_>,
 ) -> JoinError {
     let describe = |key_match: &KeyMatch<'_>| {
-        let origin = key_match.origins.first().map_or("", |o| graph.table_name(o.0));
+        let origin = key_match
+            .origins
+            .first()
+            .map_or("", |o| graph.table_name(o.0));
         let (table, column) = key_match.column;
         format!(
             "{}.{column}, which identifies rows of {origin}",

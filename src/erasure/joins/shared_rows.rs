@@ -6,7 +6,7 @@
 //! `referencedBy` requires one. Performs no I/O.
 
 use super::{Exclusions, Join, JoinError, RuleJoins, columns_by_table, source_rules};
-use crate::rule_graph::{ForeignKey, TableRule, ReadAccess, RuleGraph, reachable};
+use crate::rule_graph::{ForeignKey, ReadAccess, RuleGraph, TableRule, reachable};
 
 /// A foreign key by which other rows can share a parent row.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,7 +120,9 @@ pub(super) fn add_exclusions(
                 )));
             }
             // A rule that depends on this one cannot be evaluated first. Its rows count as sharing, which erases less.
-            let own_rules = graph.own_rules_of(key.child).map(|(rule_index, _)| rule_index);
+            let own_rules = graph
+                .own_rules_of(key.child)
+                .map(|(rule_index, _)| rule_index);
             exclusions.referrers.push(Referrer {
                 table: key.child,
                 name: name.to_owned(),

@@ -34,7 +34,9 @@ fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>)
             .map_or((key, None), |(a, b)| (a, Some(column(b))));
         let (table_name, columns) = column(child.trim_end_matches('+'));
         KeyConstraint {
-            auto_increment: Vec::from_iter(columns.last().filter(|_| child.ends_with('+')).cloned()),
+            auto_increment: Vec::from_iter(
+                columns.last().filter(|_| child.ends_with('+')).cloned(),
+            ),
             table: table_id(&table_name),
             table_name,
             on_delete,
@@ -84,7 +86,11 @@ fn rejects_joins_between_keys_of_different_entities() {
             follow("ticket", "booking"),
             "refers to booking, not to customer",
         ),
-        (ticket, matching("ticket", "id"), "identifies rows of ticket"),
+        (
+            ticket,
+            matching("ticket", "id"),
+            "identifies rows of ticket",
+        ),
         (
             ticket,
             matching("ticket", "booking"),
@@ -121,7 +127,8 @@ fn rejects_joins_between_keys_of_different_entities() {
             "identifies rows of address",
         ),
     ] {
-        let error = resolve_rules(&format!("customer.id+ {keys}"), &with_customer(&rule)).unwrap_err();
+        let error =
+            resolve_rules(&format!("customer.id+ {keys}"), &with_customer(&rule)).unwrap_err();
         assert!(
             error.message.contains(expected),
             "{rule}: {}",
@@ -185,17 +192,26 @@ fn accepts_auto_increment_key_as_source_of_shared_key() {
     for (keys, rules) in [
         (
             "accounts.id+ user_settings.user_id",
-            [matching("accounts", "id"), matching("user_settings", "user_id")],
+            [
+                matching("accounts", "id"),
+                matching("user_settings", "user_id"),
+            ],
         ),
         (
             "accounts.id+ group_users.group_id,user_id",
-            [matching("accounts", "id"), matching("group_users", "user_id")],
+            [
+                matching("accounts", "id"),
+                matching("group_users", "user_id"),
+            ],
         ),
         (
             "accounts.id+ users.id",
             [matching("accounts", "id"), matching("users", "id")],
         ),
-        ("users.id+ users_backup.id+", [matching("users", "id"), backup]),
+        (
+            "users.id+ users_backup.id+",
+            [matching("users", "id"), backup],
+        ),
     ] {
         let result = resolve_rules(keys, &json!(rules));
         assert!(result.is_ok(), "{keys}: {result:?}");
@@ -218,7 +234,10 @@ fn rejects_following_a_partly_matched_reference() {
         {"table": "orders", "where": {"shop": "shopId", "seller": "userId"}, "clearColumns": ["seller"]},
         {"table": "line", "follow": {"orders": "orders"}},
     ]);
-    assert_eq!(resolve_rules(keys, &rules).unwrap_err().contradicting_rules, [2]);
+    assert_eq!(
+        resolve_rules(keys, &rules).unwrap_err().contradicting_rules,
+        [2]
+    );
 }
 
 #[test]
@@ -242,7 +261,9 @@ fn does_not_follow_rows_whose_reference_is_cleared() {
     let cleared =
         json!({"table": "orders", "follow": {"buyer": "customer"}, "clearColumns": ["buyer"]});
     assert_eq!(
-        resolve_rules(keys, &rules(cleared)).unwrap_err().contradicting_rules,
+        resolve_rules(keys, &rules(cleared))
+            .unwrap_err()
+            .contradicting_rules,
         [3]
     );
 }
@@ -342,7 +363,9 @@ fn checks_table_whose_name_only_ends_like_the_identifier() {
             {"table": other, "where": {"id": "userId"}},
         ]);
         assert_eq!(
-            resolve_rules(&keys, &rules).unwrap_err().contradicting_rules,
+            resolve_rules(&keys, &rules)
+                .unwrap_err()
+                .contradicting_rules,
             [1],
             "{keys}"
         );

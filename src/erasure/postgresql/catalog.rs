@@ -75,7 +75,10 @@ pub fn split_table_name(name: &str) -> (String, String) {
 /// query.
 #[must_use]
 pub fn split_tables(rules: &[TableErasure]) -> (Vec<String>, Vec<String>) {
-    rules.iter().map(|rule| split_table_name(&rule.table)).unzip()
+    rules
+        .iter()
+        .map(|rule| split_table_name(&rule.table))
+        .unzip()
 }
 
 /// Quotes a rule's table name for use in SQL. Omits the schema if the rule does.

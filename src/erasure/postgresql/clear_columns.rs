@@ -43,7 +43,11 @@ const RELATIVE_TIME_KEYWORDS: [&str; 4] = ["now", "today", "tomorrow", "yesterda
 pub fn relative_time_keyword(replacement: &str, type_name: &str) -> Option<&'static str> {
     let is_time = type_name == "date" || type_name.starts_with("time");
     let mut words = replacement.split(|c: char| !c.is_ascii_alphabetic());
-    let as_keyword = |word: &str| RELATIVE_TIME_KEYWORDS.into_iter().find(|m| m.eq_ignore_ascii_case(word));
+    let as_keyword = |word: &str| {
+        RELATIVE_TIME_KEYWORDS
+            .into_iter()
+            .find(|m| m.eq_ignore_ascii_case(word))
+    };
     words.find_map(as_keyword).filter(|_| is_time)
 }
 
@@ -80,7 +84,8 @@ impl ClearedColumn {
     /// returns its length as the error.
     pub fn text(column: &str, replacement: &str, max_length: Option<usize>) -> Result<Self, usize> {
         let placeholders = replacement.matches(RANDOM_PLACEHOLDER).count();
-        let length = replacement.replace(RANDOM_PLACEHOLDER, "").chars().count() + placeholders * RANDOM_LENGTH;
+        let length = replacement.replace(RANDOM_PLACEHOLDER, "").chars().count()
+            + placeholders * RANDOM_LENGTH;
         if max_length.is_some_and(|max_length| length > max_length) {
             return Err(length);
         }
@@ -130,7 +135,8 @@ impl ClearedColumn {
                     " || pg_catalog.right(pg_catalog.replace(pg_catalog.gen_random_uuid()::pg_catalog.text, '-', ''), \
                      {RANDOM_LENGTH}) || "
                 );
-                let parts: Vec<String> = text.split(RANDOM_PLACEHOLDER).map(escape_literal).collect();
+                let parts: Vec<String> =
+                    text.split(RANDOM_PLACEHOLDER).map(escape_literal).collect();
                 format!("({})", parts.join(&random))
             }
         }
@@ -148,9 +154,14 @@ impl ClearedColumn {
                 format!("{column} OPERATOR(pg_catalog.<>) {}", self.value_sql())
             }
             // Compared as text, because PostgreSQL has no equality operator for a domain over an enum.
-            Replacement::EnumLabel(_) => format!("{text} OPERATOR(pg_catalog.<>) {}", self.value_sql()),
+            Replacement::EnumLabel(_) => {
+                format!("{text} OPERATOR(pg_catalog.<>) {}", self.value_sql())
+            }
             Replacement::Text(replacement) if replacement.contains(RANDOM_PLACEHOLDER) => {
-                let parts: Vec<String> = replacement.split(RANDOM_PLACEHOLDER).map(escape_regex).collect();
+                let parts: Vec<String> = replacement
+                    .split(RANDOM_PLACEHOLDER)
+                    .map(escape_regex)
+                    .collect();
                 let pattern = parts.join(&format!("[0-9a-f]{{{RANDOM_LENGTH}}}"));
                 let pattern = escape_literal(&format!("^{pattern}$"));
                 format!("{text} OPERATOR(pg_catalog.!~) {pattern}")
@@ -194,12 +205,18 @@ mod tests {
         );
         let clear = ClearedColumn::text("name", "it's gone", None).unwrap();
         assert_eq!(clear.value_sql(), "('it''s gone')");
-        assert_eq!(ClearedColumn::null("a\"b").not_cleared_sql(), "t.\"a\"\"b\" IS NOT NULL");
+        assert_eq!(
+            ClearedColumn::null("a\"b").not_cleared_sql(),
+            "t.\"a\"\"b\" IS NOT NULL"
+        );
     }
 
     #[test]
     fn rejects_text_longer_than_column() {
-        assert_eq!(ClearedColumn::text("c", "erased-{random}", Some(20)), Err(23));
+        assert_eq!(
+            ClearedColumn::text("c", "erased-{random}", Some(20)),
+            Err(23)
+        );
         assert!(ClearedColumn::text("c", "erased-{random}", Some(23)).is_ok());
         assert!(ClearedColumn::text("c", "zoë", Some(3)).is_ok());
     }
@@ -215,10 +232,19 @@ mod tests {
     #[test]
     fn detects_relative_time_keywords() {
         assert_eq!(relative_time_keyword(" Now() ", "timestamptz"), Some("now"));
-        assert_eq!(relative_time_keyword("tomorrow 12:00", "timestamp"), Some("tomorrow"));
-        assert_eq!(relative_time_keyword("YESTERDAY", "date"), Some("yesterday"));
+        assert_eq!(
+            relative_time_keyword("tomorrow 12:00", "timestamp"),
+            Some("tomorrow")
+        );
+        assert_eq!(
+            relative_time_keyword("YESTERDAY", "date"),
+            Some("yesterday")
+        );
         assert_eq!(relative_time_keyword("now", "timetz"), Some("now"));
-        assert_eq!(relative_time_keyword("1970-01-01 00:00 UTC", "timestamptz"), None);
+        assert_eq!(
+            relative_time_keyword("1970-01-01 00:00 UTC", "timestamptz"),
+            None
+        );
         assert_eq!(relative_time_keyword("epoch", "date"), None);
         assert_eq!(relative_time_keyword("\"now\"", "jsonb"), None);
     }

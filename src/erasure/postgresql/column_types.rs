@@ -165,7 +165,9 @@ mod tests {
     use proptest::prelude::*;
 
     fn canonical(column_type: &MatchableType, text: &str) -> String {
-        column_type.canonicalize(text).unwrap_or_else(|| "nothing".to_owned())
+        column_type
+            .canonicalize(text)
+            .unwrap_or_else(|| "nothing".to_owned())
     }
 
     #[test]
@@ -185,10 +187,21 @@ mod tests {
         for invalid in [
             "", "1e3", "0x10", "1_000", "12\0", "٣", "1 2", "1-2", "12,0",
         ] {
-            assert_eq!(MatchableType::Integer.canonicalize(invalid), None, "{invalid:?}");
-            assert_eq!(MatchableType::Numeric.canonicalize(invalid), None, "{invalid:?}");
+            assert_eq!(
+                MatchableType::Integer.canonicalize(invalid),
+                None,
+                "{invalid:?}"
+            );
+            assert_eq!(
+                MatchableType::Numeric.canonicalize(invalid),
+                None,
+                "{invalid:?}"
+            );
         }
-        assert_eq!(MatchableType::Integer.canonicalize("9223372036854775808"), None);
+        assert_eq!(
+            MatchableType::Integer.canonicalize("9223372036854775808"),
+            None
+        );
     }
 
     #[test]
@@ -202,7 +215,11 @@ mod tests {
             assert_eq!(canonical(&MatchableType::Numeric, input), value);
         }
         for invalid in ["-", ".5", "5.", "NaN", "Infinity", "1.2.3", "--1"] {
-            assert_eq!(MatchableType::Numeric.canonicalize(invalid), None, "{invalid:?}");
+            assert_eq!(
+                MatchableType::Numeric.canonicalize(invalid),
+                None,
+                "{invalid:?}"
+            );
         }
         assert_eq!(MatchableType::Numeric.canonicalize(&"9".repeat(1001)), None);
     }

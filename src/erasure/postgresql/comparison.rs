@@ -3,8 +3,8 @@
 //! Determines which spellings of the identifier are searched for, and whether they are compared
 //! with the column itself or with an expression on it. Every such expression can be indexed.
 
-use super::statements::quote_ident;
 use super::column_types::MatchableType;
+use super::statements::quote_ident;
 use crate::identifier_formats::search_spellings;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
@@ -50,7 +50,9 @@ impl ColumnComparison {
         let country = self.country_code.as_deref();
         let spellings = search_spellings(self.mode, is_text, country, identifier);
         let exact = self.mode == ComparisonMode::Exact && !is_text;
-        let canonical = spellings.iter().filter_map(|s| self.column_type.canonicalize(s));
+        let canonical = spellings
+            .iter()
+            .filter_map(|s| self.column_type.canonicalize(s));
         canonical
             .filter(|value| !exact || value.eq_ignore_ascii_case(identifier))
             .collect()
@@ -75,7 +77,9 @@ impl ColumnComparison {
         }
         let text = format!("{column}::pg_catalog.text");
         let normalized = match self.mode {
-            ComparisonMode::Telephone => format!("pg_catalog.regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})"),
+            ComparisonMode::Telephone => {
+                format!("pg_catalog.regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})")
+            }
             ComparisonMode::Code => {
                 format!("pg_catalog.lower(pg_catalog.translate({text}, {STRIP_SEPARATORS_ARGS}))")
             }
@@ -104,7 +108,9 @@ impl ColumnComparison {
         };
         match self.mode {
             _ if self.is_direct() => name,
-            ComparisonMode::Telephone => format!("regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})"),
+            ComparisonMode::Telephone => {
+                format!("regexp_replace({text}, {STRIP_PHONE_FORMATTING_ARGS})")
+            }
             ComparisonMode::Code => format!("lower(translate({text}, {STRIP_SEPARATORS_ARGS}))"),
             _ => format!("lower(btrim({text}))"),
         }
@@ -114,7 +120,8 @@ impl ColumnComparison {
     /// sufficient.
     #[must_use]
     pub fn is_direct(&self) -> bool {
-        !self.column_type.is_text() || matches!(self.mode, ComparisonMode::Exact | ComparisonMode::Text)
+        !self.column_type.is_text()
+            || matches!(self.mode, ComparisonMode::Exact | ComparisonMode::Text)
     }
 }
 
@@ -146,7 +153,10 @@ mod tests {
             (ComparisonMode::Code, " Ab-1 ", vec!["Ab1"]),
             (ComparisonMode::Telephone, "n/a", vec![]),
         ] {
-            assert_eq!(comparison_for(MatchableType::Text, mode).search_values(identifier), values);
+            assert_eq!(
+                comparison_for(MatchableType::Text, mode).search_values(identifier),
+                values
+            );
         }
         let number = |mode, text| comparison_for(MatchableType::Integer, mode).search_values(text);
         assert_eq!(number(ComparisonMode::Text, " 012"), ["12"]);
@@ -187,7 +197,10 @@ mod tests {
             }
             assert_eq!(phone.search_values("1512 3456789"), [""; 0]);
             assert!(phone.is_direct());
-            assert_eq!(comparison_for(column_type, ComparisonMode::Code).search_values("12-3 45"), ["12345"]);
+            assert_eq!(
+                comparison_for(column_type, ComparisonMode::Code).search_values("12-3 45"),
+                ["12345"]
+            );
         }
     }
 
@@ -195,7 +208,10 @@ mod tests {
     fn index_key_is_the_compared_expression() {
         let key = |column_type, mode| comparison_for(column_type, mode).index_key("No");
         assert_eq!(key(MatchableType::Text, ComparisonMode::Text), "\"No\"");
-        assert_eq!(key(MatchableType::Text, ComparisonMode::AnyCase), "lower(btrim(\"No\"))");
+        assert_eq!(
+            key(MatchableType::Text, ComparisonMode::AnyCase),
+            "lower(btrim(\"No\"))"
+        );
         assert_eq!(
             key(MatchableType::Citext("x".into()), ComparisonMode::Code),
             "lower(translate(\"No\"::text, ' -', ''))"

@@ -37,7 +37,11 @@ impl TargetConnection {
 
     /// Runs a static statement and returns its rows. Concurrent calls are pipelined in order, once
     /// their statements are prepared.
-    pub async fn query(&self, sql: &'static str, params: &[Parameter<'_>]) -> Result<Vec<Row>, Error> {
+    pub async fn query(
+        &self,
+        sql: &'static str,
+        params: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Error> {
         let client = &self.session.client;
         match self.prepare_cached(sql, params).await? {
             Some(statement) => client.query(&statement, &param_values(params)).await,
@@ -46,7 +50,11 @@ impl TargetConnection {
     }
 
     /// Runs a static statement that returns exactly one row.
-    pub async fn query_one(&self, sql: &'static str, params: &[Parameter<'_>]) -> Result<Row, Error> {
+    pub async fn query_one(
+        &self,
+        sql: &'static str,
+        params: &[Parameter<'_>],
+    ) -> Result<Row, Error> {
         let client = &self.session.client;
         match self.prepare_cached(sql, params).await? {
             Some(statement) => client.query_one(&statement, &param_values(params)).await,

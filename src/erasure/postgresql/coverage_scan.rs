@@ -8,14 +8,14 @@
 //! The scan reads object names and counts, and looks up the values of `only` filters in the planner
 //! statistics. It never reads the application's rows or calls its functions.
 
-mod findings;
 mod cache;
 mod data_copies;
-mod rule_scope;
+mod findings;
+mod function_source;
 mod queries;
 mod report;
+mod rule_scope;
 mod snapshot;
-mod function_source;
 mod tables;
 mod triggers;
 
@@ -27,19 +27,19 @@ use serde::de::DeserializeOwned;
 use tokio_postgres::types::Type;
 
 pub use self::cache::ScanCache;
-use self::cache::{SimilarTableSearch, CachedScan};
-use self::snapshot::{SimilarTables, CountRow, ListedTable, CatalogSnapshot, UnmatchedFilter};
+use self::cache::{CachedScan, SimilarTableSearch};
 use self::function_source::{FunctionDefinition, ReferencedTable, scan_source};
+use self::snapshot::{CatalogSnapshot, CountRow, ListedTable, SimilarTables, UnmatchedFilter};
 use super::catalog::{split_table_name, split_tables};
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::rules::missing_table_error;
-use super::{PostgreSqlConnector, table_joins, server_timeout_ms, statements};
+use super::{PostgreSqlConnector, server_timeout_ms, statements, table_joins};
 use crate::coverage;
 use crate::polymorphic_columns::normalize_name;
 use domicile_api::names::DECLARED_MARK;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 
 const ACTION: &str = "run the coverage scan";
@@ -53,21 +53,33 @@ const GENERIC_COLUMN_NAMES: [&str; 10] = [
 ];
 
 impl PostgreSqlConnector {
-    async fn check_rules(&self, connection: &TargetConnection) -> Result<Vec<Finding>, ConnectorError> {
+    async fn check_rules(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<Vec<Finding>, ConnectorError> {
         let begin_sql = statements::begin_read_only_sql(
             self.limits.lock.as_millis(),
             server_timeout_ms(self.limits.response),
         );
         let mut all_findings = Vec::new();
         // Report an error that would fail every erasure as a finding.
-        match self.begin(connection, &begin_sql, statements::NO_OP_SQL).await {
+        match self
+            .begin(connection, &begin_sql, statements::NO_OP_SQL)
+            .await
+        {
             Ok(transaction) => {
-                all_findings.extend(self.find_missing_indexes(connection, &transaction.rules).await?);
+                all_findings.extend(
+                    self.find_missing_indexes(connection, &transaction.rules)
+                        .await?,
+                );
                 all_findings.extend(self.check_exports(connection, &transaction.rules).await?);
             }
             Err(error)
                 if !error.connection_broken
-                    && matches!(error.failure.reason, FailureReason::Missing | FailureReason::Refused) =>
+                    && matches!(
+                        error.failure.reason,
+                        FailureReason::Missing | FailureReason::Refused
+                    ) =>
             {
                 all_findings.push(Finding::new(Severity::Blocking, error.failure.detail));
             }
@@ -81,7 +93,10 @@ impl PostgreSqlConnector {
                 all_findings.push(Finding::new(Severity::Blocking, detail));
             }
         }
-        let large = snapshot.listed.iter().filter(|t| t.bytes > MAX_TABLE_REWRITE_BYTES);
+        let large = snapshot
+            .listed
+            .iter()
+            .filter(|t| t.bytes > MAX_TABLE_REWRITE_BYTES);
         let large = large.map(|t| t.name.clone()).collect();
         let report = findings::derive_findings(&snapshot, &self.rules);
         all_findings.extend(report.findings);
@@ -105,7 +120,9 @@ impl PostgreSqlConnector {
         let sql = format!("SELECT row_to_json(q)::text FROM ({query}) AS q");
         let rows = self.await_query(connection.session.client.query_typed(&sql, params), ACTION);
         let parse_row = |row: &tokio_postgres::Row| {
-            let text: &str = row.try_get(0).map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
+            let text: &str = row
+                .try_get(0)
+                .map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
             serde_json::from_str(text).map_err(|_| {
                 let message = "failed to run the coverage scan: a PostgreSQL catalog query returned an unexpected result format";
                 ConnectorError::for_batch(TargetError::new(FailureReason::Protocol, message))
@@ -115,20 +132,27 @@ impl PostgreSqlConnector {
     }
 
     /// Reads all inputs of the scan in the open transaction, and then commits it.
-    async fn read_catalog(&self, connection: &TargetConnection) -> Result<(CatalogSnapshot, SimilarTableSearch), ConnectorError> {
+    async fn read_catalog(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<(CatalogSnapshot, SimilarTableSearch), ConnectorError> {
         let client = &connection.session.client;
         // Read the role's search path before it is changed for the catalog queries.
-        let search_path = "SELECT unnest(pg_catalog.current_schemas(false))::pg_catalog.text AS name";
+        let search_path =
+            "SELECT unnest(pg_catalog.current_schemas(false))::pg_catalog.text AS name";
         let search_path = self.query_catalog::<snapshot::NameRow>(connection, search_path, &[]);
         let set_search_path = client.batch_execute("SET LOCAL search_path = pg_catalog, pg_temp");
-        let (search_path, set_search_path) = join!(search_path, self.await_query(set_search_path, ACTION));
+        let (search_path, set_search_path) =
+            join!(search_path, self.await_query(set_search_path, ACTION));
         set_search_path?;
         let (schemas, tables) = split_tables(&self.rules);
         let params = [
             (&schemas as _, Type::TEXT_ARRAY),
             (&tables as _, Type::TEXT_ARRAY),
         ];
-        let listed: Vec<ListedTable> = self.query_catalog(connection, queries::LISTED_TABLES_SQL, &params).await?;
+        let listed: Vec<ListedTable> = self
+            .query_catalog(connection, queries::LISTED_TABLES_SQL, &params)
+            .await?;
         let covered: Vec<u32> = listed.iter().map(|l| l.oid).collect();
         let deleted_from = self.tables_with_deletes(&listed);
         let params = [(&covered as _, Type::OID_ARRAY)];
@@ -152,7 +176,11 @@ impl PostgreSqlConnector {
                 self.query_catalog(connection, queries::SUBSCRIPTIONS_SQL, &params),
                 self.query_catalog(connection, queries::EXTENSIONS_SQL, &[]),
                 self.query_catalog(connection, queries::INACTIVE_SLOTS_SQL, &[]),
-                self.query_catalog::<CountRow>(connection, queries::OLD_PREPARED_TRANSACTIONS_SQL, &[]),
+                self.query_catalog::<CountRow>(
+                    connection,
+                    queries::OLD_PREPARED_TRANSACTIONS_SQL,
+                    &[]
+                ),
                 self.query_catalog(connection, queries::DECLARED_DATABASES_SQL, &mark_params),
             )
         };
@@ -177,13 +205,17 @@ impl PostgreSqlConnector {
             ..CatalogSnapshot::default()
         };
         snapshot.unmatched_filters = self.find_unmatched_filters(connection).await?;
-        snapshot.foreign_key_findings = self.foreign_key_findings(connection, &snapshot.listed).await?;
+        snapshot.foreign_key_findings = self
+            .foreign_key_findings(connection, &snapshot.listed)
+            .await?;
         self.read_functions(connection, &mut snapshot).await?;
         let search = match self.scan_cache.reusable_search() {
             Some(search) => search,
             None => {
                 let started_at = Instant::now();
-                let similar = self.find_similar_tables(connection, &covered, &snapshot.listed).await?;
+                let similar = self
+                    .find_similar_tables(connection, &covered, &snapshot.listed)
+                    .await?;
                 SimilarTableSearch {
                     started_at,
                     duration: started_at.elapsed(),
@@ -192,7 +224,8 @@ impl PostgreSqlConnector {
             }
         };
         snapshot.similar = search.similar.clone();
-        self.await_query(client.batch_execute("COMMIT"), ACTION).await?;
+        self.await_query(client.batch_execute("COMMIT"), ACTION)
+            .await?;
         Ok((snapshot, search))
     }
 
@@ -222,14 +255,18 @@ impl PostgreSqlConnector {
         let graph = table_joins::build_graph(&self.rules, roots.into_values(), &keys);
         let parents = Vec::from_iter(coverage::unlisted_parents(&graph));
         let params = [(&parents as _, Type::OID_ARRAY)];
-        let columns: Vec<snapshot::ColumnNames> =
-            self.query_catalog(connection, queries::COLUMN_NAMES_SQL, &params).await?;
+        let columns: Vec<snapshot::ColumnNames> = self
+            .query_catalog(connection, queries::COLUMN_NAMES_SQL, &params)
+            .await?;
         let columns = columns.into_iter().map(|c| (c.table, c.names)).collect();
         Ok(coverage::findings(&graph, &columns))
     }
 
     /// Returns the `only` filters whose value no row has, according to the planner statistics.
-    async fn find_unmatched_filters(&self, connection: &TargetConnection) -> Result<Vec<UnmatchedFilter>, ConnectorError> {
+    async fn find_unmatched_filters(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<Vec<UnmatchedFilter>, ConnectorError> {
         let mut params: [Vec<String>; 4] = Default::default();
         for rule in &self.rules {
             let (schema, table) = split_table_name(&rule.table);
@@ -250,7 +287,8 @@ impl PostgreSqlConnector {
             (columns as _, Type::TEXT_ARRAY),
             (values as _, Type::TEXT_ARRAY),
         ];
-        self.query_catalog(connection, queries::UNMATCHED_FILTERS_SQL, &params).await
+        self.query_catalog(connection, queries::UNMATCHED_FILTERS_SQL, &params)
+            .await
     }
 
     /// Returns the OIDs of the tables from which a rule deletes rows.
@@ -281,7 +319,9 @@ impl PostgreSqlConnector {
                 (&oids as _, Type::OID_ARRAY),
                 (&names as _, Type::TEXT_ARRAY),
             ];
-            let functions: Vec<FunctionDefinition> = self.query_catalog(connection, queries::FUNCTIONS_SQL, &params).await?;
+            let functions: Vec<FunctionDefinition> = self
+                .query_catalog(connection, queries::FUNCTIONS_SQL, &params)
+                .await?;
             (oids, names) = (Vec::new(), Vec::new());
             for function in functions {
                 if snapshot.functions.iter().any(|f| f.oid == function.oid) {
@@ -316,7 +356,8 @@ impl PostgreSqlConnector {
         let client = &connection.session.client;
         let timeout_ms = (self.limits.response / SEARCH_TIMEOUT_DIVISOR).as_millis();
         let savepoint_sql = format!("SAVEPOINT search; SET LOCAL statement_timeout = {timeout_ms}");
-        self.await_query(client.batch_execute(&savepoint_sql), ACTION).await?;
+        self.await_query(client.batch_execute(&savepoint_sql), ACTION)
+            .await?;
         let roots = listed.iter().filter(|l| l.root);
         let roots: Vec<u32> = roots.map(|l| l.oid).collect();
         let identifier_names = self.distinctive_identifier_names();
@@ -329,8 +370,16 @@ impl PostgreSqlConnector {
             (&identifier_names as _, Type::TEXT_ARRAY),
         ];
         let result = try_join!(
-            self.query_catalog(connection, queries::LOOK_ALIKE_TABLES_SQL, &look_alike_params),
-            self.query_catalog(connection, queries::IDENTIFIER_COLUMNS_SQL, &identifier_params),
+            self.query_catalog(
+                connection,
+                queries::LOOK_ALIKE_TABLES_SQL,
+                &look_alike_params
+            ),
+            self.query_catalog(
+                connection,
+                queries::IDENTIFIER_COLUMNS_SQL,
+                &identifier_params
+            ),
         );
         match result {
             Ok((look_alikes, with_identifier_columns)) => Ok(SimilarTables {
@@ -338,7 +387,9 @@ impl PostgreSqlConnector {
                 with_identifier_columns,
                 timed_out: false,
             }),
-            Err(error) if error.failure.reason == FailureReason::Timeout && !error.connection_broken => {
+            Err(error)
+                if error.failure.reason == FailureReason::Timeout && !error.connection_broken =>
+            {
                 let rollback = client.batch_execute("ROLLBACK TO search");
                 self.await_query(rollback, ACTION).await?;
                 Ok(SimilarTables {

@@ -13,19 +13,19 @@ use serde_json::json;
 use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::types::Type;
 
-use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
 use super::clear_columns::ClearedColumn;
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
+use super::erasure_journal::{self, EncryptedJournalEntry, JOURNAL_ENTRY_KEY};
 use super::error::ConnectorError;
-use super::erasure_journal::{self, JOURNAL_ENTRY_KEY, EncryptedJournalEntry};
-use super::queries::{self, ParameterLayout};
+use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
 use super::probe::{LSN_KEY, SYSTEM_IDENTIFIER_KEY};
+use super::queries::{self, ParameterLayout};
 use super::rules::ResolvedRule;
 use super::{BatchItem, PostgreSqlConnector, server_timeout_ms, statements, with_timeout};
-use crate::connector::{SubjectResults, Subject};
 use crate::bisection::BatchBisection;
+use crate::connector::{Subject, SubjectResults};
 use crate::joins::SHARED_ROWS_KEPT_KEY;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.
@@ -39,11 +39,16 @@ impl PostgreSqlConnector {
         batch: &[BatchItem<'_>],
         lock_timeout_ms: u128,
     ) -> Result<Vec<Evidence>, ConnectorError> {
-        let mut begin_sql = statements::begin_erasure_sql(lock_timeout_ms, server_timeout_ms(self.statement_timeout()));
+        let mut begin_sql = statements::begin_erasure_sql(
+            lock_timeout_ms,
+            server_timeout_ms(self.statement_timeout()),
+        );
         if self.rules.iter().any(|rule| !rule.referenced_by.is_empty()) {
             begin_sql = format!("{begin_sql}; {}", statements::LOCK_SHARED_ROWS_SQL);
         }
-        let transaction = self.begin(connection, &begin_sql, statements::FORCE_WAL_WRITE_SQL).await?;
+        let transaction = self
+            .begin(connection, &begin_sql, statements::FORCE_WAL_WRITE_SQL)
+            .await?;
         let rules = self.with_declared_names(transaction.rules, transaction.expansion.as_ref());
         let xid = transaction.initial_value;
         let journal_entry = self.journal_entry(batch, transaction.journal_recipient.as_deref())?;
@@ -52,7 +57,13 @@ impl PostgreSqlConnector {
         let (mut counts, mut pending_entry) = (HashMap::new(), journal_entry.as_ref());
         for group in &transaction.groups {
             let layout = layout.for_group(group);
-            let erased = self.erase_rows(connection, &rules, &layout, &batch_params, pending_entry.take());
+            let erased = self.erase_rows(
+                connection,
+                &rules,
+                &layout,
+                &batch_params,
+                pending_entry.take(),
+            );
             counts.extend(erased.await?);
         }
         let committed = self.commit(connection, &xid).await?;
@@ -78,13 +89,18 @@ impl PostgreSqlConnector {
             evidence.insert(Evidence::FOUND.into(), json!(found));
             evidence.insert("rows".into(), rows.into());
             evidence.insert(LSN_KEY.into(), json!(committed.lsn));
-            evidence.insert(SYSTEM_IDENTIFIER_KEY.into(), json!(committed.system_identifier));
+            evidence.insert(
+                SYSTEM_IDENTIFIER_KEY.into(),
+                json!(committed.system_identifier),
+            );
             evidence.insert("erasedAt".into(), json!(committed.committed_at));
             if let Some(journal_entry) = &journal_entry {
                 evidence.insert(JOURNAL_ENTRY_KEY.into(), json!(journal_entry.id));
             }
             let shared = rules.iter().enumerate();
-            let shared = shared.filter(|(rule_index, _)| counts.contains_key(&(rules.len() + rule_index, position)));
+            let shared = shared.filter(|(rule_index, _)| {
+                counts.contains_key(&(rules.len() + rule_index, position))
+            });
             let shared: BTreeSet<&str> = shared.map(|(_, rule)| rule.name.as_str()).collect();
             if !shared.is_empty() {
                 evidence.insert(SHARED_ROWS_KEPT_KEY.into(), json!(shared));
@@ -92,7 +108,11 @@ impl PostgreSqlConnector {
             let unmatchable: BTreeSet<&str> = rules
                 .iter()
                 .enumerate()
-                .filter(|(rule_index, _)| layout.source_index(*rule_index).is_some_and(|s| batch_params.is_unmatchable(s, position)))
+                .filter(|(rule_index, _)| {
+                    layout
+                        .source_index(*rule_index)
+                        .is_some_and(|s| batch_params.is_unmatchable(s, position))
+                })
                 .map(|(_, rule)| rule.name.as_str())
                 .collect();
             if !unmatchable.is_empty() {
@@ -124,7 +144,8 @@ impl PostgreSqlConnector {
                 erasure_journal::insert_entry(connection, journal_entry),
             )
         };
-        let (counts, journal_result) = with_timeout(self.statement_timeout(), pipeline, &action).await?;
+        let (counts, journal_result) =
+            with_timeout(self.statement_timeout(), pipeline, &action).await?;
         let counts = counts.map_err(|e| {
             let code = e.as_db_error().map_or("", |db| db.code().code()).to_owned();
             let subject_error = |message: String| ConnectorError::for_subject(TargetError::new(FailureReason::Refused, message));
@@ -153,8 +174,12 @@ impl PostgreSqlConnector {
                 .and_then(|rule| Ok((rule, row.try_get(1)?, row.try_get(2)?)))
                 .map_err(|e| ConnectorError::from_postgres(&e, &action))?;
             if position == queries::MISSED_ROWS && count > 0 {
-                let rule = usize::try_from(rule).ok().and_then(|index| rules.get(index));
-                return Err(missed_rows_error(rule.map_or("a table", |r| r.name.as_str())));
+                let rule = usize::try_from(rule)
+                    .ok()
+                    .and_then(|index| rules.get(index));
+                return Err(missed_rows_error(
+                    rule.map_or("a table", |r| r.name.as_str()),
+                ));
             }
             if let (Ok(rule), Ok(position)) = (usize::try_from(rule), usize::try_from(position)) {
                 erased_rows.insert((rule, position), count);
@@ -165,7 +190,11 @@ impl PostgreSqlConnector {
 
     /// Commits the transaction and returns its WAL position. After an error the erasure may have
     /// been applied, unless PostgreSQL explicitly rejected the commit.
-    async fn commit(&self, connection: &TargetConnection, xid: &str) -> Result<CommitInfo, ConnectorError> {
+    async fn commit(
+        &self,
+        connection: &TargetConnection,
+        xid: &str,
+    ) -> Result<CommitInfo, ConnectorError> {
         let (session, client) = (&connection.session, &connection.session.client);
         session.take_unreplicated();
         let status: [Parameter<'_>; 1] = [(&xid, Type::TEXT)];
@@ -224,14 +253,25 @@ impl PostgreSqlConnector {
 
     /// Erases a batch. Retries after a stale connection, once in reverse table order, and once if
     /// rows were missed.
-    async fn erase_with_retry(&self, batch: &[BatchItem<'_>], lock_timeout_ms: u128) -> Result<Vec<Evidence>, ConnectorError> {
+    async fn erase_with_retry(
+        &self,
+        batch: &[BatchItem<'_>],
+        lock_timeout_ms: u128,
+    ) -> Result<Vec<Evidence>, ConnectorError> {
         let mut slot = self.erase_connection.lock().await;
         let (mut retried_reversed, mut retried_missed) = (false, false);
         loop {
             let was_reversed = self.reverse_order.load(Ordering::Relaxed);
-            let checked_out = self.acquire_connection(&mut slot, "domicile-rights-eraser").await?;
-            let result = self.erase_batch(&checked_out.0, batch, lock_timeout_ms).await;
-            if self.release_connection(&mut slot, checked_out, result.as_ref().err()).await {
+            let checked_out = self
+                .acquire_connection(&mut slot, "domicile-rights-eraser")
+                .await?;
+            let result = self
+                .erase_batch(&checked_out.0, batch, lock_timeout_ms)
+                .await;
+            if self
+                .release_connection(&mut slot, checked_out, result.as_ref().err())
+                .await
+            {
                 continue;
             }
             // A trigger conflicted with the statement, which the reverse table order may avoid.
@@ -240,7 +280,8 @@ impl PostgreSqlConnector {
                 continue;
             }
             // A concurrent transaction may have just updated one of the rows.
-            let is_missed_rows = |error: &ConnectorError| error.failure.reason == FailureReason::StillThere;
+            let is_missed_rows =
+                |error: &ConnectorError| error.failure.reason == FailureReason::StillThere;
             if !retried_missed && result.as_ref().is_err_and(is_missed_rows) {
                 retried_missed = true;
                 continue;

@@ -13,12 +13,12 @@ use serde_json::json;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::{BatchItem, PostgreSqlConnector, statements};
 use crate::connector::Presence;
 use domicile_ledger::erasure_journal::ErasureJournalEntry;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// The evidence key for the ID of the journal entry.
@@ -37,12 +37,17 @@ pub struct EncryptedJournalEntry {
 }
 
 /// Inserts the journal entry, if one is given.
-pub async fn insert_entry(connection: &TargetConnection, entry: Option<&EncryptedJournalEntry>) -> Result<(), ConnectorError> {
+pub async fn insert_entry(
+    connection: &TargetConnection,
+    entry: Option<&EncryptedJournalEntry>,
+) -> Result<(), ConnectorError> {
     let Some(entry) = entry else {
         return Ok(());
     };
     let params: [Parameter<'_>; 2] = [(&entry.id, Type::UUID), (&entry.ciphertext, Type::BYTEA)];
-    let result = connection.query(statements::INSERT_JOURNAL_ENTRY_SQL, &params).await;
+    let result = connection
+        .query(statements::INSERT_JOURNAL_ENTRY_SQL, &params)
+        .await;
     result.map_err(|e| {
         let action = "write to the erasure journal domicile.erased, which must exist and be writable by the worker's role";
         ConnectorError::from_postgres(&e, action)
@@ -123,7 +128,8 @@ impl PostgreSqlConnector {
         for evidence in erased {
             if let Some(id) = entry_id(evidence) {
                 entry_ids.insert(id);
-                any_recent |= erasure_age(evidence, now).is_some_and(|age| age < RECENT_ERASURE_AGE);
+                any_recent |=
+                    erasure_age(evidence, now).is_some_and(|age| age < RECENT_ERASURE_AGE);
             }
         }
         if entry_ids.is_empty() {
@@ -134,12 +140,18 @@ impl PostgreSqlConnector {
         let (started_at, mut backoff) = (Instant::now(), Duration::from_millis(10));
         loop {
             let params: [Parameter<'_>; 1] = [(&entry_ids, Type::UUID_ARRAY)];
-            let rows = self.await_query(connection.query(statements::UNARCHIVED_ENTRIES_SQL, &params), action);
+            let rows = self.await_query(
+                connection.query(statements::UNARCHIVED_ENTRIES_SQL, &params),
+                action,
+            );
             let ids = rows.await?.into_iter().map(|row| row.try_get(0));
             let unarchived: BTreeSet<Uuid> = ids
                 .collect::<Result<_, _>>()
                 .map_err(|e| ConnectorError::from_postgres(&e, action))?;
-            if unarchived.is_empty() || !any_recent || started_at.elapsed() >= self.limits.replication {
+            if unarchived.is_empty()
+                || !any_recent
+                || started_at.elapsed() >= self.limits.replication
+            {
                 return Ok(unarchived);
             }
             tokio::time::sleep(backoff).await;

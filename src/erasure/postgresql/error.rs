@@ -9,13 +9,15 @@ use tokio_postgres::error::DbError;
 
 use super::finding_kinds as kinds;
 pub use crate::bisection::ConnectorError;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_shared::postgres::ConnectError;
 
 const MISSING_OBJECT: &str = "a table, column or other database object does not exist";
 const INSUFFICIENT_PRIVILEGE: &str = "the worker's role lacks a privilege (often one that a trigger needs), or row-level security hides rows from it";
-const NO_REPLICA_IDENTITY: &str = "PostgreSQL cannot modify a published table that has no replica identity";
-const REWRITE_RULE_UNSUPPORTED: &str = "erasure is not supported on a table that has a rewrite rule";
+const NO_REPLICA_IDENTITY: &str =
+    "PostgreSQL cannot modify a published table that has no replica identity";
+const REWRITE_RULE_UNSUPPORTED: &str =
+    "erasure is not supported on a table that has a rewrite rule";
 /// For a domain that does not allow NULL, where the error names no column.
 const NULL_NOT_ALLOWED: &str = "a cleared column does not allow NULL";
 /// The messages for errors in which only PostgreSQL's message text names the object, each with the
@@ -33,7 +35,8 @@ const FINDING_KIND_BY_MESSAGE: [(&str, &str); 5] = [
 #[must_use]
 pub fn related_finding_kind(failure: &TargetError) -> Option<&'static str> {
     let mut entries = FINDING_KIND_BY_MESSAGE.iter();
-    entries.find(|(message, _)| failure.detail.contains(message))
+    entries
+        .find(|(message, _)| failure.detail.contains(message))
         .map(|(_, kind)| *kind)
 }
 

@@ -12,20 +12,22 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use tokio_postgres::types::Type;
 
-use super::parameters::BatchParameters;
 use super::catalog::{ALL_COLUMNS_SQL, split_table_name};
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
+use super::parameters::BatchParameters;
 use super::queries::ParameterLayout;
-use super::queries::export::{ExportColumn, ExportGroup, ColumnEncoding, export_sql, export_groups};
+use super::queries::export::{
+    ColumnEncoding, ExportColumn, ExportGroup, export_groups, export_sql,
+};
 use super::rules::{ResolvedRule, refused_error};
-use super::{PostgreSqlConnector, table_joins, server_timeout_ms, statements, with_timeout};
+use super::{PostgreSqlConnector, server_timeout_ms, statements, table_joins, with_timeout};
 use crate::cascade_export::{self, CascadeExport};
 use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::export_values;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding, Severity};
 
 impl PostgreSqlConnector {
@@ -34,10 +36,15 @@ impl PostgreSqlConnector {
         subject: Subject<'_>,
         writer: &mut dyn ExportWriter,
     ) -> Result<Evidence, TargetError> {
-        let action = format!("export the data subject's rows from {}", self.table_summary());
+        let action = format!(
+            "export the data subject's rows from {}",
+            self.table_summary()
+        );
         let export = Box::pin(self.export_tables(subject, writer));
         let result = with_timeout(self.limits.operation, export, &action).await;
-        result.and_then(|result| result).map_err(|error| error.failure)
+        result
+            .and_then(|result| result)
+            .map_err(|error| error.failure)
     }
 
     async fn export_tables(
@@ -53,7 +60,8 @@ impl PostgreSqlConnector {
         let connecting = self.connect("domicile-rights-exporter");
         let connection = connecting.await.map_err(ConnectorError::for_batch)?;
         let lock_timeout_ms = self.limits.lock.as_millis();
-        let begin_sql = statements::begin_export_sql(lock_timeout_ms, server_timeout_ms(self.limits.operation));
+        let begin_sql =
+            statements::begin_export_sql(lock_timeout_ms, server_timeout_ms(self.limits.operation));
         let transaction = self
             .begin(&connection, &begin_sql, statements::IS_STANDBY_SQL)
             .await?;
@@ -61,9 +69,15 @@ impl PostgreSqlConnector {
         if transaction.initial_value != "false" {
             let message =
                 "failed to export: the server is a standby, which may lag behind the primary";
-            return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Protocol, message)));
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Protocol,
+                message,
+            )));
         }
-        let listed = transaction.expansion.as_ref().map_or(&self.rules, |e| &e.rules);
+        let listed = transaction
+            .expansion
+            .as_ref()
+            .map_or(&self.rules, |e| &e.rules);
         let cascades = self
             .add_cascade_rules(&connection, listed, &mut rules)
             .await?;
@@ -77,7 +91,10 @@ impl PostgreSqlConnector {
             };
             let columns = self.export_columns(&connection, rule, &group).await?;
             let sql = export_sql(&rules, &layout, &group, &columns);
-            let previous_rows = row_counts.get(&rule.name).and_then(Value::as_u64).unwrap_or(0);
+            let previous_rows = row_counts
+                .get(&rule.name)
+                .and_then(Value::as_u64)
+                .unwrap_or(0);
             let mut table = TableExport {
                 name: &rule.name,
                 columns: &columns,
@@ -89,7 +106,8 @@ impl PostgreSqlConnector {
             row_counts.insert(rule.name.clone(), json!(table.row_count));
         }
         let commit = connection.session.client.batch_execute("COMMIT");
-        self.await_query(commit, "commit the export transaction").await?;
+        self.await_query(commit, "commit the export transaction")
+            .await?;
         let mut evidence = Map::new();
         let found = row_counts.values().any(|n| n.as_u64() != Some(0));
         evidence.insert(Evidence::FOUND.into(), json!(found));
@@ -160,7 +178,9 @@ impl PostgreSqlConnector {
     ) -> Result<Vec<ExportColumn>, ConnectorError> {
         let action = "read a table's columns from the catalog";
         let params: [Parameter<'_>; 1] = [(&rule.oid, Type::OID)];
-        let rows = self.await_query(connection.query(ALL_COLUMNS_SQL, &params), action).await?;
+        let rows = self
+            .await_query(connection.query(ALL_COLUMNS_SQL, &params), action)
+            .await?;
         let mut columns = Vec::with_capacity(rows.len());
         for row in rows {
             let to_error = |e| ConnectorError::from_postgres(&e, action);
@@ -170,7 +190,11 @@ impl PostgreSqlConnector {
                 .and_then(|is_varlena| Ok((is_varlena, row.try_get(2)?, row.try_get(3)?)))
                 .map_err(to_error)?;
             let is_numeric: bool = row.try_get(4).map_err(to_error)?;
-            if group.only_columns.as_ref().is_some_and(|only| !only.contains(&name)) {
+            if group
+                .only_columns
+                .as_ref()
+                .is_some_and(|only| !only.contains(&name))
+            {
                 continue;
             }
             if !readable {
@@ -204,7 +228,8 @@ impl PostgreSqlConnector {
         let query = client.query_typed_raw(sql, batch_params.parameters());
         let stream = with_timeout(self.statement_timeout(), query, &action).await?;
         let mut stream = pin!(stream.map_err(|e| ConnectorError::from_postgres(&e, &action))?);
-        while let Some(row) = with_timeout(self.statement_timeout(), stream.next(), &action).await? {
+        while let Some(row) = with_timeout(self.statement_timeout(), stream.next(), &action).await?
+        {
             let to_error = |e| ConnectorError::from_postgres(&e, &action);
             let row = row.map_err(to_error)?;
             let column: i32 = row.try_get(0).map_err(to_error)?;
@@ -240,13 +265,16 @@ impl TableExport<'_> {
         if let Some(column) = index.and_then(|index| columns.get(index)) {
             if !self.files.contains_key(column.name.as_str()) {
                 let name = format!("{}/{}/{}", self.name, self.row_count + 1, column.name);
-                writer.start_value_file(self.name, &[column.name.as_str()], &name)
+                writer
+                    .start_value_file(self.name, &[column.name.as_str()], &name)
                     .await?;
                 self.files.insert(&column.name, name);
             }
             return writer.write_bytes(bytes).await;
         }
-        let row = std::str::from_utf8(bytes).ok().and_then(export_values::parse_json_lossless);
+        let row = std::str::from_utf8(bytes)
+            .ok()
+            .and_then(export_values::parse_json_lossless);
         let Some(Value::Object(mut row)) = row else {
             let message = format!(
                 "failed to export {}: PostgreSQL returned a row that is not a JSON object",

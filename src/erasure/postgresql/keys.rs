@@ -9,7 +9,7 @@ use tokio_postgres::types::Type;
 
 use super::PostgreSqlConnector;
 use super::catalog::{DEFAULT_SCHEMA, split_table_name, split_tables};
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use crate::rule_graph::{KeyConstraint, OnDelete, ReadAccess, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
@@ -120,7 +120,9 @@ fn need_descendants(rules: &[TableErasure]) -> bool {
     let erases_more = rules
         .iter()
         .filter(|rule| !clears_only_matched_columns(rule));
-    let erased: BTreeSet<_> = erases_more.map(|rule| split_table_name(&rule.table)).collect();
+    let erased: BTreeSet<_> = erases_more
+        .map(|rule| split_table_name(&rule.table))
+        .collect();
     rules
         .iter()
         .any(|rule| !erased.contains(&split_table_name(&rule.table)))

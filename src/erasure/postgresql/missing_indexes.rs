@@ -33,17 +33,25 @@ impl PostgreSqlConnector {
         self.await_query(disable_seqscan, ACTION).await?;
         for rule in rules {
             let (size, plan) = (table_size_sql(rule), explain_sql(rule, rules));
-            let size = self.await_query(client.query_typed(&size, &[]), ACTION).await?;
+            let size = self
+                .await_query(client.query_typed(&size, &[]), ACTION)
+                .await?;
             let size = size.first().map_or(Ok((0.0, false)), |row| {
                 Ok((row.try_get::<_, f32>(0)?, row.try_get(1)?))
             });
-            let (rows, partitioned) = size.map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
+            let (rows, partitioned) =
+                size.map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
             if rows < LARGE_TABLE_ROWS {
                 continue;
             }
-            let plan = self.await_query(client.query_typed(&plan, &[]), ACTION).await?;
+            let plan = self
+                .await_query(client.query_typed(&plan, &[]), ACTION)
+                .await?;
             let is_index_cond = |line: &str| line.trim_start().starts_with("Index Cond:");
-            if !plan.iter().any(|row| row.try_get(0).is_ok_and(is_index_cond)) {
+            if !plan
+                .iter()
+                .any(|row| row.try_get(0).is_ok_and(is_index_cond))
+            {
                 findings.push(Finding::new(
                     Severity::Advice,
                     format!(
@@ -89,7 +97,11 @@ fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
                 quote_ident(&pair.referenced),
                 qualified_table(followed?)
             );
-            Some(format!("t.{} {} {value}", quote_ident(&pair.column), pair.operator))
+            Some(format!(
+                "t.{} {} {value}",
+                quote_ident(&pair.column),
+                pair.operator
+            ))
         })
     });
     let conditions: Vec<String> = columns.chain(join_conditions).collect();
@@ -105,7 +117,9 @@ fn explain_sql(rule: &ResolvedRule, rules: &[ResolvedRule]) -> String {
 fn create_index_sql(rule: &ResolvedRule, partitioned: bool) -> String {
     let columns = rule.columns.iter().map(|c| c.comparison.index_key(&c.name));
     let pairs = rule.joins.iter().flat_map(|f| &f.column_pairs);
-    let keys: Vec<String> = columns.chain(pairs.map(|l| quote_ident(&l.column))).collect();
+    let keys: Vec<String> = columns
+        .chain(pairs.map(|l| quote_ident(&l.column)))
+        .collect();
     let concurrently = if partitioned { "" } else { " CONCURRENTLY" };
     format!(
         "CREATE INDEX{concurrently} ON {} ({})",
@@ -116,9 +130,9 @@ fn create_index_sql(rule: &ResolvedRule, partitioned: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::column_types::MatchableType;
     use super::super::comparison::ColumnComparison;
     use super::super::rules::MatchColumn;
-    use super::super::column_types::MatchableType;
     use super::*;
     use domicile_api::rights_targets::{Comparison, ComparisonMode};
 

@@ -7,10 +7,10 @@
 use tokio_postgres::types::{ToSql, Type};
 
 use super::BatchItem;
+use super::column_types::RedactedArray;
 use super::connection::Parameter;
 use super::queries::ParameterLayout;
 use super::rules::MatchColumn;
-use super::column_types::RedactedArray;
 
 /// The maximum number of data subjects per transaction. Limits how long locks are held, and how
 /// much one failing subject delays the others.
@@ -43,15 +43,19 @@ impl BatchParameters {
                         values.push(value);
                     }
                 }
-                let has_identifier = |column: &MatchColumn| item.subject.identifiers.has(&column.identifier);
+                let has_identifier =
+                    |column: &MatchColumn| item.subject.identifiers.has(&column.identifier);
                 if positions.len() == previous_len && columns.iter().all(has_identifier) {
                     unmatchable.push(position);
                 }
             }
-            params.parameters
+            params
+                .parameters
                 .push((RedactedArray::Positions(positions), Type::INT4_ARRAY));
             for (column, values) in columns.iter().zip(values) {
-                params.parameters.push(column.comparison.column_type.array_parameter(values));
+                params
+                    .parameters
+                    .push(column.comparison.column_type.array_parameter(values));
             }
             params.unmatchable.push(unmatchable);
         }
@@ -105,8 +109,8 @@ fn value_combinations(item: &BatchItem<'_>, columns: &[MatchColumn]) -> Vec<Vec<
 
 #[cfg(test)]
 mod tests {
-    use super::super::comparison::ColumnComparison;
     use super::super::column_types::MatchableType;
+    use super::super::comparison::ColumnComparison;
     use super::*;
     use crate::connector::Subject;
     use domicile_ledger::model::Identifiers;
@@ -118,7 +122,10 @@ mod tests {
             identifier: identifier.into(),
             comparison: ColumnComparison::new(kind, None, None).unwrap(),
         };
-        let columns = [column("id", MatchableType::Integer), column("mail", MatchableType::Text)];
+        let columns = [
+            column("id", MatchableType::Integer),
+            column("mail", MatchableType::Text),
+        ];
         let values = [("id", "7"), ("id", " 07"), ("mail", "a "), ("mail", "b")];
         let identifiers: Identifiers = values.into_iter().collect();
         let item = BatchItem {

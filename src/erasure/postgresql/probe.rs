@@ -13,13 +13,16 @@ use serde_json::json;
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
+use super::parameters::{BatchParameters, MAX_BATCH_SIZE};
 use super::queries::{self, ParameterLayout};
-use super::{BatchItem, PostgreSqlConnector, ConnectionSource, finalize_results, server_timeout_ms, erasure_journal, statements, with_timeout};
-use crate::connector::{SubjectResults, Presence, Residue, Subject};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use super::{
+    BatchItem, ConnectionSource, PostgreSqlConnector, erasure_journal, finalize_results,
+    server_timeout_ms, statements, with_timeout,
+};
+use crate::connector::{Presence, Residue, Subject, SubjectResults};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 /// The days for which a store's files may still contain erased rows. Its instances vacuum the
@@ -61,7 +64,9 @@ impl PostgreSqlConnector {
     /// store.
     fn expected_standbys(&self) -> Option<usize> {
         match &self.source {
-            ConnectionSource::Store { database, .. } => Some(database.hosts.len().saturating_sub(1)),
+            ConnectionSource::Store { database, .. } => {
+                Some(database.hosts.len().saturating_sub(1))
+            }
             ConnectionSource::Url(_) | ConnectionSource::Socket(_) => None,
         }
     }
@@ -75,11 +80,19 @@ impl PostgreSqlConnector {
     }
 
     /// Checks on the primary whether any data of the batch's subjects remains.
-    async fn probe_batch(&self, connection: &TargetConnection, batch: &[BatchItem<'_>]) -> Result<BatchProbe, ConnectorError> {
+    async fn probe_batch(
+        &self,
+        connection: &TargetConnection,
+        batch: &[BatchItem<'_>],
+    ) -> Result<BatchProbe, ConnectorError> {
         let client = &connection.session.client;
-        let begin_sql =
-            statements::begin_read_only_sql(self.limits.lock.as_millis(), server_timeout_ms(self.statement_timeout()));
-        let transaction = self.begin(connection, &begin_sql, statements::NO_OP_SQL).await?;
+        let begin_sql = statements::begin_read_only_sql(
+            self.limits.lock.as_millis(),
+            server_timeout_ms(self.statement_timeout()),
+        );
+        let transaction = self
+            .begin(connection, &begin_sql, statements::NO_OP_SQL)
+            .await?;
         let rules = transaction.rules;
         let layout = ParameterLayout::new(&rules);
         let batch_params = BatchParameters::new(&layout, batch);
@@ -94,7 +107,9 @@ impl PostgreSqlConnector {
         }
         let mut present = vec![false; batch.len()];
         for row in remaining {
-            let position: i32 = row.try_get(0).map_err(|e| ConnectorError::from_postgres(&e, &action))?;
+            let position: i32 = row
+                .try_get(0)
+                .map_err(|e| ConnectorError::from_postgres(&e, &action))?;
             let is_present = usize::try_from(position)
                 .ok()
                 .and_then(|n| present.get_mut(n));
@@ -103,7 +118,10 @@ impl PostgreSqlConnector {
             }
         }
         let action = "read the primary's WAL position";
-        let server_state = self.await_query(connection.query_one(statements::SERVER_STATE_SQL, &[]), action);
+        let server_state = self.await_query(
+            connection.query_one(statements::SERVER_STATE_SQL, &[]),
+            action,
+        );
         let server_state = server_state.await?;
         self.await_query(
             client.batch_execute("COMMIT"),
@@ -144,11 +162,16 @@ impl PostgreSqlConnector {
         let mut backoff = Duration::from_millis(2);
         loop {
             let params: [Parameter<'_>; 1] = [(&lsn, Type::TEXT)];
-            let row = self.await_query(connection.query_one(statements::REPLAY_PROGRESS_SQL, &params), action);
+            let row = self.await_query(
+                connection.query_one(statements::REPLAY_PROGRESS_SQL, &params),
+                action,
+            );
             let row = row.await?;
             let to_error = |e| ConnectorError::from_postgres(&e, action);
-            let (streaming, replayed): (i32, i32) =
-                (row.try_get(0).map_err(to_error)?, row.try_get(1).map_err(to_error)?);
+            let (streaming, replayed): (i32, i32) = (
+                row.try_get(0).map_err(to_error)?,
+                row.try_get(1).map_err(to_error)?,
+            );
             if replayed >= streaming || started_at.elapsed() >= self.limits.replication {
                 let count = |n| usize::try_from(n).unwrap_or(0);
                 return Ok((count(streaming), count(replayed)));
@@ -168,14 +191,20 @@ impl PostgreSqlConnector {
     ) -> Result<(BatchProbe, Option<(usize, usize)>, BTreeSet<Uuid>), ConnectorError> {
         let probe = self.probe_batch(connection, batch).await?;
         let batch_evidence = batch.iter().filter_map(|item| erased.get(item.index));
-        let unarchived = self.unarchived_entries(connection, batch_evidence, probe.read_at).await?;
+        let unarchived = self
+            .unarchived_entries(connection, batch_evidence, probe.read_at)
+            .await?;
         let mut replay_progress = None;
         if self.expected_standbys().is_some() {
             // Use the LSN of the latest erasure, or the LSN at the time of the probe if that of any
             // erasure is unknown.
             let target_lsn = batch
                 .iter()
-                .map(|item| erased.get(item.index).and_then(|e| evidence_str(e, LSN_KEY)))
+                .map(|item| {
+                    erased
+                        .get(item.index)
+                        .and_then(|e| evidence_str(e, LSN_KEY))
+                })
                 .collect::<Option<Vec<&str>>>()
                 .and_then(|lsns| lsns.into_iter().max_by_key(|p| parse_lsn(p)))
                 .unwrap_or(&probe.lsn_text);
@@ -197,8 +226,13 @@ impl PostgreSqlConnector {
                     .acquire_connection(&mut slot, "domicile-rights-prober")
                     .await
                     .map_err(|f| f.failure)?;
-                let result = self.probe_with_replication_status(&checked_out.0, batch, erased).await;
-                if !self.release_connection(&mut slot, checked_out, result.as_ref().err()).await {
+                let result = self
+                    .probe_with_replication_status(&checked_out.0, batch, erased)
+                    .await;
+                if !self
+                    .release_connection(&mut slot, checked_out, result.as_ref().err())
+                    .await
+                {
                     break result;
                 }
             };
@@ -207,11 +241,14 @@ impl PostgreSqlConnector {
                 let presence = if *is_present {
                     Ok(Presence::Present)
                 } else {
-                    probe.check_follows_erasure(erased.get(item.index)).map(|()| {
-                        let erased = erased.get(item.index);
-                        let absent = || self.absent_presence(&probe, replay_progress);
-                        erasure_journal::pending_presence(erased, &unarchived, probe.read_at).unwrap_or_else(absent)
-                    })
+                    probe
+                        .check_follows_erasure(erased.get(item.index))
+                        .map(|()| {
+                            let erased = erased.get(item.index);
+                            let absent = || self.absent_presence(&probe, replay_progress);
+                            erasure_journal::pending_presence(erased, &unarchived, probe.read_at)
+                                .unwrap_or_else(absent)
+                        })
                 };
                 if let Some(entry) = results.get_mut(item.index) {
                     *entry = Some(presence);
@@ -223,7 +260,11 @@ impl PostgreSqlConnector {
 
     /// Builds the result for a data subject that no query finds. Erased bytes remain in table files
     /// and in the WAL until PostgreSQL reuses the space, so the result always has a residue period.
-    fn absent_presence(&self, probe: &BatchProbe, replay_progress: Option<(usize, usize)>) -> Presence {
+    fn absent_presence(
+        &self,
+        probe: &BatchProbe,
+        replay_progress: Option<(usize, usize)>,
+    ) -> Presence {
         let mut evidence = serde_json::Map::new();
         evidence.insert("readAt".into(), json!(probe.read_at));
         evidence.insert("readFrom".into(), json!("primary"));
@@ -246,7 +287,9 @@ impl PostgreSqlConnector {
             } else {
                 STORE_RESIDUE_DAYS
             };
-            declared_days.map_or(minimum_days, |declared_days| declared_days.max(minimum_days))
+            declared_days.map_or(minimum_days, |declared_days| {
+                declared_days.max(minimum_days)
+            })
         } else {
             let message = if probe.has_sync_standbys {
                 "the erasure waited for standbys according to the database's own synchronous replication settings"
@@ -291,7 +334,9 @@ impl BatchProbe {
                  erasure must be repeated",
             ));
         }
-        let erased = erased.and_then(|e| evidence_str(e, LSN_KEY)).and_then(parse_lsn);
+        let erased = erased
+            .and_then(|e| evidence_str(e, LSN_KEY))
+            .and_then(parse_lsn);
         if erased.is_some_and(|p| p > self.lsn) {
             return Err(TargetError::new(
                 FailureReason::Protocol,
@@ -347,8 +392,14 @@ mod tests {
             Evidence(map.as_object().unwrap().clone())
         };
         assert_eq!(probe.check_follows_erasure(None), Ok(()));
-        assert_eq!(probe.check_follows_erasure(Some(&Evidence::default())), Ok(()));
-        assert_eq!(probe.check_follows_erasure(Some(&erased("1", "0/10"))), Ok(()));
+        assert_eq!(
+            probe.check_follows_erasure(Some(&Evidence::default())),
+            Ok(())
+        );
+        assert_eq!(
+            probe.check_follows_erasure(Some(&erased("1", "0/10"))),
+            Ok(())
+        );
         for other in [erased("2", "0/10"), erased("1", "0/11")] {
             let failure = probe.check_follows_erasure(Some(&other)).unwrap_err();
             assert_eq!(failure.reason, FailureReason::Protocol);

@@ -12,9 +12,9 @@ use std::fmt::Write as _;
 
 use super::catalog::split_table_name;
 use super::clear_columns::ClearedColumn;
-use super::table_joins::TableJoin;
 use super::rules::{MatchColumn, ResolvedRule};
 use super::statements::quote_ident;
+use super::table_joins::TableJoin;
 
 /// The built-in equality operator, independent of the search path.
 const EQ: &str = "OPERATOR(pg_catalog.=)";
@@ -81,8 +81,9 @@ impl<'r> ParameterLayout<'r> {
 
 /// Returns whether two column lists search for the same values, regardless of the column names.
 fn have_same_parameters(left: &[MatchColumn], right: &[MatchColumn]) -> bool {
-    let is_equivalent =
-        |(a, b): (&MatchColumn, &MatchColumn)| a.identifier == b.identifier && a.comparison == b.comparison;
+    let is_equivalent = |(a, b): (&MatchColumn, &MatchColumn)| {
+        a.identifier == b.identifier && a.comparison == b.comparison
+    };
     left.len() == right.len() && left.iter().zip(right).all(is_equivalent)
 }
 
@@ -137,7 +138,9 @@ impl<'r> StatementBuilder<'r> {
     /// Returns the selection of the rows that a rule erases.
     fn select_rows(&mut self, index: usize, rule: &'r ResolvedRule) -> RowSelection {
         let mut selection = self.select_rows_with_shared(index, rule);
-        selection.row_conditions.extend(self.unshared_conditions(rule));
+        selection
+            .row_conditions
+            .extend(self.unshared_conditions(rule));
         selection
     }
 
@@ -159,7 +162,8 @@ impl<'r> StatementBuilder<'r> {
             if !referrer.join.rules.is_empty() {
                 let own_rows = self.row_ids_sql(&referrer.join.rules);
                 let name = format!("o{}", self.ctes.len());
-                self.ctes.push(format!("{name} AS MATERIALIZED ({own_rows})"));
+                self.ctes
+                    .push(format!("{name} AS MATERIALIZED ({own_rows})"));
                 predicates.push(format!(
                     "NOT EXISTS (SELECT FROM {name} AS o WHERE o.o {EQ} r.tableoid AND o.c {EQ} r.ctid)"
                 ));
@@ -187,7 +191,9 @@ impl<'r> StatementBuilder<'r> {
         select: fn(&mut Self, usize, &'r ResolvedRule) -> RowSelection,
     ) -> String {
         let all_rules = self.rules;
-        let rules = rule_indexes.iter().filter_map(|index| Some((*index, all_rules.get(*index)?)));
+        let rules = rule_indexes
+            .iter()
+            .filter_map(|index| Some((*index, all_rules.get(*index)?)));
         let selection = rules.map(|(index, rule)| {
             let selection = select(self, index, rule);
             // DISTINCT: two identifiers, or two rules of a parent table, can lead to the same row.
@@ -203,7 +209,8 @@ impl<'r> StatementBuilder<'r> {
 
     /// Returns the selection of a rule's rows, including rows that other data subjects share.
     fn select_rows_with_shared(&mut self, index: usize, rule: &'r ResolvedRule) -> RowSelection {
-        let (mut from, mut join_conditions, mut row_conditions) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut from, mut join_conditions, mut row_conditions) =
+            (Vec::new(), Vec::new(), Vec::new());
         let mut position: Option<String> = None;
         let source = self.layout.source_index(index);
         if let Some((first_param, columns)) = source.and_then(|s| self.layout.sources.get(s)) {
@@ -248,7 +255,11 @@ impl<'r> StatementBuilder<'r> {
     fn parent_cte(&mut self, join: &TableJoin) -> String {
         let referenced = join.column_pairs.iter().map(|l| l.referenced.clone());
         let cte_key: ParentCteKey = (join.rules.clone(), referenced.collect());
-        if let Some((_, name)) = self.parent_ctes.iter().find(|(existing, _)| *existing == cte_key) {
+        if let Some((_, name)) = self
+            .parent_ctes
+            .iter()
+            .find(|(existing, _)| *existing == cte_key)
+        {
             return name.clone();
         }
         let mut selects = Vec::with_capacity(join.rules.len());
@@ -297,7 +308,12 @@ fn unnest_subjects_sql(first_param: usize, columns: &[MatchColumn]) -> String {
     let mut arrays = format!("${first_param}::pg_catalog.int4[]");
     let mut names = "n".to_owned();
     for (i, column) in columns.iter().enumerate() {
-        let _ = write!(arrays, ", ${}{}", first_param + 1 + i, column.comparison.array_cast());
+        let _ = write!(
+            arrays,
+            ", ${}{}",
+            first_param + 1 + i,
+            column.comparison.array_cast()
+        );
         let _ = write!(names, ", c{i}");
     }
     format!("unnest({arrays}) AS s({names})")
@@ -315,7 +331,11 @@ fn not_cleared_clause(rule: &ResolvedRule) -> String {
     if rule.cleared_columns.is_empty() {
         return String::new();
     }
-    let conditions: Vec<String> = rule.cleared_columns.iter().map(ClearedColumn::not_cleared_sql).collect();
+    let conditions: Vec<String> = rule
+        .cleared_columns
+        .iter()
+        .map(ClearedColumn::not_cleared_sql)
+        .collect();
     format!(" AND ({})", conditions.join(" OR "))
 }
 
@@ -330,20 +350,29 @@ pub const MISSED_ROWS: i32 = -1;
 /// `reverse_order` processes the last table first, which matters if a trigger modifies one table
 /// before rows of another are deleted.
 #[must_use]
-pub fn erase_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, reverse_order: bool) -> String {
+pub fn erase_sql(
+    rules: &[ResolvedRule],
+    layout: &ParameterLayout<'_>,
+    reverse_order: bool,
+) -> String {
     let mut builder = StatementBuilder::new(rules, layout);
     let mut counts = Vec::with_capacity(rules.len());
     // These checks come last, because PostgreSQL runs the data-modifying CTEs in the order in which
     // they are first read.
     let mut missed = Vec::new();
-    for (index, rule) in rules.iter().enumerate().filter(|(_, r)| !r.is_materialized_view) {
+    for (index, rule) in rules
+        .iter()
+        .enumerate()
+        .filter(|(_, r)| !r.is_materialized_view)
+    {
         if !layout.applies(index) {
             continue;
         }
         let table_rules: Vec<usize> = (0..rules.len())
             .filter(|other| rules.get(*other).is_some_and(|r| r.oid == rule.oid))
             .collect();
-        let clears_or_joins = |r: &ResolvedRule| !r.cleared_columns.is_empty() || !r.joins.is_empty();
+        let clears_or_joins =
+            |r: &ResolvedRule| !r.cleared_columns.is_empty() || !r.joins.is_empty();
         let clears_or_joins = |index: &usize| rules.get(*index).is_some_and(clears_or_joins);
         if table_rules.len() > 1 && table_rules.iter().any(clears_or_joins) {
             if table_rules.first() == Some(&index) {
@@ -352,7 +381,12 @@ pub fn erase_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, reverse_o
             continue;
         }
         let selection = builder.select_rows(index, rule);
-        let (table, from, position, conditions) = (qualified_table(rule), &selection.from, &selection.position, selection.where_clause());
+        let (table, from, position, conditions) = (
+            qualified_table(rule),
+            &selection.from,
+            &selection.position,
+            selection.where_clause(),
+        );
         if !rule.joins.is_empty() {
             missed.push(format!(
                 "SELECT {index}, {MISSED_ROWS}, f.n OPERATOR(pg_catalog.-) d.n FROM (SELECT pg_catalog.count(*) AS n FROM \
@@ -392,7 +426,10 @@ pub fn erase_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, reverse_o
         .enumerate()
         .filter(|(index, r)| !r.referrers.is_empty() && layout.applies(*index))
     {
-        let (selection, unshared) = (builder.select_rows_with_shared(index, rule), builder.unshared_conditions(rule));
+        let (selection, unshared) = (
+            builder.select_rows_with_shared(index, rule),
+            builder.unshared_conditions(rule),
+        );
         counts.push(format!(
             "SELECT {}, {}, pg_catalog.count(*) FROM {} AS t, {} WHERE {}{} AND NOT ({}) GROUP BY 2",
             rules.len() + index,
@@ -439,7 +476,10 @@ fn merge_table_rules<'r>(
             matched.where_clause(),
             not_cleared_clause(rule)
         ));
-        let _ = write!(rule_flags, ", pg_catalog.bool_or(r {EQ} {index}) AS r{index}");
+        let _ = write!(
+            rule_flags,
+            ", pg_catalog.bool_or(r {EQ} {index}) AS r{index}"
+        );
     }
     let (matched, flags_cte) = (format!("m{first}"), format!("h{first}"));
     builder

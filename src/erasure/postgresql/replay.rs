@@ -37,7 +37,8 @@ impl PostgreSqlConnector {
             let tables = self
                 .await_query(connection.query(catalog::TABLES_SQL, &names), action)
                 .await?;
-            let tables = Catalog::from_rows(&tables, &[]).map_err(|e| ConnectorError::from_postgres(&e, action))?;
+            let tables = Catalog::from_rows(&tables, &[])
+                .map_err(|e| ConnectorError::from_postgres(&e, action))?;
             Ok::<_, ConnectorError>((
                 tables.tables,
                 self.descendant_keys(&connection, &self.rules).await?,
@@ -65,8 +66,10 @@ fn without_contradictions(
             break;
         };
         if error.contradicting_rules.is_empty() && !skipped.is_empty() {
-            let is_orphaned =
-                |rule: &TableErasure| rule.joined_tables().any(|t| graph.table_by_name(t).is_none());
+            let is_orphaned = |rule: &TableErasure| {
+                rule.joined_tables()
+                    .any(|t| graph.table_by_name(t).is_none())
+            };
             error
                 .contradicting_rules
                 .extend(rules.iter().position(is_orphaned));

@@ -8,13 +8,13 @@ use postgres_protocol::escape::escape_literal;
 
 use super::catalog::{Catalog, CatalogColumn, CatalogTable, quote_table_name, split_table_name};
 use super::clear_columns::{ClearedColumn, relative_time_keyword};
-use super::comparison::ColumnComparison;
-use super::table_joins::{TableJoin, ReferencingTable, add_joins};
-use super::statements::quote_ident;
 use super::column_types::MatchableType;
+use super::comparison::ColumnComparison;
+use super::statements::quote_ident;
+use super::table_joins::{ReferencingTable, TableJoin, add_joins};
 use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 
 /// The length in bytes to which PostgreSQL truncates names.
 const MAX_NAME_LEN: usize = 63;
@@ -85,7 +85,10 @@ impl ColumnFilter {
 
 /// Resolves a target's rules, in workflow order. Fails if a table or column is missing, cannot be
 /// erased from, or is not fully visible to the worker's role.
-pub fn resolve_rules(rules: &[TableErasure], catalog: &Catalog) -> Result<Vec<ResolvedRule>, TargetError> {
+pub fn resolve_rules(
+    rules: &[TableErasure],
+    catalog: &Catalog,
+) -> Result<Vec<ResolvedRule>, TargetError> {
     let mut resolved = Vec::with_capacity(rules.len());
     for (index, rule) in rules.iter().enumerate() {
         let table = catalog
@@ -194,7 +197,11 @@ fn check_table(rule: &TableErasure, table: &CatalogTable) -> Result<(), TargetEr
 
 /// Returns a column's definition. Fails if the column does not exist or the worker's role cannot
 /// read it.
-pub fn readable_column<'t>(name: &str, table: &'t CatalogTable, column: &str) -> Result<&'t CatalogColumn, TargetError> {
+pub fn readable_column<'t>(
+    name: &str,
+    table: &'t CatalogTable,
+    column: &str,
+) -> Result<&'t CatalogColumn, TargetError> {
     let definition = table.columns.get(column).ok_or_else(|| {
         TargetError::new(
             FailureReason::Missing,
@@ -213,8 +220,13 @@ pub fn readable_column<'t>(name: &str, table: &'t CatalogTable, column: &str) ->
 
 /// Rejects a text column whose collation version has changed, because an index that was built in
 /// the old sort order can miss rows.
-fn check_collation_version(name: &str, column: &str, definition: &CatalogColumn) -> Result<(), TargetError> {
-    let is_text = MatchableType::from_type_name(&definition.type_schema, &definition.type_name).is_some_and(|column_type| column_type.is_text());
+fn check_collation_version(
+    name: &str,
+    column: &str,
+    definition: &CatalogColumn,
+) -> Result<(), TargetError> {
+    let is_text = MatchableType::from_type_name(&definition.type_schema, &definition.type_name)
+        .is_some_and(|column_type| column_type.is_text());
     if !is_text || !definition.collation_changed {
         return Ok(());
     }
@@ -245,7 +257,8 @@ fn resolve_rule(rule: &TableErasure, table: &CatalogTable) -> Result<ResolvedRul
         })?;
         check_collation_version(name, column, definition)?;
         let configured = rule.compare.iter().find(|c| c.column == *column);
-        let comparison = ColumnComparison::new(column_type, configured, definition.collation.clone());
+        let comparison =
+            ColumnComparison::new(column_type, configured, definition.collation.clone());
         columns.push(MatchColumn {
             name: column.clone(),
             identifier: identifier.clone(),
@@ -298,7 +311,8 @@ fn resolve_filter(definition: &CatalogColumn, column: &str, value: &str) -> Opti
         Some(MatchableType::Bpchar) => (value.trim_end_matches(' ').to_owned(), "bpchar"),
         Some(MatchableType::Text | MatchableType::Citext(_)) | None => (value.to_owned(), "text"),
     };
-    let builtin_type = column_type.filter(|column_type| !matches!(column_type, MatchableType::Citext(_)));
+    let builtin_type =
+        column_type.filter(|column_type| !matches!(column_type, MatchableType::Citext(_)));
     Some(ColumnFilter {
         column: column.to_owned(),
         value: format!("{}::pg_catalog.{ty}", escape_literal(&value)),
@@ -306,7 +320,11 @@ fn resolve_filter(definition: &CatalogColumn, column: &str, value: &str) -> Opti
     })
 }
 
-fn resolve_cleared_column(rule: &TableErasure, table: &CatalogTable, column: &str) -> Result<ClearedColumn, TargetError> {
+fn resolve_cleared_column(
+    rule: &TableErasure,
+    table: &CatalogTable,
+    column: &str,
+) -> Result<ClearedColumn, TargetError> {
     let name = &rule.table;
     let definition = readable_column(name, table, column)?;
     if !definition.may_update {

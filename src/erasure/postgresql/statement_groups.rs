@@ -16,7 +16,11 @@ const MAX_RULES_PER_STATEMENT: usize = 64;
 
 /// Returns the rule indexes of each statement, in execution order. `listed` and `rules` correspond
 /// by index.
-pub fn statement_groups(listed: &[TableErasure], rules: &[ResolvedRule], keys: &[KeyConstraint]) -> Vec<Vec<usize>> {
+pub fn statement_groups(
+    listed: &[TableErasure],
+    rules: &[ResolvedRule],
+    keys: &[KeyConstraint],
+) -> Vec<Vec<usize>> {
     if rules.len() <= MAX_RULES_PER_STATEMENT {
         return vec![(0..rules.len()).collect()];
     }
@@ -44,7 +48,11 @@ pub fn statement_groups(listed: &[TableErasure], rules: &[ResolvedRule], keys: &
 }
 
 /// Returns the schemas on which a listed table of another schema depends.
-fn shared_schemas(listed: &[TableErasure], rules: &[ResolvedRule], keys: &[KeyConstraint]) -> BTreeSet<String> {
+fn shared_schemas(
+    listed: &[TableErasure],
+    rules: &[ResolvedRule],
+    keys: &[KeyConstraint],
+) -> BTreeSet<String> {
     let schemas: HashMap<u32, &String> =
         rules.iter().map(|rule| (rule.oid, &rule.schema)).collect();
     let by_key = keys.iter().filter_map(|key| {

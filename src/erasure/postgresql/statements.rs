@@ -78,7 +78,8 @@ pub const FORCE_WAL_WRITE_SQL: &str = "SELECT pg_catalog.pg_current_xact_id()::p
      pg_catalog.current_setting('domicile.sealed_for', true) FROM pg_catalog.pg_logical_emit_message(true, 'domicile', '')";
 
 /// Inserts an erasure journal entry, from which the restore of an older backup replays the erasure.
-pub const INSERT_JOURNAL_ENTRY_SQL: &str = "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
+pub const INSERT_JOURNAL_ENTRY_SQL: &str =
+    "INSERT INTO domicile.erased (id, sealed) VALUES ($1, $2)";
 
 /// Selects those of the given journal entries that are not yet archived. Selects none if the store
 /// has no backups or they are suspended.

@@ -50,7 +50,10 @@ impl PostgreSqlConnector {
         let action = "read the column names";
         let connection = Box::pin(self.connect("domicile-rights-catalog")).await?;
         // The rule check and the export report a pattern that cannot be expanded.
-        let expansion = Box::pin(self.expand_patterns(&connection)).await.ok().flatten();
+        let expansion = Box::pin(self.expand_patterns(&connection))
+            .await
+            .ok()
+            .flatten();
         let rules = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
         let (schemas, tables) = split_tables(rules);
         let deletes: Vec<bool> = rules

@@ -2,11 +2,11 @@
 //! joins to the rules.
 
 use super::catalog::{Catalog, DEFAULT_SCHEMA, KeyConstraint};
+use super::column_types::MatchableType;
 use super::rules::{ResolvedRule, readable_column};
 use super::statements::quote_ident;
-use super::column_types::MatchableType;
 use crate::joins::{self, Join, RuleJoins};
-use crate::rule_graph::{TableRule, RuleGraph};
+use crate::rule_graph::{RuleGraph, TableRule};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::failure::TargetError;
 
@@ -67,11 +67,16 @@ pub fn add_joins(
         let Some(table) = catalog.tables.get(&index) else {
             continue;
         };
-        let pairs = rule.joins.iter_mut().flat_map(|join| &mut join.column_pairs);
+        let pairs = rule
+            .joins
+            .iter_mut()
+            .flat_map(|join| &mut join.column_pairs);
         for pair in pairs.filter(|pair| spec.follow.contains_key(&pair.column)) {
             // Without a foreign key, only the column's type shows which operator applies.
             let column = readable_column(&spec.table, table, &pair.column)?;
-            if let Some(column_type) = MatchableType::from_type_name(&column.type_schema, &column.type_name) {
+            if let Some(column_type) =
+                MatchableType::from_type_name(&column.type_schema, &column.type_name)
+            {
                 pair.operator = column_type.equality_operator();
             }
         }

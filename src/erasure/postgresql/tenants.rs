@@ -10,13 +10,13 @@ use tokio_postgres::types::Type;
 
 use super::PostgreSqlConnector;
 use super::catalog::split_table_name;
-use super::connection::{TargetConnection, Parameter};
+use super::connection::{Parameter, TargetConnection};
 use super::error::ConnectorError;
 use super::keys::KeyCache;
 use super::rules::{ResolvedRule, refused_error};
 use crate::tenants::{ExpandedRules, SchemaTables, check_join_patterns, expand_rules, has_pattern};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
 
 const ACTION: &str = "list the tenant schemas";
@@ -55,7 +55,10 @@ impl PostgreSqlConnector {
 
     /// Returns the rules for the tenants that currently exist. Returns `None`, without a query, if
     /// no rule has a pattern.
-    pub(super) async fn expand_patterns(&self, connection: &TargetConnection) -> Result<Option<ExpandedRules>, ConnectorError> {
+    pub(super) async fn expand_patterns(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<Option<ExpandedRules>, ConnectorError> {
         if !self.has_patterns() {
             return Ok(None);
         }
@@ -66,7 +69,10 @@ impl PostgreSqlConnector {
                 "no schema has a table that matches {}: create the first tenant, or correct the pattern",
                 rule.table
             );
-            return Err(ConnectorError::for_batch(TargetError::new(FailureReason::Missing, detail)));
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Missing,
+                detail,
+            )));
         }
         self.reject_per_tenant_ids(connection, &expansion).await?;
         Ok(Some(expansion))
@@ -74,7 +80,10 @@ impl PostgreSqlConnector {
 
     /// Returns a connector with the expanded rules, for the checks that read the catalog. It shares
     /// this connector's coverage scan cache.
-    pub(super) async fn with_expanded_rules(&self, connection: &TargetConnection) -> Result<Option<Self>, ConnectorError> {
+    pub(super) async fn with_expanded_rules(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<Option<Self>, ConnectorError> {
         let expansion = self.expand_patterns(connection).await?;
         Ok(expansion.map(|expansion| Self {
             source: self.source.clone(),
@@ -92,8 +101,15 @@ impl PostgreSqlConnector {
         }))
     }
 
-    async fn read_schemas(&self, connection: &TargetConnection) -> Result<SchemaTables, ConnectorError> {
-        let tables: Vec<String> = self.rules.iter().map(|rule| split_table_name(&rule.table).1).collect();
+    async fn read_schemas(
+        &self,
+        connection: &TargetConnection,
+    ) -> Result<SchemaTables, ConnectorError> {
+        let tables: Vec<String> = self
+            .rules
+            .iter()
+            .map(|rule| split_table_name(&rule.table).1)
+            .collect();
         let parameters: [Parameter<'_>; 1] = [(&tables, Type::TEXT_ARRAY)];
         let rows = self
             .await_query(connection.query(SCHEMAS_SQL, &parameters), ACTION)
@@ -134,14 +150,21 @@ impl PostgreSqlConnector {
             (&columns, Type::TEXT_ARRAY),
         ];
         let rows = self
-            .await_query(connection.query(TENANT_SEQUENCE_COLUMNS_SQL, &parameters), ACTION)
+            .await_query(
+                connection.query(TENANT_SEQUENCE_COLUMNS_SQL, &parameters),
+                ACTION,
+            )
             .await?;
-        let sequence_columns: Result<BTreeSet<i64>, _> = rows.iter().map(|row| row.try_get(0)).collect();
-        let sequence_columns = sequence_columns.map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
+        let sequence_columns: Result<BTreeSet<i64>, _> =
+            rows.iter().map(|row| row.try_get(0)).collect();
+        let sequence_columns =
+            sequence_columns.map_err(|e| ConnectorError::from_postgres(&e, ACTION))?;
         let mut positions = 1..;
         for (declared, rule) in candidates {
             let rule_positions = positions.by_ref().take(rule.columns.len());
-            let sequence_count = rule_positions.filter(|position| sequence_columns.contains(position)).count();
+            let sequence_count = rule_positions
+                .filter(|position| sequence_columns.contains(position))
+                .count();
             if let Some(column) = rule.columns.keys().next()
                 && sequence_count == rule.columns.len()
             {

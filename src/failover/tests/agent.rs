@@ -4,7 +4,7 @@
 use super::events::SimEvent;
 use super::postgres::{PostgresState, SimId};
 use super::world::World;
-use crate::{Effect, Era, Event, Lsn, Message, Term, DesiredMode, held_eras};
+use crate::{DesiredMode, Effect, Era, Event, Lsn, Message, Term, held_eras};
 
 impl World {
     /// Delivers an event unless the instance, or the given run of PostgreSQL, has restarted since.
@@ -123,7 +123,13 @@ impl World {
                         self.close_connection(i, id, &closed);
                     }
                     let delay = self.rng.range(1, 30);
-                    self.schedule(delay, SimEvent::Connect { slot: i, follow_generation: follow });
+                    self.schedule(
+                        delay,
+                        SimEvent::Connect {
+                            slot: i,
+                            follow_generation: follow,
+                        },
+                    );
                 }
             }
             Effect::Rebuild { from, history } => {
@@ -231,8 +237,9 @@ impl World {
     /// instance is eligible. The extra WAL precedes every later acknowledged commit. A standby that
     /// differs there is rejected by PostgreSQL's timeline check and re-cloned.
     pub fn history_matches(&self, reported: &[(Term, Lsn)], eras: &[(Term, Lsn)]) -> bool {
-        let is_required =
-            |era: &&(Term, Lsn)| reported.contains(era) || self.oracle.first_commit_at.contains_key(&era.0);
+        let is_required = |era: &&(Term, Lsn)| {
+            reported.contains(era) || self.oracle.first_commit_at.contains_key(&era.0)
+        };
         eras.iter().filter(is_required).eq(reported)
     }
 
@@ -251,7 +258,8 @@ impl World {
             ..
         } = message
             && config.term_version() >= self.oracle.committed
-            && (config.primary == self.slots[i].id || config.sync.members.contains(&self.slots[i].id))
+            && (config.primary == self.slots[i].id
+                || config.sync.members.contains(&self.slots[i].id))
         {
             let wal = &self.slots[i].pg.wal;
             let eras = wal.eras(reported_wal.history.first());
@@ -259,8 +267,13 @@ impl World {
             // A non-member may have kept streaming from an upstream that was promoted or followed
             // another instance. No later primary accepts it as a member, so only members are
             // checked.
-            let eras_match = self.history_matches(&reported_eras, &eras) && !reported_eras.is_empty();
-            if !self.slots[i].pg.has_data || !wal.is_contiguous() || wal.end() != reported_wal.end || !eras_match {
+            let eras_match =
+                self.history_matches(&reported_eras, &eras) && !reported_eras.is_empty();
+            if !self.slots[i].pg.has_data
+                || !wal.is_contiguous()
+                || wal.end() != reported_wal.end
+                || !eras_match
+            {
                 let reason = format!(
                     "{i} votes {reported_wal:?} but holds {eras:?} up to {} (contiguous: {}, has data: {})",
                     wal.end(),

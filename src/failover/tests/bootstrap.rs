@@ -91,7 +91,9 @@ impl State {
     /// Returns the database that the creator has created, if any.
     fn created_database(&mut self, creator: Creator) -> Option<DatabaseId> {
         let (c, cluster) = self.creator_mut(creator)?;
-        cluster.database.filter(|database| *database == (c, cluster.generation))
+        cluster
+            .database
+            .filter(|database| *database == (c, cluster.generation))
     }
 }
 
@@ -120,7 +122,9 @@ impl Model for BootstrapModel {
     }
 
     fn actions(&self, _: &State, actions: &mut Vec<Action>) {
-        let creators = (0..CLUSTER_COUNT).map(Creator::Cluster).chain([Creator::Zombie]);
+        let creators = (0..CLUSTER_COUNT)
+            .map(Creator::Cluster)
+            .chain([Creator::Zombie]);
         for creator in creators {
             actions.extend([Action::Create(creator), Action::Open(creator)]);
             for other in 0..CLUSTER_COUNT {
@@ -149,7 +153,9 @@ impl Model for BootstrapModel {
                     .flat_map(|a| state.open.iter().map(move |b| (a, b)));
                 pairs.all(|(a, b)| a.0 == b.0 || a.1 & b.1 == 0)
             }),
-            Property::sometimes(DATABASE_OPENS_PROPERTY, |_, state: &State| !state.open.is_empty()),
+            Property::sometimes(DATABASE_OPENS_PROPERTY, |_, state: &State| {
+                !state.open.is_empty()
+            }),
         ]
     }
 }
@@ -170,7 +176,8 @@ impl BootstrapModel {
             Action::Create(creator) => {
                 let (c, me) = state.creator_mut(creator)?;
                 let all_reported = me.reported_empty | bit(c) == me.manifest;
-                (bootstrap_cluster(me.manifest) == c && me.database.is_none() && all_reported).then_some(())?;
+                (bootstrap_cluster(me.manifest) == c && me.database.is_none() && all_reported)
+                    .then_some(())?;
                 me.database = Some((c, me.generation));
             }
             Action::Record(creator, other) => {
@@ -178,12 +185,16 @@ impl BootstrapModel {
                 let cluster = &mut state.clusters[other];
                 let may_overwrite = self.mutation == Some(BootstrapMutation::RecordIsOverwritten);
                 let can_record = cluster.database.is_none() || may_overwrite;
-                (created.0 != other && bootstrap_cluster(cluster.manifest) == created.0 && can_record).then_some(())?;
+                (created.0 != other
+                    && bootstrap_cluster(cluster.manifest) == created.0
+                    && can_record)
+                    .then_some(())?;
                 cluster.database = Some(created);
             }
             Action::Confirm(creator, other) => {
                 let created = state.created_database(creator)?;
-                (created.0 != other && state.clusters[other].database == Some(created)).then_some(())?;
+                (created.0 != other && state.clusters[other].database == Some(created))
+                    .then_some(())?;
                 state.creator_mut(creator)?.1.confirmed |= bit(other);
             }
             Action::Open(creator) => {
@@ -213,7 +224,10 @@ impl BootstrapModel {
 
 #[test]
 fn multi_cluster_store_bootstraps_once() {
-    let checker = BootstrapModel { mutation: None }.checker().spawn_bfs().join();
+    let checker = BootstrapModel { mutation: None }
+        .checker()
+        .spawn_bfs()
+        .join();
     println!("{} states", checker.unique_state_count());
     checker.assert_properties();
 }
@@ -228,6 +242,9 @@ fn detects_double_bootstrap() {
             mutation: Some(mutation),
         };
         let checker = model.checker().spawn_bfs().join();
-        assert!(checker.discovery(SINGLE_DATABASE_PROPERTY).is_some(), "{mutation:?} was not detected");
+        assert!(
+            checker.discovery(SINGLE_DATABASE_PROPERTY).is_some(),
+            "{mutation:?} was not detected"
+        );
     }
 }

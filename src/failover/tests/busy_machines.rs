@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::switchover::run_until;
 use super::fault_plan::FaultPlan;
 use super::rng::Rng;
 use super::simulation::run_until_healthy;
+use super::switchover::run_until;
 use super::world::World;
-use crate::{Durability, Timing, DesiredConfiguration};
+use crate::{DesiredConfiguration, Durability, Timing};
 
 const SEED_COUNT: u64 = 100;
 
@@ -30,7 +30,11 @@ fn elects_primary_when_detach_outlasts_first_round() {
         };
         let plan = FaultPlan::random(&mut rng);
         let mut world = World::new(seed, 3, timing, plan, desired, None);
-        assert_eq!(run_until_healthy(&mut world, "bootstrap"), None, "seed {seed}");
+        assert_eq!(
+            run_until_healthy(&mut world, "bootstrap"),
+            None,
+            "seed {seed}"
+        );
         let old_primary = world.slots.iter().position(|s| s.pg.is_primary()).unwrap();
         let term = world.slots[old_primary].pg.term;
         for slot in &mut world.slots {
@@ -39,7 +43,10 @@ fn elects_primary_when_detach_outlasts_first_round() {
         world.crash(old_primary);
         let (started_at, limit) = (world.now, 30_000);
         let elected = |w: &World| w.oracle.promoted.range(term + 1..).next().is_some();
-        assert!(run_until(&mut world, limit, elected), "seed {seed}: {limit} ms");
+        assert!(
+            run_until(&mut world, limit, elected),
+            "seed {seed}: {limit} ms"
+        );
         println!("seed {seed}: {} ms", world.now - started_at);
         assert_eq!(world.oracle.failure, None);
     }

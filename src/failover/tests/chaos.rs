@@ -107,7 +107,8 @@ impl World {
             }
             FaultKind::ChangePolicy => {
                 let ids: Vec<SimId> = self.slots.iter().map(|s| s.id).collect();
-                let eligible: BTreeSet<SimId> = ids.into_iter().filter(|_| !self.rng.one_in(3)).collect();
+                let eligible: BTreeSet<SimId> =
+                    ids.into_iter().filter(|_| !self.rng.one_in(3)).collect();
                 if self.unhealthy_reason().is_none() {
                     let ids = self.slots.iter().map(|s| s.id);
                     self.desired.barred = ids.filter(|id| !eligible.contains(id)).collect();
@@ -213,7 +214,11 @@ impl World {
         slot.pg.wal = super::postgres::Wal::default();
         slot.pg.has_data = false;
         let desired = &mut self.desired;
-        for set in [&mut desired.voters, &mut desired.may_be_primary, &mut desired.barred] {
+        for set in [
+            &mut desired.voters,
+            &mut desired.may_be_primary,
+            &mut desired.barred,
+        ] {
             if set.remove(&old) {
                 set.insert(new);
             }
@@ -232,7 +237,8 @@ impl World {
                 return false;
             };
             let config = &p.committed;
-            let (id, running_count) = (self.slots[i].id, self.slots.iter().filter(|o| o.up).count());
+            let (id, running_count) =
+                (self.slots[i].id, self.slots.iter().filter(|o| o.up).count());
             s.pg.is_primary()
                 && self.now < s.pg.lease_expiry
                 && p.reconfiguration.is_none()

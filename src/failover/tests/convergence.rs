@@ -22,7 +22,9 @@ impl World {
             return false;
         };
         // An eligible instance may also have diverged from the ineligible ones.
-        self.slots.iter().any(|s| !config.may_be_primary.contains(&s.id))
+        self.slots
+            .iter()
+            .any(|s| !config.may_be_primary.contains(&s.id))
             || self.slots.iter().all(|s| s.disk.rebuilding)
     }
 
@@ -65,8 +67,14 @@ impl World {
                 config.may_be_primary, self.desired.may_be_primary
             ));
         }
-        let standbys: BTreeSet<SimId> = config.data_voters().copied().filter(|v| *v != config.primary).collect();
-        if config.sync.members != standbys || config.sync.acks != config.required_acks(standbys.len()) {
+        let standbys: BTreeSet<SimId> = config
+            .data_voters()
+            .copied()
+            .filter(|v| *v != config.primary)
+            .collect();
+        if config.sync.members != standbys
+            || config.sync.acks != config.required_acks(standbys.len())
+        {
             return Some(format!("sync quorum {:?}", config.sync));
         }
         for (i, slot) in self.slots.iter().enumerate() {
@@ -76,8 +84,7 @@ impl World {
             let Some(node) = &slot.node else {
                 return Some(format!("{i} is down"));
             };
-            let follows =
-                matches!(node.local_state(), LocalState::Following { upstream, .. } if *upstream == config.primary);
+            let follows = matches!(node.local_state(), LocalState::Following { upstream, .. } if *upstream == config.primary);
             if !follows || slot.pg.connection.is_none() {
                 return Some(format!("{i} doesn't follow: {:?}", node.local_state()));
             }

@@ -40,14 +40,21 @@ impl World {
                 run,
                 event,
             } => self.deliver_event(slot, boot, run, event),
-            SimEvent::StopWalReceiver { slot, boot, done_at } => {
+            SimEvent::StopWalReceiver {
+                slot,
+                boot,
+                done_at,
+            } => {
                 self.stop_wal_receiver(slot, boot);
                 let remaining = done_at.saturating_sub(self.now);
                 self.schedule(remaining, SimEvent::DetachDone { slot, boot });
             }
             SimEvent::DetachDone { slot, boot } => self.finish_detach(slot, boot),
             SimEvent::PostgresStarted { slot, run } => self.on_postgres_started(slot, run),
-            SimEvent::Connect { slot, follow_generation } => self.connect(slot, follow_generation),
+            SimEvent::Connect {
+                slot,
+                follow_generation,
+            } => self.connect(slot, follow_generation),
             SimEvent::PullWal { slot, connection } => self.pull_wal(slot, connection),
             SimEvent::WalArrived {
                 slot,
@@ -61,7 +68,8 @@ impl World {
                 if pg.connection.as_ref().is_some_and(|c| c.id == connection)
                     && pg.state == PostgresState::Standby
                 {
-                    pg.wal.receive(&records, partial_bytes, &timelines, max_timeline);
+                    pg.wal
+                        .receive(&records, partial_bytes, &timelines, max_timeline);
                     self.report_progress(slot, connection);
                     let delay = self.rng.range(1, 6);
                     self.schedule(delay, SimEvent::PullWal { slot, connection });
@@ -114,7 +122,12 @@ impl World {
                     pg.quorums.drain(..at);
                     let position = pg.wal.end();
                     if is_latest {
-                        self.deliver_event(slot, boot, Some(run), Event::QuorumEnforced { quorum, position });
+                        self.deliver_event(
+                            slot,
+                            boot,
+                            Some(run),
+                            Event::QuorumEnforced { quorum, position },
+                        );
                     }
                 }
             }
@@ -130,7 +143,11 @@ impl World {
                 // Models the watchdog of a stalled instance manager, which leaves no processes
                 // behind.
                 let pg = &self.slots[slot].pg;
-                if pg.run == run && pg.is_primary() && pg.lease_expiry > 0 && self.now >= pg.lease_expiry {
+                if pg.run == run
+                    && pg.is_primary()
+                    && pg.lease_expiry > 0
+                    && self.now >= pg.lease_expiry
+                {
                     self.crash_postgres(slot, false);
                 }
             }
@@ -258,11 +275,15 @@ impl World {
             return;
         }
         let now = self.now;
-        self.slots[i].witness_monitor.observe(now, witness.last_heartbeat);
+        self.slots[i]
+            .witness_monitor
+            .observe(now, witness.last_heartbeat);
         let Some(message) = message else { return };
         let slot = &self.slots[i];
         let term = witness.configuration.as_ref().map_or(0, |c| c.term);
-        let primary_silent = slot.witness_monitor.is_silent(read_started_at, self.timing.detection_timeout)
+        let primary_silent = slot
+            .witness_monitor
+            .is_silent(read_started_at, self.timing.detection_timeout)
             || slot.node.as_ref().is_some_and(|n| n.is_known_dead(term))
             || self.mutation == Some(Mutation::WitnessNotWatched);
         let previous = witness.clone();

@@ -1,7 +1,7 @@
 //! The events in the simulation's queue.
 
-use super::postgres::{WalRecord, SimId};
-use crate::{Configuration, Event, EraHistory, Message, Millis, WitnessState, SyncQuorum};
+use super::postgres::{SimId, WalRecord};
+use crate::{Configuration, EraHistory, Event, Message, Millis, SyncQuorum, WitnessState};
 
 #[derive(Clone, Debug)]
 pub enum SimEvent {

@@ -81,8 +81,16 @@ impl FaultPlan {
                 5,
                 0,
             ),
-            M::PromotedAfterHigherVote => (&[FaultKind::FalseDownReport, FaultKind::ReportedCrash], 3, 0),
-            M::PromiseForgotten => (&[FaultKind::FalseDownReport, FaultKind::OneWayPartition], 5, 40),
+            M::PromotedAfterHigherVote => (
+                &[FaultKind::FalseDownReport, FaultKind::ReportedCrash],
+                3,
+                0,
+            ),
+            M::PromiseForgotten => (
+                &[FaultKind::FalseDownReport, FaultKind::OneWayPartition],
+                5,
+                40,
+            ),
             M::LeaseTooLong => (&[FaultKind::Isolate, FaultKind::OneWayPartition], 100, 0),
             M::EveryPromiseIsRenewal => (&[FaultKind::Switchover, FaultKind::PostgresCrash], 5, 0),
             M::UninformedMembers => (
@@ -95,17 +103,29 @@ impl FaultPlan {
                 0,
             ),
             M::RebuildingIsData => (
-                &[FaultKind::LoseDataDirectory, FaultKind::Crash, FaultKind::ReportedCrash],
+                &[
+                    FaultKind::LoseDataDirectory,
+                    FaultKind::Crash,
+                    FaultKind::ReportedCrash,
+                ],
                 40,
                 200,
             ),
             M::IdentityKept => (
-                &[FaultKind::WipeVolume, FaultKind::Isolate, FaultKind::ToggleDurability],
+                &[
+                    FaultKind::WipeVolume,
+                    FaultKind::Isolate,
+                    FaultKind::ToggleDurability,
+                ],
                 20,
                 0,
             ),
             M::NoneNeedsToBeHeard => (
-                &[FaultKind::Crash, FaultKind::Isolate, FaultKind::ReportedCrash],
+                &[
+                    FaultKind::Crash,
+                    FaultKind::Isolate,
+                    FaultKind::ReportedCrash,
+                ],
                 40,
                 0,
             ),
@@ -120,7 +140,10 @@ impl FaultPlan {
     }
 
     pub fn random(rng: &mut Rng) -> Self {
-        let mut kinds: Vec<FaultKind> = SINGLE_CLUSTER_FAULTS.into_iter().filter(|_| rng.one_in(3)).collect();
+        let mut kinds: Vec<FaultKind> = SINGLE_CLUSTER_FAULTS
+            .into_iter()
+            .filter(|_| rng.one_in(3))
+            .collect();
         if kinds.is_empty() {
             kinds = vec![FaultKind::Crash, FaultKind::Isolate];
         }

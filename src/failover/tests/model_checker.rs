@@ -12,7 +12,7 @@ mod state;
 use stateright::{Model, Property};
 
 use scenario::Scenario;
-use state::{LATER_PRIMARY_COMMITS, Action, Violation, State};
+use state::{Action, LATER_PRIMARY_COMMITS, State, Violation};
 
 impl Model for Scenario {
     type State = State;
@@ -35,9 +35,10 @@ impl Model for Scenario {
             Property::always("nothing acknowledged is lost", |_, state: &State| {
                 state.failure != Some(Violation::CommitLost)
             }),
-            Property::always("one configuration per term and version", |_, state: &State| {
-                state.failure != Some(Violation::TwoConfigurations)
-            }),
+            Property::always(
+                "one configuration per term and version",
+                |_, state: &State| state.failure != Some(Violation::TwoConfigurations),
+            ),
             Property::always("one primary per term", |_, state: &State| {
                 state.failure != Some(Violation::TwoPrimaries)
             }),

@@ -11,10 +11,12 @@ use super::events::SimEvent;
 use super::fault_plan::{FaultKind, FaultPlan};
 use super::postgres::{SimId, Wal};
 use super::rng::Rng;
-use super::simulation::{run_faults_and_recover, env_number, desired_configuration};
+use super::simulation::{desired_configuration, env_number, run_faults_and_recover};
 use super::world::{WITNESS_SLOT, World};
 use crate::mutations::Mutation;
-use crate::{Configuration, Durability, PersistentState, Event, Role, Timing, DesiredConfiguration};
+use crate::{
+    Configuration, DesiredConfiguration, Durability, Event, PersistentState, Role, Timing,
+};
 
 /// The multi-cluster state of the simulation.
 #[derive(Default)]
@@ -46,7 +48,8 @@ impl MultiClusterState {
 
     /// Returns the voters in `all` that belong to `cluster`.
     fn voters_in(&self, cluster: usize, all: &BTreeSet<SimId>) -> BTreeSet<SimId> {
-        let is_in_cluster = |id: &&SimId| self.cluster_of.get((**id % 100) as usize) == Some(&cluster);
+        let is_in_cluster =
+            |id: &&SimId| self.cluster_of.get((**id % 100) as usize) == Some(&cluster);
         all.iter().filter(is_in_cluster).copied().collect()
     }
 }
@@ -66,11 +69,15 @@ impl World {
         let mut instances = BTreeSet::new();
         for (cluster, received) in clusters.received[i].iter().enumerate() {
             let cluster_voters = match received {
-                _ if clusters.cluster_of[i] == cluster => clusters.voters_in(cluster, &self.desired.voters),
+                _ if clusters.cluster_of[i] == cluster => {
+                    clusters.voters_in(cluster, &self.desired.voters)
+                }
                 Some(cluster_voters) => cluster_voters.clone(),
                 None if self.mutation == Some(Mutation::UnseenClusterRemoved) => BTreeSet::new(),
                 // Without an update from that cluster, keep its current voters.
-                None => current.map_or_else(BTreeSet::new, |c| clusters.voters_in(cluster, &c.voters)),
+                None => {
+                    current.map_or_else(BTreeSet::new, |c| clusters.voters_in(cluster, &c.voters))
+                }
             };
             instances.extend(cluster_voters);
         }
@@ -102,7 +109,8 @@ impl World {
             let other = &self.slots[j];
             if j != i && other.up && !other.frozen && self.is_connected(i, j) {
                 let cluster = clusters.cluster_of[j];
-                clusters.received[i][cluster] = Some(clusters.voters_in(cluster, &self.desired.voters));
+                clusters.received[i][cluster] =
+                    Some(clusters.voters_in(cluster, &self.desired.voters));
             }
         }
         self.clusters = Some(clusters);
@@ -117,7 +125,9 @@ impl World {
     fn check_voter_removals(&mut self) {
         let serving = self.slots.iter().filter_map(|s| s.node.as_ref());
         let committed = serving.filter_map(|node| match node.role() {
-            Role::Primary(primary) if node.serving_configuration().is_some() => Some(&primary.committed),
+            Role::Primary(primary) if node.serving_configuration().is_some() => {
+                Some(&primary.committed)
+            }
             _ => None,
         });
         let newest = committed.max_by_key(|c| c.term_version()).cloned();
@@ -160,7 +170,9 @@ impl World {
                     self.block_link(b, a);
                 }
                 if self.rng.one_in(2) {
-                    inside.iter().for_each(|a| self.block_link(*a, WITNESS_SLOT));
+                    inside
+                        .iter()
+                        .for_each(|a| self.block_link(*a, WITNESS_SLOT));
                 }
             }
             FaultKind::ClusterRollback => self.roll_back_cluster(&inside),
@@ -187,7 +199,11 @@ impl World {
         self.plan.wipes_left -= 1;
         for i in inside.iter().copied() {
             self.take_down(i);
-            let snapshot = self.clusters.as_ref().and_then(|c| c.snapshots.get(i)).cloned();
+            let snapshot = self
+                .clusters
+                .as_ref()
+                .and_then(|c| c.snapshots.get(i))
+                .cloned();
             let slot = &mut self.slots[i];
             (slot.disk, slot.pg.wal) = snapshot.unwrap_or_default();
             slot.pg.has_data = !slot.pg.wal.records.is_empty();
@@ -246,7 +262,10 @@ fn run_schedule(seed: u64, mutation: Option<Mutation>) -> Option<String> {
     let desired = desired_configuration(instances, witness, Durability::Required);
     let witness = desired.witness;
     let mut plan = FaultPlan::random(&mut rng);
-    plan.kinds = MULTI_CLUSTER_FAULTS.into_iter().filter(|_| rng.one_in(2)).collect();
+    plan.kinds = MULTI_CLUSTER_FAULTS
+        .into_iter()
+        .filter(|_| rng.one_in(2))
+        .collect();
     plan.kinds.push(MULTI_CLUSTER_FAULTS[(seed % 3) as usize]);
     let timing = Timing {
         min_streaming_time: 1_000,
@@ -276,7 +295,10 @@ fn survives_cluster_partitions_outages_and_rollbacks() {
 #[test]
 fn detects_multi_cluster_mutations() {
     for (mutation, expected_message) in [
-        (Mutation::UnseenClusterRemoved, "although its cluster still wants it"),
+        (
+            Mutation::UnseenClusterRemoved,
+            "although its cluster still wants it",
+        ),
         (Mutation::SnapshotKeepsIdentity, "lost"),
     ] {
         let detected = (0..env_number("DOMICILE_PLANTED").unwrap_or(4_000)).find_map(|seed| {

@@ -45,7 +45,10 @@ impl Oracle {
             .entry(config.term_version())
             .or_insert_with(|| config.clone());
         if recorded != config {
-            let reason = format!("two configurations at {:?}: {recorded:?} and {config:?}", config.term_version());
+            let reason = format!(
+                "two configurations at {:?}: {recorded:?} and {config:?}",
+                config.term_version()
+            );
             self.fail(reason);
         }
         if let Some((_, other)) = self
@@ -68,7 +71,11 @@ impl Oracle {
         if !configuration.may_be_primary.contains(&id) || configuration.primary != id {
             return self.fail(format!("{id} promoted outside of {configuration:?}"));
         }
-        for commit in self.acknowledged.iter().filter(|commit| commit.term >= self.data_loss_term) {
+        for commit in self
+            .acknowledged
+            .iter()
+            .filter(|commit| commit.term >= self.data_loss_term)
+        {
             if commit.term < term && !wal.contains(commit.index, commit.chain_hash) {
                 let reason = format!(
                     "lost: record {} acknowledged in term {} isn't on {id}, promoted in term {term}",
@@ -81,7 +88,14 @@ impl Oracle {
     }
 
     /// Checks and records a commit that the primary of `term` acknowledges to a client.
-    pub fn acknowledge(&mut self, now: Millis, id: SimId, term: Term, index: usize, chain_hash: u64) {
+    pub fn acknowledge(
+        &mut self,
+        now: Millis,
+        id: SimId,
+        term: Term,
+        index: usize,
+        chain_hash: u64,
+    ) {
         for (later_term, (other, wal)) in self.promoted.range(term + 1..) {
             if *later_term < self.data_loss_term || term < self.data_loss_term {
                 continue;
@@ -94,7 +108,8 @@ impl Oracle {
             }
         }
         if self.timing_holds
-            && let Some((later_term, first_commit_at)) = self.first_commit_at.range(term + 1..).next()
+            && let Some((later_term, first_commit_at)) =
+                self.first_commit_at.range(term + 1..).next()
         {
             let reason = format!(
                 "late: {id} of term {term} acknowledges although term {later_term} did at {first_commit_at}"
@@ -102,6 +117,10 @@ impl Oracle {
             return self.fail(reason);
         }
         self.first_commit_at.entry(term).or_insert(now);
-        self.acknowledged.push(AcknowledgedCommit { index, chain_hash, term });
+        self.acknowledged.push(AcknowledgedCommit {
+            index,
+            chain_hash,
+            term,
+        });
     }
 }

@@ -45,7 +45,9 @@ impl Wal {
     }
 
     pub fn contains(&self, index: usize, chain_hash: u64) -> bool {
-        self.records.get(index).is_some_and(|r| r.chain_hash == chain_hash)
+        self.records
+            .get(index)
+            .is_some_and(|r| r.chain_hash == chain_hash)
     }
 
     pub fn append(&mut self, id: u64, term: Term, commit: bool) {
@@ -116,7 +118,13 @@ impl Wal {
     }
 
     /// Appends streamed records and adopts the upstream's timeline history.
-    pub fn receive(&mut self, records: &[WalRecord], partial_bytes: u64, timelines: &[(u32, usize)], max_timeline: u32) {
+    pub fn receive(
+        &mut self,
+        records: &[WalRecord],
+        partial_bytes: u64,
+        timelines: &[(u32, usize)],
+        max_timeline: u32,
+    ) {
         self.records.extend_from_slice(records);
         self.partial_bytes = partial_bytes;
         let len = self.records.len();

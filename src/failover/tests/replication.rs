@@ -1,20 +1,29 @@
 //! Simulated streaming replication, promotion and commit acknowledgment.
 
 use super::events::SimEvent;
-use super::postgres::{Connection, PostgresState, RECORD_SIZE, WalSender, SimId, Wal};
+use super::postgres::{Connection, PostgresState, RECORD_SIZE, SimId, Wal, WalSender};
 use super::world::World;
-use crate::{Configuration, Event, EraHistory, Millis, StandbyProgress, Term};
+use crate::{Configuration, EraHistory, Event, Millis, StandbyProgress, Term};
 
 impl World {
     pub fn connect(&mut self, i: usize, follow_generation: u64) {
         let pg = &self.slots[i].pg;
         let Some(upstream) = pg.upstream else { return };
-        if pg.follow_generation != follow_generation || pg.state != PostgresState::Standby || pg.connection.is_some() {
+        if pg.follow_generation != follow_generation
+            || pg.state != PostgresState::Standby
+            || pg.connection.is_some()
+        {
             return;
         }
         let retry_delay = self.rng.range(20, 150);
         let Some(j) = self.slot_of(upstream) else {
-            return self.schedule(retry_delay, SimEvent::Connect { slot: i, follow_generation });
+            return self.schedule(
+                retry_delay,
+                SimEvent::Connect {
+                    slot: i,
+                    follow_generation,
+                },
+            );
         };
         let reachable = self.slots[j].up
             && !self.slots[j].frozen
@@ -22,7 +31,13 @@ impl World {
             && self.is_connected(i, j);
         if !reachable {
             self.slots[i].pg.rejected_since = None;
-            return self.schedule(retry_delay, SimEvent::Connect { slot: i, follow_generation });
+            return self.schedule(
+                retry_delay,
+                SimEvent::Connect {
+                    slot: i,
+                    follow_generation,
+                },
+            );
         }
         if !self.slots[i].pg.wal.can_stream_from(&self.slots[j].pg.wal) {
             let (now, boot, run) = (self.now, self.slots[i].boot, self.slots[i].pg.run);
@@ -31,7 +46,13 @@ impl World {
                 self.slots[i].pg.rejected_since = None;
                 self.deliver_event(i, boot, Some(run), Event::StreamingRejected);
             }
-            return self.schedule(retry_delay, SimEvent::Connect { slot: i, follow_generation });
+            return self.schedule(
+                retry_delay,
+                SimEvent::Connect {
+                    slot: i,
+                    follow_generation,
+                },
+            );
         }
         self.last_id += 1;
         let (id, run, now) = (self.last_id, self.slots[j].pg.run, self.now);
@@ -83,7 +104,13 @@ impl World {
             // The upstream notices the disconnect later, or never.
             self.close_connection(i, me, &link);
             let delay = self.rng.range(20, 150);
-            return self.schedule(delay, SimEvent::Connect { slot: i, follow_generation });
+            return self.schedule(
+                delay,
+                SimEvent::Connect {
+                    slot: i,
+                    follow_generation,
+                },
+            );
         }
         let len = self.slots[i].pg.wal.records.len();
         let upstream_wal = &self.slots[j].pg.wal;
@@ -108,7 +135,10 @@ impl World {
         } else {
             0
         };
-        let (timelines, max_timeline) = (upstream_wal.timelines.clone(), upstream_wal.timelines.last().map_or(0, |(l, _)| *l));
+        let (timelines, max_timeline) = (
+            upstream_wal.timelines.clone(),
+            upstream_wal.timelines.last().map_or(0, |(l, _)| *l),
+        );
         let delay = self.network_delay();
         self.schedule(
             delay,
@@ -126,7 +156,12 @@ impl World {
     /// Reports the flush position to the upstream, and the receive position to the local node.
     pub fn report_progress(&mut self, i: usize, connection: u64) {
         let slot = &self.slots[i];
-        let Some(link) = slot.pg.connection.clone().filter(|link| link.id == connection) else {
+        let Some(link) = slot
+            .pg
+            .connection
+            .clone()
+            .filter(|link| link.id == connection)
+        else {
             return;
         };
         let (from, boot, run, flushed, upstream) = (
@@ -190,7 +225,13 @@ impl World {
         );
     }
 
-    pub fn finish_promotion(&mut self, i: usize, boot: u64, run: u64, configuration: &Configuration<SimId>) {
+    pub fn finish_promotion(
+        &mut self,
+        i: usize,
+        boot: u64,
+        run: u64,
+        configuration: &Configuration<SimId>,
+    ) {
         if self.slots[i].pg.run != run || self.slots[i].pg.state != PostgresState::Promoting {
             return;
         }
@@ -241,17 +282,15 @@ impl World {
                 continue;
             }
             lagging += 1;
-            let has_usable_wal = slot.pg.has_data && !slot.disk.rebuilding && !member_wal.records.is_empty();
-            let diverged = has_usable_wal && !wal.contains(member_wal.records.len() - 1, member_wal.chain_hash());
+            let has_usable_wal =
+                slot.pg.has_data && !slot.disk.rebuilding && !member_wal.records.is_empty();
+            let diverged = has_usable_wal
+                && !wal.contains(member_wal.records.len() - 1, member_wal.chain_hash());
             if diverged || lagging > quorum.members.len().saturating_sub(quorum.acks) {
                 let reason = format!(
                     "{i} is promoted in term {} with member {j}, which lacks WAL{}",
                     configuration.term,
-                    if diverged {
-                        ", and has diverged"
-                    } else {
-                        ""
-                    }
+                    if diverged { ", and has diverged" } else { "" }
                 );
                 self.oracle.fail(reason);
             }
@@ -305,7 +344,8 @@ impl World {
             let record = self.slots[i].pg.wal.records[index];
             if record.commit {
                 let is_first_commit = !self.oracle.first_commit_at.contains_key(&term);
-                self.oracle.acknowledge(now, id, term, index, record.chain_hash);
+                self.oracle
+                    .acknowledge(now, id, term, index, record.chain_hash);
                 if is_first_commit {
                     self.check_no_stale_primary(i, term);
                 }
@@ -336,7 +376,10 @@ impl World {
     }
 
     pub fn poll_standbys(&mut self, i: usize, boot: u64, run: u64) {
-        if self.slots[i].pg.run != run || !self.slots[i].pg.is_primary() || self.slots[i].boot != boot {
+        if self.slots[i].pg.run != run
+            || !self.slots[i].pg.is_primary()
+            || self.slots[i].boot != boot
+        {
             return;
         }
         let now = self.now;
@@ -396,7 +439,14 @@ impl World {
         self.deliver_if_same_boot(i, boot, Event::StoppedCleanly { end: Some(end) });
     }
 
-    pub fn finish_rebuild(&mut self, i: usize, boot: u64, run: u64, from: SimId, history: EraHistory) {
+    pub fn finish_rebuild(
+        &mut self,
+        i: usize,
+        boot: u64,
+        run: u64,
+        from: SimId,
+        history: EraHistory,
+    ) {
         if self.slots[i].boot != boot || !self.slots[i].up || self.slots[i].pg.run != run {
             return;
         }

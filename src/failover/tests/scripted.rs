@@ -1,6 +1,6 @@
 //! Drives a single node through event sequences that the simulation rarely produces.
 
 mod candidates;
-mod switchover;
 mod fixtures;
+mod switchover;
 mod voters;

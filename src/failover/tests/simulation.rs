@@ -10,7 +10,7 @@ use super::postgres::SimId;
 use super::rng::Rng;
 use super::world::World;
 use crate::mutations::Mutation;
-use crate::{Durability, Timing, DesiredConfiguration};
+use crate::{DesiredConfiguration, Durability, Timing};
 
 /// The virtual time, in milliseconds, within which the store must be healthy after the repair.
 const RECOVERY_TIMEOUT: u64 = 40_000;
@@ -32,7 +32,12 @@ fn run_schedule(seed: u64, trace: bool, mutation: Option<Mutation>) -> ScheduleR
 /// Like [`run_schedule`], but adds `extra_latency` milliseconds to every message. With extra
 /// latency, the default detection timeout is used, because shorter timeouts are meant for nearby
 /// regions.
-fn run_schedule_with_latency(seed: u64, trace: bool, mutation: Option<Mutation>, extra_latency: u64) -> ScheduleReport {
+fn run_schedule_with_latency(
+    seed: u64,
+    trace: bool,
+    mutation: Option<Mutation>,
+    extra_latency: u64,
+) -> ScheduleReport {
     let mut rng = Rng::new(seed ^ 0xABCD);
     let (instances, witness) = rng
         .pick(&[(3, false), (3, false), (2, true), (5, false), (4, true)])
@@ -78,7 +83,11 @@ fn run_schedule_with_latency(seed: u64, trace: bool, mutation: Option<Mutation>,
 }
 
 /// Returns a desired configuration in which all `instances` may be primary.
-pub fn desired_configuration(instances: usize, witness: bool, durability: Durability) -> DesiredConfiguration<SimId> {
+pub fn desired_configuration(
+    instances: usize,
+    witness: bool,
+    durability: Durability,
+) -> DesiredConfiguration<SimId> {
     let instance_ids: BTreeSet<SimId> = (0..instances as SimId).collect();
     let witness = witness.then_some(99);
     DesiredConfiguration {
@@ -114,7 +123,11 @@ pub fn run_faults_and_recover(world: &mut World, fault_duration: u64) -> (Option
 pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
     let (started_at, commits) = (world.now, world.oracle.acknowledged.len());
     let mut unhealthy_reason = None;
-    let limit = if world.extra_latency > 0 { 4 * RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT };
+    let limit = if world.extra_latency > 0 {
+        4 * RECOVERY_TIMEOUT
+    } else {
+        RECOVERY_TIMEOUT
+    };
     while world.now < started_at + limit {
         let until = world.now + 100;
         while world.run_next_event(until) {}
@@ -146,7 +159,9 @@ pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
         );
         world.log(|| line);
     }
-    Some(format!("{phase}: not healthy after {RECOVERY_TIMEOUT} ms: {unhealthy_reason:?}"))
+    Some(format!(
+        "{phase}: not healthy after {RECOVERY_TIMEOUT} ms: {unhealthy_reason:?}"
+    ))
 }
 
 pub fn env_number(name: &str) -> Option<u64> {
@@ -185,7 +200,8 @@ fn random_schedules_preserve_invariants() {
             scope.spawn(|| {
                 loop {
                     let seed = next_seed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                    let finished = count.map_or(started_at.elapsed() > budget, |c| seed >= from + c);
+                    let finished =
+                        count.map_or(started_at.elapsed() > budget, |c| seed >= from + c);
                     if finished || totals.lock().unwrap().5.len() > 20 {
                         return;
                     }
@@ -228,7 +244,12 @@ fn random_schedules_preserve_invariants() {
 fn recovers_with_distant_regions() {
     let seed_count = env_number("DOMICILE_FAR").unwrap_or(100);
     let failed: Vec<(u64, String)> = (0..seed_count)
-        .filter_map(|seed| Some((seed, run_schedule_with_latency(seed, false, None, 40 + seed % 41).failure?)))
+        .filter_map(|seed| {
+            Some((
+                seed,
+                run_schedule_with_latency(seed, false, None, 40 + seed % 41).failure?,
+            ))
+        })
         .collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }
@@ -236,7 +257,8 @@ fn recovers_with_distant_regions() {
 #[test]
 fn detects_store_that_never_recovers() {
     let mutation = Some(Mutation::MissedElectionIsIgnored);
-    let failure = (0..200).find_map(|seed| Some((seed, run_schedule(seed, false, mutation).failure?)));
+    let failure =
+        (0..200).find_map(|seed| Some((seed, run_schedule(seed, false, mutation).failure?)));
     println!("{failure:?}");
     assert!(failure.is_some_and(|(_, f)| f.starts_with("repair: not healthy")));
 }
@@ -283,11 +305,13 @@ fn simulation_detects_mutations() {
             continue;
         }
         let started_at = Instant::now();
-        let found = std::iter::once(known_seed).chain(0..seed_count).find_map(|seed| {
-            let failure = run_schedule(seed, false, Some(mutation)).failure?;
-            (!failure.starts_with("repair") && !failure.starts_with("bootstrap"))
-                .then_some((seed, failure))
-        });
+        let found = std::iter::once(known_seed)
+            .chain(0..seed_count)
+            .find_map(|seed| {
+                let failure = run_schedule(seed, false, Some(mutation)).failure?;
+                (!failure.starts_with("repair") && !failure.starts_with("bootstrap"))
+                    .then_some((seed, failure))
+            });
         match found {
             Some((seed, failure)) => println!(
                 "{mutation:?}: seed {seed}, {:.1} s: {failure}",

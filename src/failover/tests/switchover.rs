@@ -8,7 +8,7 @@ use super::rng::Rng;
 use super::simulation::run_until_healthy;
 use super::world::World;
 use crate::mutations::Mutation;
-use crate::{Durability, Event, Millis, Term, Timing, DesiredConfiguration};
+use crate::{DesiredConfiguration, Durability, Event, Millis, Term, Timing};
 
 /// The number of schedules per test.
 const SEED_COUNT: u64 = 200;
@@ -45,7 +45,11 @@ impl SwitchoverFixture {
         };
         let plan = FaultPlan::random(&mut rng);
         let mut world = World::new(seed, instances, timing, plan, desired, mutation);
-        assert_eq!(run_until_healthy(&mut world, "bootstrap"), None, "seed {seed}");
+        assert_eq!(
+            run_until_healthy(&mut world, "bootstrap"),
+            None,
+            "seed {seed}"
+        );
         let old_primary = world.slots.iter().position(|s| s.pg.is_primary()).unwrap();
         let successor = 1 - old_primary;
         let term = world.slots[old_primary].pg.term;
@@ -92,8 +96,16 @@ fn slow_successor_wins_next_election() {
         let detach_delay = Rng::new(seed).range(0, 3_000);
         let mut fixture = SwitchoverFixture::new(seed, detach_delay, None);
         let successor = fixture.successor;
-        assert_eq!(fixture.wait_for_next_primary(detach_delay + 2_000), Some(successor), "seed {seed}");
-        assert_eq!(run_until_healthy(&mut fixture.world, "switchover"), None, "seed {seed}");
+        assert_eq!(
+            fixture.wait_for_next_primary(detach_delay + 2_000),
+            Some(successor),
+            "seed {seed}"
+        );
+        assert_eq!(
+            run_until_healthy(&mut fixture.world, "switchover"),
+            None,
+            "seed {seed}"
+        );
     }
 }
 
@@ -126,7 +138,11 @@ fn old_primary_is_reelected_promptly_if_successor_fails() {
             };
             let next_primary = fixture.wait_for_next_primary(timeout + 1_500);
             let elapsed = fixture.world.now - fixture.started_at;
-            assert_eq!(next_primary, Some(old_primary), "seed {seed}, known down {known_down}, {elapsed} ms");
+            assert_eq!(
+                next_primary,
+                Some(old_primary),
+                "seed {seed}, known down {known_down}, {elapsed} ms"
+            );
         }
     }
 }

@@ -3,15 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::multi_cluster::MultiClusterState;
 use super::events::SimEvent;
-use super::oracle::Oracle;
 use super::fault_plan::FaultPlan;
+use super::multi_cluster::MultiClusterState;
+use super::oracle::Oracle;
 use super::postgres::{Connection, Postgres, PostgresState, SimId};
 use super::rng::Rng;
 use crate::mutations::Mutation;
 use crate::{
-    PersistentState, Event, MAX_ERAS, Message, Millis, Node, WitnessState, Timing, DesiredConfiguration, HeartbeatMonitor,
+    DesiredConfiguration, Event, HeartbeatMonitor, MAX_ERAS, Message, Millis, Node,
+    PersistentState, Timing, WitnessState,
 };
 
 /// One simulated instance. It keeps its slot when a lost volume gives it a new voter ID.
@@ -277,7 +278,9 @@ impl World {
             return self.send_to_witness(i, boot, Some(message));
         }
         let Some(j) = self.slot_of(to) else { return };
-        if !self.can_reach(i, j) || (!self.faults_disabled && self.rng.one_in(self.plan.loss_one_in)) {
+        if !self.can_reach(i, j)
+            || (!self.faults_disabled && self.rng.one_in(self.plan.loss_one_in))
+        {
             return;
         }
         let delay = self.network_delay();

@@ -11,9 +11,9 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::postgres::LocalPostgres;
+use crate::postgres::process_kind;
 use crate::postgres::process_tree;
 use crate::postgres::procfs::ProcessId;
-use crate::postgres::process_kind;
 use crate::postgres::session::Session;
 use crate::postgres::wal;
 use domicile_failover::Lsn;
@@ -35,7 +35,8 @@ impl WalSenders {
     async fn query(session: &Session, successor: Option<&str>) -> anyhow::Result<Self> {
         let mut senders = Self::default();
         for row in session.query_all(WAL_SENDERS_SQL).await? {
-            let Some(sender) = ProcessId::from_pid(u32::try_from(row.try_get::<_, i32>(0)?)?) else {
+            let Some(sender) = ProcessId::from_pid(u32::try_from(row.try_get::<_, i32>(0)?)?)
+            else {
                 continue;
             };
             if row.try_get(2)? {
@@ -52,7 +53,11 @@ impl WalSenders {
     /// Terminates the other senders once the successor has all WAL. A distant or stalled standby
     /// would otherwise delay the shutdown.
     fn terminate_others_when_done(&mut self, is_wal_complete: impl FnOnce() -> bool) {
-        if self.successor.take_if(|successor| !successor.is_alive()).is_none() {
+        if self
+            .successor
+            .take_if(|successor| !successor.is_alive())
+            .is_none()
+        {
             return;
         }
         if !is_wal_complete() {
@@ -71,7 +76,11 @@ impl WalSenders {
 impl LocalPostgres {
     /// Shuts down PostgreSQL so that `successor` (or every connected standby, if there is none)
     /// receives all WAL. Returns the end of the WAL if the shutdown was clean.
-    pub async fn shut_down_cleanly(&self, timeout: Duration, successor: Option<String>) -> Option<Lsn> {
+    pub async fn shut_down_cleanly(
+        &self,
+        timeout: Duration,
+        successor: Option<String>,
+    ) -> Option<Lsn> {
         let started_at = Instant::now();
         let mut senders = WalSenders::default();
         let _notice = {
@@ -84,7 +93,9 @@ impl LocalPostgres {
                 // Checkpoint now to shorten the shutdown checkpoint, during which clients cannot
                 // connect. This is the last statement because a checkpoint that times out still
                 // blocks the session.
-                let checkpoint = session.execute_with_timeout("CHECKPOINT", timeout / 2).await;
+                let checkpoint = session
+                    .execute_with_timeout("CHECKPOINT", timeout / 2)
+                    .await;
                 usable_session = checkpoint.is_ok().then_some(session);
             }
             let notice = self.poolers.announce_switchover(usable_session).await;
@@ -128,7 +139,8 @@ impl LocalPostgres {
     /// a silent one, during which the store would have no primary.
     fn has_only_unauthenticated_backends(&self, postmaster: ProcessId) -> bool {
         // If the processes cannot be listed, let the shutdown take its normal course.
-        wal::shutdown_end_lsn(&self.data_dir).is_some() && process_kind::has_only_untitled_children(postmaster).unwrap_or(false)
+        wal::shutdown_end_lsn(&self.data_dir).is_some()
+            && process_kind::has_only_untitled_children(postmaster).unwrap_or(false)
     }
 }
 

@@ -68,7 +68,10 @@ impl ClusterLink {
     }
 
     /// Returns the recorded configuration, if it names `primary` as the primary.
-    pub(super) fn configuration_of_primary(&self, primary: Option<&str>) -> Option<Configuration<String>> {
+    pub(super) fn configuration_of_primary(
+        &self,
+        primary: Option<&str>,
+    ) -> Option<Configuration<String>> {
         let recorded = self.primary_configuration.as_ref()?;
         (Some(voter_ids::instance_of(&recorded.primary)) == primary).then(|| recorded.clone())
     }
@@ -95,8 +98,17 @@ impl Agent {
     /// Updates the protocol's timing when a remote cluster's detection time changes. The manifests
     /// of the clusters can differ, either permanently or during a rollout.
     pub(super) fn sync_remote_timing(&mut self) {
-        if self.clusters.remote_detection_seconds.has_changed().unwrap_or(false) {
-            let remote_seconds = self.clusters.remote_detection_seconds.borrow_and_update().clone();
+        if self
+            .clusters
+            .remote_detection_seconds
+            .has_changed()
+            .unwrap_or(false)
+        {
+            let remote_seconds = self
+                .clusters
+                .remote_detection_seconds
+                .borrow_and_update()
+                .clone();
             self.directory.set_remote_detection_seconds(remote_seconds);
             self.apply_timing();
         }
@@ -105,7 +117,10 @@ impl Agent {
     /// Sends the local report to all remote instances, if it has changed or is due to be resent.
     pub(super) fn broadcast_report_if_due(&mut self) {
         let changed = self.clusters.local_report.has_changed().unwrap_or(false);
-        let due = self.clusters.last_sent_at.is_none_or(|at| at.elapsed() >= RESEND_INTERVAL);
+        let due = self
+            .clusters
+            .last_sent_at
+            .is_none_or(|at| at.elapsed() >= RESEND_INTERVAL);
         if !changed && !due {
             return;
         }

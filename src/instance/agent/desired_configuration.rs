@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::voter_ids;
 use crate::multi_cluster::report::cluster_number;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_failover::{Configuration, Durability, DesiredConfiguration};
+use domicile_failover::{Configuration, DesiredConfiguration, Durability};
 
 /// Returns the desired voters and primary candidates: the instances that the operator lists, with
 /// the volume IDs that they report. The result excludes the witness.
@@ -76,7 +76,8 @@ fn voters_of_silent_clusters(
         .map(|entry| cluster(&entry.name))
         .collect();
     let others = store.spec.other_clusters().iter().map(cluster_number);
-    let silent: BTreeSet<Option<u32>> = others.map(Some).filter(|c| !reported.contains(c)).collect();
+    let silent: BTreeSet<Option<u32>> =
+        others.map(Some).filter(|c| !reported.contains(c)).collect();
     let voters = current.into_iter().flat_map(|c| {
         let voter_ids = c.voters.iter();
         voter_ids.map(|voter| (voter, c.may_be_primary.contains(voter)))
@@ -119,13 +120,18 @@ mod tests {
             .unwrap();
             desired_configuration(&store, Some(&current), &voters[1], Durability::Required)
         };
-        let without_reports = desired_for(json!([{ "name": "s-101", "id": "b", "mayBePrimary": true }]));
+        let without_reports =
+            desired_for(json!([{ "name": "s-101", "id": "b", "mayBePrimary": true }]));
         assert_eq!(
             (without_reports.voters, without_reports.may_be_primary),
-            (BTreeSet::from(voters.clone()), BTreeSet::from(voters.clone()))
+            (
+                BTreeSet::from(voters.clone()),
+                BTreeSet::from(voters.clone())
+            )
         );
         // One cluster reports, and its instance now has a different volume.
-        let with_report = desired_for(json!([{ "name": "s-101", "id": "b" }, { "name": "s-1", "id": "z" }]));
+        let with_report =
+            desired_for(json!([{ "name": "s-101", "id": "b" }, { "name": "s-1", "id": "z" }]));
         let expected = ["s-1/z", "s-101/b", "s-201/c"].map(str::to_owned);
         assert_eq!(with_report.voters, BTreeSet::from(expected));
     }

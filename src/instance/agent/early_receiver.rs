@@ -35,7 +35,8 @@ impl Agent {
             && durable.coordinator.as_ref() == Some(&configuration.primary)
             && configuration.primary != self.postgres.me
             && !self.node.is_known_dead(configuration.term);
-        (idle && detached && promotion_pending).then_some((configuration.term, &configuration.primary))
+        (idle && detached && promotion_pending)
+            .then_some((configuration.term, &configuration.primary))
     }
 
     /// Returns the last timeline of the local WAL.
@@ -50,15 +51,22 @@ impl Agent {
     /// Starts a WAL receiver for the elected primary, once per term, and stops it if the promotion
     /// does not happen.
     pub(super) fn prepare_receiver(&mut self) {
-        let elected = self.elected_primary().map(|(term, voter)| (term, voter.clone()));
-        let was_waiting = self.following.expected.as_ref().is_some_and(|e| e.receiver_waiting);
+        let elected = self
+            .elected_primary()
+            .map(|(term, voter)| (term, voter.clone()));
+        let was_waiting = self
+            .following
+            .expected
+            .as_ref()
+            .is_some_and(|e| e.receiver_waiting);
         let is_waiting = match (&elected, &self.following.expected) {
             (None, _) => false,
             // Wait about as long as a promotion may take. After a slower promotion, the standby
             // follows the primary in the usual way.
             (Some((term, _)), Some(e)) if e.term == *term => {
                 was_waiting
-                    && e.since.elapsed() < Duration::from_millis(self.directory.timing().promotion_timeout)
+                    && e.since.elapsed()
+                        < Duration::from_millis(self.directory.timing().promotion_timeout)
             }
             (Some((term, voter)), _) => {
                 let is_waiting = self.start_early_receiver(voter);
@@ -93,7 +101,9 @@ impl Agent {
             return false;
         };
         let timeout = settings::replication_timeout(self.directory.detection_seconds());
-        let started = self.postgres.start_early_receiver(&upstream, timeout, self.last_timeline());
+        let started = self
+            .postgres
+            .start_early_receiver(&upstream, timeout, self.last_timeline());
         started.unwrap_or_else(|e| {
             debug!(
                 voter,

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tracing::{error, info, warn};
 
 use super::envelope::Envelope;
-use super::upstream::UpstreamState;
 use super::operations::Operation;
+use super::upstream::UpstreamState;
 use super::{Agent, voter_ids};
-use domicile_failover::{PersistentState, Effect, Message, FailoverMilestone};
+use domicile_failover::{Effect, FailoverMilestone, Message, PersistentState};
 
 impl Agent {
     pub(super) async fn apply_effect(&mut self, effect: Effect<String>) {
@@ -48,7 +48,8 @@ impl Agent {
                     self.polls.reset_standbys();
                     self.shutdown_state.record_promoted();
                 }
-                self.failover_tracker.record(milestone, self.node.persistent_state().term_version().0);
+                self.failover_tracker
+                    .record(milestone, self.node.persistent_state().term_version().0);
             }
         }
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 use tokio::time::sleep;
 
-use super::postgres::{LocalPostgres, IN_RECOVERY_SQL};
+use super::postgres::{IN_RECOVERY_SQL, LocalPostgres};
 use crate::postgres::session::Session;
 use crate::postgres::settings;
 use crate::postgres::{procfs, wal};
@@ -26,14 +26,25 @@ impl LocalPostgres {
     pub async fn enforce_quorum(&self, quorum: &SyncQuorum<String>) -> anyhow::Result<Lsn> {
         let setting = synchronous_standbys::render(quorum);
         let changed = synchronous_standbys::write_conf(&self.run_dir, &setting)?;
-        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        let process = self
+            .server
+            .live_postmaster()
+            .context("PostgreSQL is not running")?;
         let mut session_guard = self.session.lock().await;
         let session = self.ensure_session(&mut session_guard).await?;
-        let previous: String = session.query_one(SYNC_STANDBY_NAMES_SQL).await?.try_get(0)?;
+        let previous: String = session
+            .query_one(SYNC_STANDBY_NAMES_SQL)
+            .await?
+            .try_get(0)?;
         if changed || previous != setting {
             procfs::reload_postmaster(process.pid);
             let started_at = Instant::now();
-            while session.query_one(SYNC_STANDBY_NAMES_SQL).await?.try_get::<_, String>(0)? != setting {
+            while session
+                .query_one(SYNC_STANDBY_NAMES_SQL)
+                .await?
+                .try_get::<_, String>(0)?
+                != setting
+            {
                 if started_at.elapsed() >= self.statement_timeout {
                     bail!(
                         "PostgreSQL did not apply the quorum configuration: {}",
@@ -42,7 +53,10 @@ impl LocalPostgres {
                 }
                 sleep(RELOAD_POLL_INTERVAL).await;
             }
-            let is_primary = !session.query_one(IN_RECOVERY_SQL).await?.try_get::<_, bool>(0)?;
+            let is_primary = !session
+                .query_one(IN_RECOVERY_SQL)
+                .await?
+                .try_get::<_, bool>(0)?;
             if is_primary {
                 if previous.is_empty() {
                     // Backends start waiting for standbys only after the checkpointer has seen a

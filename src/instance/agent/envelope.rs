@@ -34,7 +34,7 @@ mod tests {
 
     use super::*;
     use crate::peers::MAX_MESSAGE_BYTES;
-    use domicile_failover::{Configuration, WalState, Durability, Era, MAX_ERAS, SyncQuorum};
+    use domicile_failover::{Configuration, Durability, Era, MAX_ERAS, SyncQuorum, WalState};
 
     /// Limits imposed by the schema of the store's status.
     const MAX_VOTERS: usize = 32;
@@ -42,7 +42,9 @@ mod tests {
 
     #[test]
     fn largest_message_fits_in_frame() {
-        let voters: BTreeSet<String> = (0..MAX_VOTERS).map(|n| format!("{n:0>MAX_NAME_LEN$}")).collect();
+        let voters: BTreeSet<String> = (0..MAX_VOTERS)
+            .map(|n| format!("{n:0>MAX_NAME_LEN$}"))
+            .collect();
         let voter = voters.first().unwrap().clone();
         let configuration = Configuration {
             term: u64::MAX,

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::view::FailoverMilestones;
 use super::voter_ids;
 use domicile_api::privacy_data_store::failover_reasons;
-use domicile_failover::{Message, FailoverMilestone, Term};
+use domicile_failover::{FailoverMilestone, Message, Term};
 
 /// The failover in progress, and the last failover that made this instance the primary.
 #[derive(Default)]
@@ -25,9 +25,13 @@ impl FailoverTracker {
     /// Tracks, from the primary's messages, whether its step-down is a switchover.
     pub(super) fn observe_message(&mut self, message: &Message<String>) {
         match message {
-            Message::SteppedDown { successor, .. } => self.switchover_announced = successor.is_some(),
+            Message::SteppedDown { successor, .. } => {
+                self.switchover_announced = successor.is_some()
+            }
             // Any earlier announcement came from a previous primary's switchover.
-            Message::Heartbeat { .. } | Message::Stopping { .. } => self.switchover_announced = false,
+            Message::Heartbeat { .. } | Message::Stopping { .. } => {
+                self.switchover_announced = false
+            }
             _ => {}
         }
     }
@@ -81,7 +85,10 @@ impl FailoverTracker {
                 self.last = Some(std::mem::take(&mut self.current));
                 self.stall_reason = None;
             }
-            FailoverMilestone::SteppedDown { term, reason: cause } => {
+            FailoverMilestone::SteppedDown {
+                term,
+                reason: cause,
+            } => {
                 // The watchdog stays on guard until PostgreSQL is gone: this process may be frozen before that.
                 warn!(term, reason = cause, "stepping down as primary");
             }

@@ -61,7 +61,8 @@ impl ActiveFreeze {
                 self.canceled |=
                     store_view::freeze_request(store, instance).as_ref() != Some(&self.request);
                 // Only the latest store update matters.
-                self.deferred_inputs.retain(|i| !matches!(i, AgentInput::Store(_)));
+                self.deferred_inputs
+                    .retain(|i| !matches!(i, AgentInput::Store(_)));
             }
             AgentInput::Shutdown => self.canceled = true,
             _ => {}
@@ -176,7 +177,12 @@ impl Agent {
 
     /// Arms the watchdog to kill PostgreSQL in case the agent fails to, but only once all processes
     /// are known to be suspended.
-    fn arm_watchdog_if_suspended(&mut self, freeze: &mut ActiveFreeze, processes: Liveness, process_tree: &ProcessTree) {
+    fn arm_watchdog_if_suspended(
+        &mut self,
+        freeze: &mut ActiveFreeze,
+        processes: Liveness,
+        process_tree: &ProcessTree,
+    ) {
         if processes == Liveness::Frozen && !freeze.watchdog_armed {
             let until = if freeze.request.sessions_hang {
                 freeze.until + WATCHDOG_GRACE_MS
@@ -193,7 +199,8 @@ impl Agent {
         // Update the watchdog first: once a primary resumes, only the watchdog would stop it in
         // time.
         if self.postgres.server.lease_deadline().is_some() {
-            self.lease_guard.extend(process_tree.postmaster(), freeze.lease_until);
+            self.lease_guard
+                .extend(process_tree.postmaster(), freeze.lease_until);
         } else {
             self.lease_guard.release();
         }
@@ -206,8 +213,16 @@ impl Agent {
         }
     }
 
-    async fn kill_frozen_postgres(&mut self, freeze: &mut ActiveFreeze, process_tree: &ProcessTree) {
-        let Some(mut process_tree) = self.postgres.server.begin_agent_stop(Some(process_tree.postmaster())) else {
+    async fn kill_frozen_postgres(
+        &mut self,
+        freeze: &mut ActiveFreeze,
+        process_tree: &ProcessTree,
+    ) {
+        let Some(mut process_tree) = self
+            .postgres
+            .server
+            .begin_agent_stop(Some(process_tree.postmaster()))
+        else {
             return;
         };
         freeze.killed = true;

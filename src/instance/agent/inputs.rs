@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tracing::{debug, info, warn};
 
+use super::desired_configuration::desired_configuration;
 use super::envelope::Envelope;
 use super::view::AgentInput;
-use super::desired_configuration::desired_configuration;
 use super::witness::WitnessEvent;
 use super::{Agent, voter_ids};
 use crate::apiserver::store_view;
@@ -19,7 +19,7 @@ use crate::multi_cluster::report::ClusterReport;
 use crate::peers::PeerEvent;
 use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{Event, Node, DesiredConfiguration};
+use domicile_failover::{DesiredConfiguration, Event, Node};
 use domicile_shared::clock::boottime_ms;
 
 impl Agent {
@@ -35,8 +35,7 @@ impl Agent {
                 };
                 // The certificate identifies only the instance. Also drop messages that are
                 // addressed to this instance's previous volume.
-                if voter_ids::instance_of(&envelope.from) != from
-                    || envelope.to != self.postgres.me
+                if voter_ids::instance_of(&envelope.from) != from || envelope.to != self.postgres.me
                 {
                     return None;
                 }
@@ -72,12 +71,16 @@ impl Agent {
 
     pub(super) fn on_witness(&mut self, event: WitnessEvent) -> Option<Event<String>> {
         match event {
-            WitnessEvent::Response { from, message } => return Some(Event::Message { from, message }),
+            WitnessEvent::Response { from, message } => {
+                return Some(Event::Message { from, message });
+            }
             WitnessEvent::Error(error) => self.witness.set_error(error),
             WitnessEvent::Observed(voter) => {
                 if self.witness.record_voter(voter) {
                     let store = self.directory.store()?;
-                    return Some(Event::SpecChanged(self.compute_desired_configuration(&store)));
+                    return Some(Event::SpecChanged(
+                        self.compute_desired_configuration(&store),
+                    ));
                 }
             }
         }
@@ -122,18 +125,23 @@ impl Agent {
                         // detach in parallel.
                         return Some(Event::PostgresLost { wiped: false });
                     }
-                    self.operations.cancel_and_terminate(postmaster, &mut self.postgres).await;
+                    self.operations
+                        .cancel_and_terminate(postmaster, &mut self.postgres)
+                        .await;
                 }
             }
             AgentInput::Wiped => {
-                if !self.node.persistent_state().history.is_empty() || !self.node.persistent_state().rebuilding {
+                if !self.node.persistent_state().history.is_empty()
+                    || !self.node.persistent_state().rebuilding
+                {
                     return Some(Event::PostgresLost { wiped: true });
                 }
             }
             AgentInput::Bootstrapped => {
                 if self.node.persistent_state().configuration.is_none() {
                     info!("bootstrapping a new store with this instance as its first voter");
-                    let durable = Node::bootstrap_state(&self.postgres.me, self.directory.durability());
+                    let durable =
+                        Node::bootstrap_state(&self.postgres.me, self.directory.durability());
                     self.persist(durable.clone()).await;
                     let now = boottime_ms();
                     let me = self.postgres.me.clone();
@@ -191,7 +199,10 @@ impl Agent {
         self.peers.set_detection_timeout(detection);
     }
 
-    fn compute_desired_configuration(&mut self, store: &PrivacyDataStore) -> DesiredConfiguration<String> {
+    fn compute_desired_configuration(
+        &mut self,
+        store: &PrivacyDataStore,
+    ) -> DesiredConfiguration<String> {
         self.clusters.desired_computed_for = Some(self.node.persistent_state().term_version());
         // Prefer the configuration in effect over one that the primary has only proposed.
         let current = self.node.serving_configuration();
@@ -201,11 +212,13 @@ impl Agent {
         // A witness in the API server would be lost together with this cluster, so it is used only
         // until a remote instance votes.
         let mut voters = current.into_iter().flat_map(|c| &c.voters);
-        let is_remote =
-            |v: &String| !voter_ids::is_witness(v) && !self.is_in_local_cluster(voter_ids::instance_of(v));
+        let is_remote = |v: &String| {
+            !voter_ids::is_witness(v) && !self.is_in_local_cluster(voter_ids::instance_of(v))
+        };
         let in_bucket = store.spec.witness.is_some();
         if in_bucket || store.spec.other_clusters().is_empty() || !voters.any(is_remote) {
-            self.witness.add_to_configuration(&mut desired, current, in_bucket);
+            self.witness
+                .add_to_configuration(&mut desired, current, in_bucket);
         }
         desired
     }
@@ -219,7 +232,8 @@ impl Agent {
     pub(super) async fn refresh_desired_configuration(&mut self) {
         if let Some(store) = self.directory.store()
             && !store.spec.other_clusters().is_empty()
-            && self.clusters.desired_computed_for != Some(self.node.persistent_state().term_version())
+            && self.clusters.desired_computed_for
+                != Some(self.node.persistent_state().term_version())
         {
             let desired = self.compute_desired_configuration(&store);
             self.step(Event::SpecChanged(desired)).await;

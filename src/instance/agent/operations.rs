@@ -115,7 +115,8 @@ impl OperationQueue {
     /// Cancels all other operations and starts a detach, which determines for itself what state
     /// they left PostgreSQL in.
     pub(super) async fn cancel_and_detach(&mut self, postgres: &mut LocalPostgres) {
-        self.queue.retain(|operation| *operation == Operation::Detach);
+        self.queue
+            .retain(|operation| *operation == Operation::Detach);
         self.cancel_running(&Operation::Detach, postgres).await;
         self.queue.push_back(Operation::Detach);
         self.start_next(postgres);
@@ -125,7 +126,11 @@ impl OperationQueue {
     ///
     /// Backends can outlive their postmaster and keep answering clients, so all of them must be
     /// gone before the exit is reported.
-    pub(super) async fn cancel_and_terminate(&mut self, postmaster: Option<ProcessId>, postgres: &mut LocalPostgres) {
+    pub(super) async fn cancel_and_terminate(
+        &mut self,
+        postmaster: Option<ProcessId>,
+        postgres: &mut LocalPostgres,
+    ) {
         if self.any(|operation| *operation == Operation::Detach) {
             // A detach gives the same guarantee.
             return;
@@ -171,14 +176,17 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
             .map_or_else(failed("promote"), |(timeline, start)| {
                 OperationOutcome::Promoted(timeline, start)
             }),
-        Operation::ShutDownCleanly(successor) => {
-            OperationOutcome::Stopped(postgres.shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor).await)
-        }
+        Operation::ShutDownCleanly(successor) => OperationOutcome::Stopped(
+            postgres
+                .shut_down_cleanly(CLEAN_SHUTDOWN_TIMEOUT, successor)
+                .await,
+        ),
         Operation::WaitForReplay => {
             if let Err(e) = postgres.ensure_no_upstream() {
                 return OperationOutcome::Failed("settle", e);
             }
-            let replayed = tokio::time::timeout(Duration::from_secs(2), postgres.wait_for_replay()).await;
+            let replayed =
+                tokio::time::timeout(Duration::from_secs(2), postgres.wait_for_replay()).await;
             match replayed {
                 Ok(replayed) => replayed.map_or_else(failed("settle"), OperationOutcome::Replayed),
                 Err(_) => OperationOutcome::Failed(

@@ -17,7 +17,9 @@ impl Agent {
                 self.following.upstream = None;
                 // Disarm the watchdog if PostgreSQL is gone, or is a standby whose promotion never
                 // began.
-                if self.postgres.server.live_postmaster().is_none() || !self.postgres.server.is_writable() {
+                if self.postgres.server.live_postmaster().is_none()
+                    || !self.postgres.server.is_writable()
+                {
                     self.lease_guard.release();
                 }
                 Some(Event::Detached { end })
@@ -76,7 +78,9 @@ impl Agent {
         // The next attempt, change or poll retries. A primary that stays unresponsive for too long
         // is treated as dead.
         let serving = self.node.serving_configuration().is_some();
-        if operation == "promote" || (serving && self.polls.time_since_response() >= self.unresponsive_timeout()) {
+        if operation == "promote"
+            || (serving && self.polls.time_since_response() >= self.unresponsive_timeout())
+        {
             let term = self.node.persistent_state().promised;
             if operation == "promote" {
                 error!(term, error, "stopping PostgreSQL: promotion failed");
@@ -88,7 +92,9 @@ impl Agent {
                 );
             }
             let postmaster = self.postgres.server.last_postmaster();
-            self.operations.cancel_and_terminate(postmaster, &mut self.postgres).await;
+            self.operations
+                .cancel_and_terminate(postmaster, &mut self.postgres)
+                .await;
             return;
         }
         if operation == "enforce" {
@@ -96,7 +102,8 @@ impl Agent {
             if let Some(quorum) = self.node.sync_quorum() {
                 // Retry for a candidate too, which would otherwise wait for the result until its
                 // election times out.
-                self.operations.push(Operation::EnforceQuorum(quorum.clone()));
+                self.operations
+                    .push(Operation::EnforceQuorum(quorum.clone()));
             }
         }
     }

@@ -89,7 +89,8 @@ impl PeerDirectory {
         let store = self.store.as_deref();
         let local = store.map(|s| s.spec.failover.detection_seconds);
         let local = local.and_then(|seconds| u32::try_from(seconds).ok());
-        local.into_iter()
+        local
+            .into_iter()
             .chain(self.remote_detection_seconds.iter().copied())
     }
 

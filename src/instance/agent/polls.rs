@@ -50,11 +50,15 @@ impl PollState {
 
     /// Records which standbys are streaming, and returns the flush LSN and streaming duration of
     /// each.
-    pub(super) fn update_streaming(&mut self, status: &ReplicationStatus) -> BTreeMap<String, StandbyProgress> {
+    pub(super) fn update_streaming(
+        &mut self,
+        status: &ReplicationStatus,
+    ) -> BTreeMap<String, StandbyProgress> {
         let now = Instant::now();
         self.streaming_since
             .retain(|name, _| status.flushed.contains_key(name));
-        status.flushed
+        status
+            .flushed
             .iter()
             .map(|(name, flushed)| {
                 let since = *self.streaming_since.entry(name.clone()).or_insert(now);
@@ -79,7 +83,10 @@ impl Agent {
         };
         // Check for the process last: that reads /proc, and this function runs ten times per
         // second.
-        if self.polls.last_poll_at.is_some_and(|at| at.elapsed() < interval)
+        if self
+            .polls
+            .last_poll_at
+            .is_some_and(|at| at.elapsed() < interval)
             || self.postgres.server.live_postmaster().is_none()
         {
             return;
@@ -107,7 +114,8 @@ impl Agent {
                 Some((Operation::QueryReceivedLsn(upstream.clone()), interval))
             }
             LocalState::Primary => {
-                let changing = matches!(self.node.role(), Role::Primary(p) if p.reconfiguration.is_some());
+                let changing =
+                    matches!(self.node.role(), Role::Primary(p) if p.reconfiguration.is_some());
                 let streaming = &self.polls.streaming_since;
                 let standby_missing = self.node.serving_configuration().is_some_and(|c| {
                     c.data_voters()
@@ -119,7 +127,9 @@ impl Agent {
                     (false, false) => IDLE_POLL_INTERVAL,
                 };
                 // Limit the query's duration, so that a hanging PostgreSQL is detected in time.
-                let remaining = self.unresponsive_timeout().saturating_sub(self.polls.time_since_response());
+                let remaining = self
+                    .unresponsive_timeout()
+                    .saturating_sub(self.polls.time_since_response());
                 let timeout = remaining.max(Duration::from_millis(500));
                 Some((Operation::QueryStandbys(timeout), interval))
             }

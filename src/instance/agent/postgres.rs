@@ -18,14 +18,14 @@ use tracing::{info, warn};
 use crate::poolers::Poolers;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::data_directory;
+use crate::postgres::process_state::PostgresProcess;
 use crate::postgres::process_tree;
 use crate::postgres::procfs::{self, ProcessId};
-use crate::postgres::process_state::PostgresProcess;
 use crate::postgres::session::Session;
 use crate::postgres::settings;
 use crate::postgres::wal;
-use crate::replication::wal_receiver;
 use crate::replication::relay::{LocalWalEnd, Relay};
+use crate::replication::wal_receiver;
 use domicile_failover::Lsn;
 use domicile_shared::tls::Certificate;
 
@@ -105,17 +105,18 @@ impl LocalPostgres {
             self.stop_immediately().await?;
             return Ok(None);
         }
-        let detach_duration = match wal_receiver::detach(&self.run_dir, process, RECEIVER_STOP_TIMEOUT).await {
-            Ok(elapsed) => elapsed,
-            Err(e) => {
-                warn!(
-                    error = format!("{e:#}"),
-                    "failed to stop the WAL receiver; stopping PostgreSQL instead"
-                );
-                self.stop_immediately().await?;
-                return Ok(None);
-            }
-        };
+        let detach_duration =
+            match wal_receiver::detach(&self.run_dir, process, RECEIVER_STOP_TIMEOUT).await {
+                Ok(elapsed) => elapsed,
+                Err(e) => {
+                    warn!(
+                        error = format!("{e:#}"),
+                        "failed to stop the WAL receiver; stopping PostgreSQL instead"
+                    );
+                    self.stop_immediately().await?;
+                    return Ok(None);
+                }
+            };
         let started_at = Instant::now();
         let replay_result = tokio::time::timeout(REPLAY_TIMEOUT, self.wait_for_replay()).await;
         // Votes, and therefore failovers, wait for both phases. Log their durations, which cannot
@@ -134,7 +135,11 @@ impl LocalPostgres {
         self.stop_with_timeout(None, Duration::from_secs(10)).await
     }
 
-    async fn stop_with_timeout(&self, only: Option<ProcessId>, timeout: Duration) -> anyhow::Result<()> {
+    async fn stop_with_timeout(
+        &self,
+        only: Option<ProcessId>,
+        timeout: Duration,
+    ) -> anyhow::Result<()> {
         let Some(mut process_tree) = self.server.begin_agent_stop(only) else {
             return Ok(());
         };
@@ -182,7 +187,10 @@ impl LocalPostgres {
     pub fn remove_upstream(&self) -> anyhow::Result<()> {
         self.relay.close();
         wal_receiver::clear_upstream(&self.run_dir)?;
-        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        let process = self
+            .server
+            .live_postmaster()
+            .context("PostgreSQL is not running")?;
         procfs::reload_postmaster(process.pid);
         Ok(())
     }
@@ -198,7 +206,10 @@ impl LocalPostgres {
         timeout_seconds: u32,
         timeline: Option<u32>,
     ) -> anyhow::Result<bool> {
-        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        let process = self
+            .server
+            .live_postmaster()
+            .context("PostgreSQL is not running")?;
         let slot = settings::slot_name(&self.instance);
         let Some(socket_dir) = self.relay.prepare(upstream, &slot, timeline) else {
             return Ok(false);
@@ -267,12 +278,18 @@ impl LocalPostgres {
         use_slot: bool,
         wal_end: Option<LocalWalEnd>,
     ) -> anyhow::Result<()> {
-        let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+        let process = self
+            .server
+            .live_postmaster()
+            .context("PostgreSQL is not running")?;
         if self.server.is_writable() {
             bail!("PostgreSQL is not running as a standby");
         }
         let instance = if use_slot { &self.instance } else { "" };
-        match self.relay.open(upstream, &settings::slot_name(instance), wal_end) {
+        match self
+            .relay
+            .open(upstream, &settings::slot_name(instance), wal_end)
+        {
             Some(socket_dir) => {
                 let written = wal_receiver::set_upstream_via_relay(
                     &self.run_dir,
@@ -317,7 +334,10 @@ impl LocalPostgres {
         // The slots already exist unless this standby is very new. A standby that requests a
         // missing slot loses half a second.
         for slot in &self.slots {
-            if let Err(e) = session.query_exists(ENSURE_SLOT_SQL, &[slot.as_str()]).await {
+            if let Err(e) = session
+                .query_exists(ENSURE_SLOT_SQL, &[slot.as_str()])
+                .await
+            {
                 // The manager also creates these slots, and may be doing so concurrently.
                 warn!(
                     slot,
@@ -327,8 +347,14 @@ impl LocalPostgres {
             }
         }
         self.server.mark_writable();
-        let _ = session.query_exists("SELECT pg_promote(wait => false)", &[]).await?;
-        while session.query_one(IN_RECOVERY_SQL).await?.try_get::<_, bool>(0)? {
+        let _ = session
+            .query_exists("SELECT pg_promote(wait => false)", &[])
+            .await?;
+        while session
+            .query_one(IN_RECOVERY_SQL)
+            .await?
+            .try_get::<_, bool>(0)?
+        {
             sleep(POLL_INTERVAL).await;
         }
         let name: String = session
@@ -370,15 +396,23 @@ impl LocalPostgres {
             *session_guard = None;
         }
         if session_guard.is_none() {
-            let process = self.server.live_postmaster().context("PostgreSQL is not running")?;
+            let process = self
+                .server
+                .live_postmaster()
+                .context("PostgreSQL is not running")?;
             // Avoid connecting too early, which would add noise to PostgreSQL's log.
             let pid = u32::try_from(process.pid)?;
             if !crate::postgres::postmaster::accepts_connections(&self.data_dir, pid) {
                 bail!("PostgreSQL is not accepting connections yet");
             }
-            *session_guard = Some(Session::connect(&self.run_dir, self.port, "postgres", self.statement_timeout).await?);
+            *session_guard = Some(
+                Session::connect(&self.run_dir, self.port, "postgres", self.statement_timeout)
+                    .await?,
+            );
         }
-        session_guard.as_ref().context("not connected to PostgreSQL")
+        session_guard
+            .as_ref()
+            .context("not connected to PostgreSQL")
     }
 }
 

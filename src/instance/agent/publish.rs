@@ -26,7 +26,8 @@ impl AgentView {
             sync_standby_names: synchronous_standbys::UNSATISFIABLE_QUORUM.to_owned(),
             quorum_effective_since: None,
             rebuilding: node.persistent_state().rebuilding,
-            has_held_data: node.persistent_state().rebuilding || !node.persistent_state().history.is_empty(),
+            has_held_data: node.persistent_state().rebuilding
+                || !node.persistent_state().history.is_empty(),
             addresses: BTreeMap::new(),
             relay_sessions: Vec::new(),
             fenced: false,
@@ -57,14 +58,18 @@ impl Agent {
             primary,
             upstream: self.following.upstream.clone(),
             sync_standby_names: self.applied_quorum.standby_names().to_owned(),
-            quorum_effective_since: self.applied_quorum.effective_since(self.operations.is_changing_quorum()),
+            quorum_effective_since: self
+                .applied_quorum
+                .effective_since(self.operations.is_changing_quorum()),
             addresses: self.directory.addresses().clone(),
             relay_sessions: self.postgres.relay.connected_peers(),
             fenced: self.requests.fenced,
             stall_message: self.stall_message(),
             witness_error,
             failover: self.failover_tracker.last().cloned(),
-            may_shut_down: self.shutdown_state.may_shut_down(self.node.serving_configuration().is_some()),
+            may_shut_down: self
+                .shutdown_state
+                .may_shut_down(self.node.serving_configuration().is_some()),
             ..AgentView::from_node(&self.node, &self.postgres.me)
         };
         self.view.send_if_modified(|current| {
@@ -107,7 +112,13 @@ impl Agent {
     /// Describes why there is no primary, as far as this instance knows.
     fn stall_message(&self) -> Option<String> {
         let reason = self.failover_tracker.stall_reason()?;
-        let witness = self.node.persistent_state().configuration.as_ref()?.witness.as_ref();
+        let witness = self
+            .node
+            .persistent_state()
+            .configuration
+            .as_ref()?
+            .witness
+            .as_ref();
         let error = self.witness.error().filter(|_| witness.is_some());
         Some(match error.or(self.witness.bucket_error()) {
             Some(error) => format!("{reason}; the witness is unavailable: {error}"),

@@ -80,7 +80,10 @@ impl Agent {
     /// Returns the event for a switchover that the store requests, at most once per
     /// `RETRY_INTERVAL` for the same target and term.
     fn next_switchover_event(&mut self, store: &PrivacyDataStore) -> Option<Event<String>> {
-        let requested = self.node.serving_configuration().and(store_view::switchover_target(store));
+        let requested = self
+            .node
+            .serving_configuration()
+            .and(store_view::switchover_target(store));
         let waiting_for_slots = self
             .requests
             .is_waiting_for_slots(requested.as_deref(), Instant::now());

@@ -161,7 +161,11 @@ fn read_state_file(path: &Path) -> anyhow::Result<FileContent> {
     if sha256_hex(body).as_bytes() != digest {
         return Ok(FileContent::Torn);
     }
-    Ok(serde_json::from_slice(body).map_or(FileContent::Torn, |record| FileContent::Valid(Box::new(record))))
+    Ok(
+        serde_json::from_slice(body).map_or(FileContent::Torn, |record| {
+            FileContent::Valid(Box::new(record))
+        }),
+    )
 }
 
 #[cfg(test)]
@@ -208,7 +212,10 @@ mod tests {
         std::fs::write(dir.path().join(FILE_NAMES[0]), text).unwrap();
         let (file, last) = StateFile::open(dir.path()).unwrap();
         let last = last.unwrap();
-        assert_eq!((file.seq, last.promised, last.term_version()), (7, 3001, (3000, 2)));
+        assert_eq!(
+            (file.seq, last.promised, last.term_version()),
+            (7, 3001, (3000, 2))
+        );
         assert!(last.rebuilding);
         assert_eq!(last.history.len(), 3_000);
     }

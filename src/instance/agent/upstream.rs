@@ -133,7 +133,13 @@ impl Agent {
             .filter_map(|name| {
                 let address = *self.directory.addresses().get(name)?;
                 let next = !is_primary && Some(name) != upstream;
-                Some((name.to_owned(), RelayPeer { address, is_candidate: next }))
+                Some((
+                    name.to_owned(),
+                    RelayPeer {
+                        address,
+                        is_candidate: next,
+                    },
+                ))
             })
             .collect();
         let timeout = settings::replication_timeout(self.directory.detection_seconds());

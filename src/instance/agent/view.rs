@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::procfs::ProcessId;
 use domicile_api::PrivacyDataStore;
-use domicile_failover::{Configuration, EraHistory, DesiredMode};
+use domicile_failover::{Configuration, DesiredMode, EraHistory};
 use domicile_shared::tls::Certificate;
 
 /// A message from the manager to the agent.

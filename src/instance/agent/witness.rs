@@ -24,7 +24,7 @@ use tracing::debug;
 use super::voter_ids;
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
-use domicile_failover::{Message, Millis, WitnessState, Term, HeartbeatMonitor};
+use domicile_failover::{HeartbeatMonitor, Message, Millis, Term, WitnessState};
 use domicile_shared::clock::boottime_ms;
 
 /// Timeout for one read or write of the witness object.
@@ -137,7 +137,11 @@ impl WitnessClient {
             // The witness is passive, and has no use for other messages.
             _ => return,
         };
-        self.shared.lock().0.messages.insert((to, is_heartbeat), message);
+        self.shared
+            .lock()
+            .0
+            .messages
+            .insert((to, is_heartbeat), message);
         self.shared.wake.notify_one();
     }
 
@@ -178,7 +182,10 @@ type Progress = (Term, (Term, u64));
 
 fn progress(register: &WitnessState<String>) -> Progress {
     let accepted = register.configuration.as_ref();
-    (register.promised, accepted.map_or((0, 0), |c| c.term_version()))
+    (
+        register.promised,
+        accepted.map_or((0, 0), |c| c.term_version()),
+    )
 }
 
 impl WitnessWorker {
@@ -215,8 +222,10 @@ impl WitnessWorker {
                     // If the primary is known to be dead, no second read is needed, so skip the
                     // rate limit.
                     let only_reads = pending.messages.is_empty();
-                    let rate_limited = only_reads || (pending.is_read_only() && context.dead_term.is_none());
-                    last_round.filter(|_| rate_limited)
+                    let rate_limited =
+                        only_reads || (pending.is_read_only() && context.dead_term.is_none());
+                    last_round
+                        .filter(|_| rate_limited)
                         .map_or_else(Instant::now, |at| at + min_interval)
                 })
             };
@@ -266,7 +275,10 @@ impl WitnessWorker {
             self.report_voter(Some(voter.clone()));
             let text = object.data.as_ref().and_then(|d| d.get(WITNESS_KEY));
             let old = parse_register(&voter, text.map(String::as_str))?;
-            let last_progress = self.last_progress.as_ref().filter(|(voter_id, _)| *voter_id == voter);
+            let last_progress = self
+                .last_progress
+                .as_ref()
+                .filter(|(voter_id, _)| *voter_id == voter);
             if last_progress.is_some_and(|(_, last_progress)| progress(&old) < *last_progress) {
                 bail!(
                     "the witness object was rolled back, possibly by a restore, and has lost votes; delete the object so that a new \
@@ -276,7 +288,8 @@ impl WitnessWorker {
             self.watch.observe(boottime_ms(), old.last_heartbeat);
             let context = self.shared.lock().1;
             let term = old.configuration.as_ref().map_or(0, |c| c.term);
-            let silent = self.watch.is_silent(read_started_at, context.detection) || context.dead_term == Some(term);
+            let silent = self.watch.is_silent(read_started_at, context.detection)
+                || context.dead_term == Some(term);
             let mut new = old.clone();
             let responses: Vec<Message<String>> = pending
                 .messages
@@ -290,7 +303,13 @@ impl WitnessWorker {
                     .data
                     .get_or_insert_default()
                     .insert(WITNESS_KEY.to_owned(), text);
-                if !with_timeout("write", self.storage.location(), self.storage.replace(object)).await? {
+                if !with_timeout(
+                    "write",
+                    self.storage.location(),
+                    self.storage.replace(object),
+                )
+                .await?
+                {
                     continue;
                 }
             }

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use tracing::info;
 
 use super::voter_ids::is_in_bucket;
-use super::witness::{WitnessEvent, WitnessClient, WitnessContext};
+use super::witness::{WitnessClient, WitnessContext, WitnessEvent};
 use crate::apiserver::store_view::WitnessStorage;
-use domicile_failover::{Configuration, Message, DesiredConfiguration};
+use domicile_failover::{Configuration, DesiredConfiguration, Message};
 
 /// Interval at which the primary reads the witness while the object does not exist.
 const READ_INTERVAL_WHEN_MISSING: Duration = Duration::from_secs(1);

@@ -33,7 +33,9 @@ pub(super) async fn sync_slice(
     for _ in 0..2 {
         let slice = tokio::time::timeout(REQUEST_TIMEOUT, slices.get_opt(name))
             .await
-            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} reading EndpointSlice {name}"))??
+            .with_context(|| {
+                format!("timed out after {REQUEST_TIMEOUT:?} reading EndpointSlice {name}")
+            })??
             .ok_or_else(|| anyhow!("EndpointSlice {name} does not exist yet"))?;
         let Some(changed) = updated_slice(slice, desired) else {
             *last_synced = Some((desired.clone(), Instant::now()));
@@ -44,8 +46,9 @@ pub(super) async fn sync_slice(
         let call = slices.replace(name, &params, &changed);
         match tokio::time::timeout(REQUEST_TIMEOUT, call)
             .await
-            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} updating EndpointSlice {name}"))?
-        {
+            .with_context(|| {
+                format!("timed out after {REQUEST_TIMEOUT:?} updating EndpointSlice {name}")
+            })? {
             Ok(_) => {
                 info!(
                     slice = name,
@@ -66,7 +69,10 @@ pub(super) async fn sync_slice(
 
 /// Returns the slice with the desired endpoints, or `None` if it already has them or belongs to a
 /// later term.
-pub(super) fn updated_slice(mut slice: EndpointSlice, desired: &Endpoints) -> Option<EndpointSlice> {
+pub(super) fn updated_slice(
+    mut slice: EndpointSlice,
+    desired: &Endpoints,
+) -> Option<EndpointSlice> {
     let term = slice
         .annotations()
         .get(labels::TERM)

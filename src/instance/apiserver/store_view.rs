@@ -12,9 +12,9 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::watch;
 
-use crate::multi_cluster::remote_clusters::PendingClusters;
 use crate::config::InstanceConfig;
 use crate::manager::plan::{Freshness, ObservedStore};
+use crate::multi_cluster::remote_clusters::PendingClusters;
 use crate::replication::synchronous_standbys;
 use domicile_api::privacy_data_store::{
     AgreedConfiguration, InstanceElsewhere, InstanceStatus, LastFailover,
@@ -139,7 +139,10 @@ pub fn prune(mut store: PrivacyDataStore) -> PrivacyDataStore {
 
 /// Returns an instance's entry in the store's status.
 #[must_use]
-pub fn instance_status<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a InstanceStatus> {
+pub fn instance_status<'a>(
+    store: &'a PrivacyDataStore,
+    instance: &str,
+) -> Option<&'a InstanceStatus> {
     store
         .status
         .as_ref()?
@@ -209,9 +212,17 @@ pub fn all_instances_ready(store: &PrivacyDataStore) -> bool {
 
 /// Returns the names of the store's other instances, or an empty set while the store is unknown.
 #[must_use]
-pub fn other_instances(store: Option<&PrivacyDataStore>, config: &InstanceConfig) -> BTreeSet<String> {
+pub fn other_instances(
+    store: Option<&PrivacyDataStore>,
+    config: &InstanceConfig,
+) -> BTreeSet<String> {
     store.map_or_else(BTreeSet::new, |s| {
-        synchronous_standbys::other_instances(&config.store, &config.instance, &listed_instances(s), desired_instance_count(s))
+        synchronous_standbys::other_instances(
+            &config.store,
+            &config.instance,
+            &listed_instances(s),
+            desired_instance_count(s),
+        )
     })
 }
 
@@ -263,7 +274,11 @@ pub fn is_leaving(store: &PrivacyDataStore, instance: &str) -> bool {
 
 /// Extracts the parts of the store that the manager's planner needs.
 #[must_use]
-pub fn summarize(store: &PrivacyDataStore, freshness: Freshness, missing: PendingClusters) -> ObservedStore {
+pub fn summarize(
+    store: &PrivacyDataStore,
+    freshness: Freshness,
+    missing: PendingClusters,
+) -> ObservedStore {
     let status = store.status.clone().unwrap_or_default();
     ObservedStore {
         freshness,
@@ -320,7 +335,10 @@ mod tests {
             {"name": "s-1", "systemIdentifier": "7", "ready": true, "address": "10.0.0.1"}]}));
         let view = summarize(&s, Freshness::Live, PendingClusters::default());
         assert_eq!(view.system_identifier.as_deref(), Some("7"));
-        assert_eq!((desired_instance_count(&s), listed_instances(&s).len()), (3, 1));
+        assert_eq!(
+            (desired_instance_count(&s), listed_instances(&s).len()),
+            (3, 1)
+        );
     }
 
     #[test]
@@ -329,7 +347,10 @@ mod tests {
         let mut b = store(serde_json::json!({"primary": "s-1", "summary": "2/3"}));
         b.metadata.resource_version = Some("9".into());
         assert!(is_equivalent(&a, &b));
-        assert!(!is_equivalent(&a, &store(serde_json::json!({"primary": "s-2"}))));
+        assert!(!is_equivalent(
+            &a,
+            &store(serde_json::json!({"primary": "s-2"}))
+        ));
     }
 
     #[test]

@@ -270,9 +270,19 @@ async fn writes_unchanged_status_only_once() {
     // operator's fields added.
     assert!(!writer.sync(&primary_patch(), None).await.unwrap());
     let observed = store_with_instances(&json!([{"name": "s-1", "ready": true, "region": "r"}]));
-    assert!(!writer.sync(&primary_patch(), Some(&observed)).await.unwrap());
+    assert!(
+        !writer
+            .sync(&primary_patch(), Some(&observed))
+            .await
+            .unwrap()
+    );
     writer.written = None;
-    assert!(!writer.sync(&primary_patch(), Some(&observed)).await.unwrap());
+    assert!(
+        !writer
+            .sync(&primary_patch(), Some(&observed))
+            .await
+            .unwrap()
+    );
     assert_eq!(write_count(&fake), 2);
     // Another client changed the entry.
     let changed = store_with_instances(&json!([{"name": "s-1", "ready": false}]));
@@ -283,7 +293,9 @@ async fn writes_unchanged_status_only_once() {
 #[tokio::test(start_paused = true)]
 async fn failover_writes_primary_endpoint_at_once_and_defers_status() {
     let (fake, mut writer) = fake_and_writer();
-    let observed = store_with_instances(&json!([{"name": "s-1", "ready": true, "role": "Standby", "term": 1}]));
+    let observed = store_with_instances(
+        &json!([{"name": "s-1", "ready": true, "role": "Standby", "term": 1}]),
+    );
     let standby_patch = |ready| StatusPatch {
         entry: InstanceStatus {
             ready: Some(ready),
@@ -294,12 +306,27 @@ async fn failover_writes_primary_endpoint_at_once_and_defers_status() {
         read_write: None,
         ..primary_patch()
     };
-    assert!(!writer.sync(&standby_patch(false), Some(&observed)).await.unwrap());
+    assert!(
+        !writer
+            .sync(&standby_patch(false), Some(&observed))
+            .await
+            .unwrap()
+    );
     tokio::time::advance(STATUS_DEBOUNCE / 2).await;
     // The change is reverted before it is written.
-    assert!(!writer.sync(&standby_patch(true), Some(&observed)).await.unwrap());
+    assert!(
+        !writer
+            .sync(&standby_patch(true), Some(&observed))
+            .await
+            .unwrap()
+    );
     tokio::time::advance(STATUS_DEBOUNCE / 2).await;
-    assert!(!writer.sync(&standby_patch(false), Some(&observed)).await.unwrap());
+    assert!(
+        !writer
+            .sync(&standby_patch(false), Some(&observed))
+            .await
+            .unwrap()
+    );
     assert_eq!(write_count(&fake), 0);
 
     let mut elected = primary_patch();

@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 
 use super::endpoint_slices::sync_slice;
 use super::store_view::{self, Endpoints, StatusPatch};
-use super::{REQUEST_TIMEOUT, RESYNC_INTERVAL, Backoff, StoreView, truncate_error};
+use super::{Backoff, REQUEST_TIMEOUT, RESYNC_INTERVAL, StoreView, truncate_error};
 use crate::config::InstanceConfig;
 use crate::manager::readiness;
 use domicile_api::privacy_data_store::{
@@ -179,16 +179,23 @@ impl StatusWriter {
             old.is_none_or(|old| old.term == new.term && old != new)
         });
         // The final status of an instance that is shutting down cannot be deferred.
-        let can_wait =
-            desired.may_create_entry && !changed && readiness::can_defer_update(&own_fields(observed), &report.entry);
-        can_wait && self.deferred_since.get_or_insert_with(Instant::now).elapsed() < STATUS_DEBOUNCE
+        let can_wait = desired.may_create_entry
+            && !changed
+            && readiness::can_defer_update(&own_fields(observed), &report.entry);
+        can_wait
+            && self
+                .deferred_since
+                .get_or_insert_with(Instant::now)
+                .elapsed()
+                < STATUS_DEBOUNCE
     }
 
     /// Returns the time until the next sync, if nothing changes before then.
     pub(super) fn next_sync_delay(&self) -> Duration {
         let default_delay = RESYNC_INTERVAL / 4;
-        self.deferred_since
-            .map_or(default_delay, |since| STATUS_DEBOUNCE.saturating_sub(since.elapsed()))
+        self.deferred_since.map_or(default_delay, |since| {
+            STATUS_DEBOUNCE.saturating_sub(since.elapsed())
+        })
     }
 
     fn build_report(&self, desired: &StatusPatch) -> StatusReport {
@@ -234,11 +241,19 @@ impl StatusWriter {
         let failover_matches =
             report.failover.is_none() || status.is_some_and(|s| s.last_failover == report.failover);
         let remote_matches = report.remote_instances.as_ref();
-        let remote_matches = remote_matches.is_none_or(|instances| status.is_some_and(|s| s.elsewhere == *instances));
-        !configuration_matches || !failover_matches || !remote_matches || observed.map(own_fields).as_ref() != Some(&report.entry)
+        let remote_matches = remote_matches
+            .is_none_or(|instances| status.is_some_and(|s| s.elsewhere == *instances));
+        !configuration_matches
+            || !failover_matches
+            || !remote_matches
+            || observed.map(own_fields).as_ref() != Some(&report.entry)
     }
 
-    async fn patch_status(&self, desired: &StatusPatch, report: &StatusReport) -> anyhow::Result<()> {
+    async fn patch_status(
+        &self,
+        desired: &StatusPatch,
+        report: &StatusReport,
+    ) -> anyhow::Result<()> {
         let mut status = json!({"instances": [report.entry]});
         if let Some(configuration) = &report.configuration {
             status["configuration"] = json!(configuration);
@@ -267,7 +282,9 @@ impl StatusWriter {
             .patch_status(&self.config.store, &params, &patch);
         tokio::time::timeout(REQUEST_TIMEOUT, call)
             .await
-            .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} patching the store status"))?
+            .with_context(|| {
+                format!("timed out after {REQUEST_TIMEOUT:?} patching the store status")
+            })?
             .context("failed to patch the store status")?;
         debug!("patched the store status");
         Ok(())

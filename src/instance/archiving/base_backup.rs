@@ -19,16 +19,18 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{ArchiveArgs, STATEMENT_TIMEOUT, lineage, memory, parse_lsn};
 use crate::postgres::session::Session;
-use crate::postgres::{postmaster, binaries};
+use crate::postgres::{binaries, postmaster};
 use domicile_api::names;
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::wal_summary::WalSummary;
-use domicile_backup::layout::{BACKUP_METADATA_FILE, base_backup_dir, base_backup_chunk_path, key_suffix};
+use domicile_backup::layout::{
+    BACKUP_METADATA_FILE, base_backup_chunk_path, base_backup_dir, key_suffix,
+};
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::{codec, retention};
-use domicile_shared::files;
 use domicile_shared::encryption::encrypting_writer;
+use domicile_shared::files;
 
 /// Number of chunks that are uploaded concurrently.
 const UPLOAD_CONCURRENCY: usize = 2;
@@ -56,16 +58,26 @@ const RECOVERY_MINIMUMS_SQL: &str = "SELECT name || ' = ' || setting || E'\\n' F
     'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction') ORDER BY 1";
 
 /// Takes the base backup `id`. Returns an error message on failure.
-pub async fn take_base_backup(args: ArchiveArgs, destination: BackupSecret, id: String) -> Result<(), String> {
+pub async fn take_base_backup(
+    args: ArchiveArgs,
+    destination: BackupSecret,
+    id: String,
+) -> Result<(), String> {
     Box::pin(try_take_base_backup(&args, &destination, &id))
         .await
         .map_err(|e| format!("{e:#}"))
 }
 
-async fn try_take_base_backup(args: &ArchiveArgs, destination: &BackupSecret, id: &str) -> anyhow::Result<()> {
+async fn try_take_base_backup(
+    args: &ArchiveArgs,
+    destination: &BackupSecret,
+    id: &str,
+) -> anyhow::Result<()> {
     let session = Session::connect(&args.run_dir, args.port, "postgres", STATEMENT_TIMEOUT).await?;
     let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
-    let Some(lineage_dir) = lineage::find_latest(&store_bucket, &destination.destination.store_uid).await? else {
+    let Some(lineage_dir) =
+        lineage::find_latest(&store_bucket, &destination.destination.store_uid).await?
+    else {
         anyhow::bail!("the primary has not started WAL archiving yet");
     };
     let bucket = store_bucket.with_subdir(&lineage_dir);
@@ -116,7 +128,12 @@ struct UploadSummary {
     uncompressed_bytes: u64,
 }
 
-async fn upload_backup(args: &ArchiveArgs, bucket: &BackupBucket, id: &str, recipient: &str) -> anyhow::Result<UploadSummary> {
+async fn upload_backup(
+    args: &ArchiveArgs,
+    bucket: &BackupBucket,
+    id: &str,
+    recipient: &str,
+) -> anyhow::Result<UploadSummary> {
     let mut command = binaries::command(&args.bin, "pg_basebackup");
     command
         .args(["--pgdata=-", "--format=tar", "--wal-method=none"])
@@ -134,8 +151,8 @@ async fn upload_backup(args: &ArchiveArgs, bucket: &BackupBucket, id: &str, reci
         .stdout
         .take()
         .map(tokio::process::ChildStdout::into_owned_fd);
-    let stdout =
-        stdout.ok_or_else(|| anyhow::anyhow!("failed to capture the output of pg_basebackup"))??;
+    let stdout = stdout
+        .ok_or_else(|| anyhow::anyhow!("failed to capture the output of pg_basebackup"))??;
     let stderr = child.stderr.take();
     let stderr = tokio::spawn(async move {
         let mut text = String::new();
@@ -155,10 +172,11 @@ async fn upload_backup(args: &ArchiveArgs, bucket: &BackupBucket, id: &str, reci
             let _ = result_tx.send(compress_and_encrypt(stdout, &recipient, chunks_tx));
         })?;
     let (mut count, mut bytes) = (0, 0);
-    let numbered = futures::stream::unfold(chunks_rx, |mut chunks_rx: mpsc::Receiver<Bytes>| async {
-        Some((chunks_rx.recv().await?, chunks_rx))
-    })
-    .enumerate();
+    let numbered =
+        futures::stream::unfold(chunks_rx, |mut chunks_rx: mpsc::Receiver<Bytes>| async {
+            Some((chunks_rx.recv().await?, chunks_rx))
+        })
+        .enumerate();
     let uploads = numbered.map(|(number, chunk)| async move {
         let name = base_backup_chunk_path(id, u64::try_from(number).unwrap_or(u64::MAX));
         let length = chunk.len();
@@ -218,7 +236,8 @@ fn compress_and_encrypt(
     // Best effort: a larger pipe means fewer context switches.
     let _ = fcntl(&stdout, FcntlArg::F_SETPIPE_SZ(PIPE_BUFFER_BYTES));
     let mut stdout = std::fs::File::from(stdout);
-    let encryptor = encrypting_writer(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
+    let encryptor =
+        encrypting_writer(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
     let mut compressor = zstd::stream::write::Encoder::new(encryptor, codec::COMPRESSION_LEVEL)?;
     let (mut total_bytes, mut prefix) = (0, Vec::with_capacity(LABEL_PREFIX_BYTES));
     let mut buffer = vec![0; 256 << 10];
@@ -227,7 +246,9 @@ fn compress_and_encrypt(
         let Some(part) = buffer.get(..read).filter(|part| !part.is_empty()) else {
             break;
         };
-        let missing = LABEL_PREFIX_BYTES.saturating_sub(prefix.len()).min(part.len());
+        let missing = LABEL_PREFIX_BYTES
+            .saturating_sub(prefix.len())
+            .min(part.len());
         prefix.extend_from_slice(part.get(..missing).unwrap_or_default());
         compressor.write_all(part)?;
         total_bytes += read as u64;
@@ -296,7 +317,12 @@ fn parse_start_lsn(tar: &[u8]) -> Option<String> {
 ///
 /// A standby can have WAL that a later primary discards. That WAL is never archived, so the wait
 /// times out and the backup is not marked as complete.
-async fn wait_for_archived_wal(bucket: &BackupBucket, start: u64, end: u64, segment_bytes: u64) -> anyhow::Result<()> {
+async fn wait_for_archived_wal(
+    bucket: &BackupBucket,
+    start: u64,
+    end: u64,
+    segment_bytes: u64,
+) -> anyhow::Result<()> {
     let (mut extent, mut last_key) = (WalSummary::new(segment_bytes), String::new());
     let archived = async {
         let mut interval = INITIAL_POLL_INTERVAL;

@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchiverDirective {
     /// Whether this instance is the primary.
-    #[serde(rename = "leads")] pub is_primary: bool,
+    #[serde(rename = "leads")]
+    pub is_primary: bool,
     /// The store's term.
     pub term: u64,
     /// The term that wrote each part of the local WAL. Timeline IDs alone are ambiguous.
@@ -40,7 +41,8 @@ pub struct ArchiverStatus {
     /// Bytes of WAL that have been uploaded.
     pub sent: u64,
     /// Why archiving is failing.
-    #[serde(rename = "trouble")] pub error: Option<String>,
+    #[serde(rename = "trouble")]
+    pub error: Option<String>,
     /// The status of the requested base backup.
     pub base: Option<BaseBackupStatus>,
 }
@@ -57,7 +59,8 @@ pub enum BaseBackupStatus {
     /// The last attempt failed, and the archiver will retry.
     Failed {
         id: String,
-        #[serde(rename = "why")] error: String,
+        #[serde(rename = "why")]
+        error: String,
     },
 }
 

@@ -42,7 +42,10 @@ mod tests {
     #[test]
     fn durable_lsn_requires_quorum_of_standbys() {
         let standby_names = "ANY 2 (\"s-2/a\", \"s-3/b\", \"s-4/c\")";
-        assert_eq!(quorum_flush_lsn(100, standby_names, &[90, 80, 70]), Some(80));
+        assert_eq!(
+            quorum_flush_lsn(100, standby_names, &[90, 80, 70]),
+            Some(80)
+        );
         assert_eq!(quorum_flush_lsn(75, standby_names, &[90, 80, 70]), Some(75));
         assert_eq!(quorum_flush_lsn(100, standby_names, &[90]), None);
         assert_eq!(quorum_flush_lsn(100, "", &[]), Some(100));

@@ -22,7 +22,7 @@ use super::STATEMENT_TIMEOUT;
 use super::wal_uploader::WalUploader;
 use crate::postgres::session::Session;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::erasure_journal::{WATERMARK_FILE, JournalWatermark};
+use domicile_backup::erasure_journal::{JournalWatermark, WATERMARK_FILE};
 use domicile_backup::layout;
 
 /// Must match the `LIMIT` in `PENDING_ROWS_SQL`. Each row can cover hundreds of data subjects.
@@ -65,10 +65,16 @@ impl JournalUploader {
                 let at = object.last_modified;
                 Some(JournalWatermark { erased, at })
             });
-            watermark = listed.chain(watermark).max_by_key(|watermark| watermark.erased);
+            watermark = listed
+                .chain(watermark)
+                .max_by_key(|watermark| watermark.erased);
         }
-        let stored = wal_uploader.bucket().get(WATERMARK_FILE, MAX_WATERMARK_BYTES).await?;
-        let stored = stored.and_then(|stored| serde_json::from_slice::<JournalWatermark>(&stored).ok());
+        let stored = wal_uploader
+            .bucket()
+            .get(WATERMARK_FILE, MAX_WATERMARK_BYTES)
+            .await?;
+        let stored =
+            stored.and_then(|stored| serde_json::from_slice::<JournalWatermark>(&stored).ok());
         let watermark = watermark
             .into_iter()
             .chain(stored)
@@ -94,7 +100,8 @@ impl JournalUploader {
         database: &str,
         oldest_day: Option<&str>,
     ) -> anyhow::Result<()> {
-        let is_usable = |(name, session): &(String, Session)| name == database && !session.is_closed();
+        let is_usable =
+            |(name, session): &(String, Session)| name == database && !session.is_closed();
         if !self.session.as_ref().is_some_and(is_usable) {
             let session = Session::connect(run_dir, port, database, STATEMENT_TIMEOUT).await?;
             self.session = Some((database.to_owned(), session));
@@ -104,7 +111,10 @@ impl JournalUploader {
             .session
             .as_ref()
             .context("not connected to PostgreSQL")?;
-        if self.last_housekeeping.is_none_or(|at| at.elapsed() >= HOUSEKEEPING_INTERVAL) {
+        if self
+            .last_housekeeping
+            .is_none_or(|at| at.elapsed() >= HOUSEKEEPING_INTERVAL)
+        {
             self.last_housekeeping = Some(Instant::now());
             let row = session.query_one(JOURNAL_AND_LEDGERS_EXIST_SQL).await?;
             self.table_exists = row.try_get(0)?;
@@ -113,15 +123,22 @@ impl JournalUploader {
                 self.ledger_marker_uploaded = true;
             }
             if self.table_exists {
-                let last: i64 = session.query_one(LAST_OBJECT_NUMBER_SQL).await?.try_get(0)?;
+                let last: i64 = session
+                    .query_one(LAST_OBJECT_NUMBER_SQL)
+                    .await?
+                    .try_get(0)?;
                 self.last_number = self.last_number.max(u64::try_from(last)?);
                 if let Some(day) = oldest_day {
-                    session.query_exists(DELETE_EXPIRED_ROWS_SQL, &[day]).await?;
+                    session
+                        .query_exists(DELETE_EXPIRED_ROWS_SQL, &[day])
+                        .await?;
                 }
             }
         }
         if let Some(watermark) = self.watermark.filter(|_| !self.watermark_uploaded) {
-            bucket.put(WATERMARK_FILE, serde_json::to_vec(&watermark)?).await?;
+            bucket
+                .put(WATERMARK_FILE, serde_json::to_vec(&watermark)?)
+                .await?;
             self.watermark_uploaded = true;
         }
         if !self.table_exists {
@@ -149,10 +166,14 @@ impl JournalUploader {
                 at: Timestamp::now(),
             };
             self.watermark = Some(watermark);
-            bucket.put(WATERMARK_FILE, serde_json::to_vec(&watermark)?).await?;
+            bucket
+                .put(WATERMARK_FILE, serde_json::to_vec(&watermark)?)
+                .await?;
             self.watermark_uploaded = true;
             let ids = format!("{{{}}}", ids.join(","));
-            session.query_exists(MARK_ARCHIVED_SQL, &[&number.to_string(), &ids]).await?;
+            session
+                .query_exists(MARK_ARCHIVED_SQL, &[&number.to_string(), &ids])
+                .await?;
             if rows.len() < MAX_ROWS_PER_OBJECT {
                 return Ok(());
             }

@@ -12,14 +12,16 @@ use jiff::Timestamp;
 use tracing::info;
 
 use super::control::ArchiverDirective;
-use super::{wal_dir, parse_lsn};
+use super::{parse_lsn, wal_dir};
 use crate::postgres::session::Session;
 use crate::postgres::wal::{self, TimelineHistory};
 use crate::restore::provenance;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::wal_summary::WalSummary;
-use domicile_backup::layout::{self, MANUAL_RESTORE_SCRIPT, LINEAGE_FILE, LineageMetadata, README_FILE};
+use domicile_backup::layout::{
+    self, LINEAGE_FILE, LineageMetadata, MANUAL_RESTORE_SCRIPT, README_FILE,
+};
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::wal_summary::WalSummary;
 use domicile_failover::EraHistory;
 
 /// Size limit for reading `line.json`.
@@ -44,7 +46,11 @@ const WAL_IDENTITY_SQL: &str = "SELECT s.system_identifier::text, i.bytes_per_wa
 
 impl LocalWalHistory {
     /// Reads the history from a running primary.
-    pub async fn query(session: &Session, data: &Path, directive: &ArchiverDirective) -> anyhow::Result<Self> {
+    pub async fn query(
+        session: &Session,
+        data: &Path,
+        directive: &ArchiverDirective,
+    ) -> anyhow::Result<Self> {
         let row = session.query_one(WAL_IDENTITY_SQL).await?;
         let file: String = row.try_get(3)?;
         let timeline = file.get(..8).and_then(|t| u32::from_str_radix(t, 16).ok());
@@ -53,7 +59,9 @@ impl LocalWalHistory {
             TimelineHistory::new()
         } else {
             let ancestors = wal::read_history(&wal_dir(data), timeline);
-            ancestors.with_context(|| format!("failed to read the history file of timeline {timeline}"))?
+            ancestors.with_context(|| {
+                format!("failed to read the history file of timeline {timeline}")
+            })?
         };
         Ok(Self {
             metadata: LineageMetadata {
@@ -101,14 +109,19 @@ impl LocalWalHistory {
     /// Returns the timeline that has the complete WAL segment ending at `end`.
     #[must_use]
     pub fn timeline_of_segment(&self, end: u64) -> u32 {
-        let ancestor = self.ancestors.iter().find(|(_, switch_lsn)| *switch_lsn >= end);
+        let ancestor = self
+            .ancestors
+            .iter()
+            .find(|(_, switch_lsn)| *switch_lsn >= end);
         ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
     /// Returns the LSN at which the current timeline began.
     #[must_use]
     pub fn fork_lsn(&self) -> u64 {
-        self.ancestors.last().map_or(0, |(_, switch_lsn)| *switch_lsn)
+        self.ancestors
+            .last()
+            .map_or(0, |(_, switch_lsn)| *switch_lsn)
     }
 }
 
@@ -134,7 +147,8 @@ pub async fn find_or_create(
     if let Some(dir) = find_latest(&store_bucket, &destination.destination.store_uid).await? {
         let lineage = open()?.with_subdir(&dir);
         let stored = lineage.get(LINEAGE_FILE, MAX_METADATA_BYTES).await?;
-        let stored: Option<LineageMetadata> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let stored: Option<LineageMetadata> =
+            stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         // A lifecycle rule may have expired `line.json`. The WAL history alone then decides.
         let same_system = stored.as_ref().is_none_or(|stored| {
             stored.system_identifier == local.metadata.system_identifier
@@ -185,17 +199,31 @@ pub async fn find_or_create(
 ///
 /// Lifecycle rules can expire old objects, so they are rewritten whenever archiving starts. That
 /// happens daily, because each day has its own key.
-async fn write_metadata(store_bucket: &BackupBucket, lineage: &BackupBucket, metadata: &LineageMetadata) -> anyhow::Result<()> {
-    store_bucket.put(README_FILE, &include_bytes!("readme.txt")[..]).await?;
+async fn write_metadata(
+    store_bucket: &BackupBucket,
+    lineage: &BackupBucket,
+    metadata: &LineageMetadata,
+) -> anyhow::Result<()> {
+    store_bucket
+        .put(README_FILE, &include_bytes!("readme.txt")[..])
+        .await?;
     let script = &include_bytes!("restore-by-hand.sh")[..];
     store_bucket.put(MANUAL_RESTORE_SCRIPT, script).await?;
-    lineage.put(LINEAGE_FILE, serde_json::to_vec_pretty(metadata)?).await?;
+    lineage
+        .put(LINEAGE_FILE, serde_json::to_vec_pretty(metadata)?)
+        .await?;
     Ok(())
 }
 
 /// Lists the lineage's WAL objects and returns the range that they cover.
-async fn list_archived_wal(lineage: &BackupBucket, segment_bytes: u64) -> anyhow::Result<WalSummary> {
-    let (mut archived, mut pages) = (WalSummary::new(segment_bytes), lineage.list_pages("wal/", ""));
+async fn list_archived_wal(
+    lineage: &BackupBucket,
+    segment_bytes: u64,
+) -> anyhow::Result<WalSummary> {
+    let (mut archived, mut pages) = (
+        WalSummary::new(segment_bytes),
+        lineage.list_pages("wal/", ""),
+    );
     while let Some(page) = pages.next_page().await? {
         for object in &page {
             archived.add(object);

@@ -87,7 +87,11 @@ mod tests {
                 std::fs::write(dir.path().join("memory.oom.group"), content).unwrap();
             }
             prefer_as_oom_victim(dir.path(), &file);
-            assert_eq!(std::fs::read_to_string(&file).unwrap(), score, "{content:?}");
+            assert_eq!(
+                std::fs::read_to_string(&file).unwrap(),
+                score,
+                "{content:?}"
+            );
         }
     }
 

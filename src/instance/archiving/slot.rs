@@ -19,13 +19,22 @@ const ADVANCE_SLOT_SQL: &str = "SELECT pg_replication_slot_advance(slot_name, $2
 /// Creates the slot if it is missing or invalidated. A new slot retains WAL from the latest
 /// checkpoint.
 pub async fn ensure(session: &Session) -> anyhow::Result<()> {
-    session.query_exists(DROP_LOST_SLOT_SQL, &[ARCHIVE_SLOT_NAME]).await?;
-    session.query_exists(CREATE_SLOT_SQL, &[ARCHIVE_SLOT_NAME]).await?;
+    session
+        .query_exists(DROP_LOST_SLOT_SQL, &[ARCHIVE_SLOT_NAME])
+        .await?;
+    session
+        .query_exists(CREATE_SLOT_SQL, &[ARCHIVE_SLOT_NAME])
+        .await?;
     Ok(())
 }
 
 /// Advances the slot to `archived_lsn`, which releases the WAL before it.
 pub async fn advance(session: &Session, archived_lsn: u64) -> anyhow::Result<()> {
-    session.query_exists(ADVANCE_SLOT_SQL, &[ARCHIVE_SLOT_NAME, &format_lsn(archived_lsn)]).await?;
+    session
+        .query_exists(
+            ADVANCE_SLOT_SQL,
+            &[ARCHIVE_SLOT_NAME, &format_lsn(archived_lsn)],
+        )
+        .await?;
     Ok(())
 }

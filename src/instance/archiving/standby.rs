@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use super::{lineage, slot};
 use crate::postgres::session::Session;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::wal_summary::WalSummary;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -23,8 +23,15 @@ pub struct ArchiveTracker {
 }
 
 impl ArchiveTracker {
-    pub async fn poll_if_due(&mut self, session: &Session, destination: &BackupSecret) -> anyhow::Result<()> {
-        if self.last_poll_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL) {
+    pub async fn poll_if_due(
+        &mut self,
+        session: &Session,
+        destination: &BackupSecret,
+    ) -> anyhow::Result<()> {
+        if self
+            .last_poll_at
+            .is_some_and(|at| at.elapsed() < POLL_INTERVAL)
+        {
             return Ok(());
         }
         self.last_poll_at = Some(Instant::now());
@@ -33,7 +40,9 @@ impl ArchiveTracker {
         let bytes = "SELECT bytes_per_wal_segment::bigint FROM pg_control_init()";
         let bytes = u64::try_from(session.query_one(bytes).await?.try_get::<_, i64>(0)?)?;
         let store_bucket = BackupBucket::open(&destination.destination, &destination.credentials)?;
-        let Some(lineage_dir) = lineage::find_latest(&store_bucket, &destination.destination.store_uid).await? else {
+        let Some(lineage_dir) =
+            lineage::find_latest(&store_bucket, &destination.destination.store_uid).await?
+        else {
             return Ok(());
         };
         let after = match &self.cursor {

@@ -12,16 +12,16 @@ use futures::StreamExt as _;
 use jiff::Timestamp;
 use tracing::{info, warn};
 
+use super::control::{ArchiverDirective, ArchiverStatus};
 use super::lineage::{self, LocalWalHistory};
-use super::control::{ArchiverStatus, ArchiverDirective};
-use super::{durable_lsn, wal_dir, slot};
+use super::{durable_lsn, slot, wal_dir};
 use crate::postgres::session::Session;
 use crate::postgres::wal;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
+use domicile_backup::mounted_secret::BackupSecret;
 #[cfg(doc)]
 use domicile_backup::wal_index::WalIndex;
-use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::{codec, retention};
 
 /// Number of segments that are uploaded concurrently.
@@ -61,7 +61,8 @@ impl WalUploader {
         let (bucket, end) = lineage::find_or_create(destination, &history, term).await?;
         let segment_bytes = history.metadata.segment_bytes;
         let dir = wal_dir(data);
-        let oldest = oldest_segment_lsn(&dir, segment_bytes).context("pg_wal contains no WAL segments")?;
+        let oldest =
+            oldest_segment_lsn(&dir, segment_bytes).context("pg_wal contains no WAL segments")?;
         let resume_lsn = end.map_or(oldest, |end| end / segment_bytes * segment_bytes);
         if resume_lsn < oldest {
             warn!(
@@ -114,7 +115,8 @@ impl WalUploader {
             self.encrypt_and_upload(file, None, history).await?;
             self.history_file_uploaded = true;
         }
-        let complete_segments = (durable.saturating_sub(self.next_segment_lsn) / segment_bytes) as usize;
+        let complete_segments =
+            (durable.saturating_sub(self.next_segment_lsn) / segment_bytes) as usize;
         let start_lsns: Vec<u64> = (0..complete_segments.min(MAX_SEGMENTS_PER_TICK) as u64)
             .map(|n| self.next_segment_lsn + n * segment_bytes)
             .collect();
@@ -139,9 +141,17 @@ impl WalUploader {
         self.uploaded_bytes += uploaded_to - self.next_segment_lsn;
         self.next_segment_lsn = uploaded_to;
         self.archived_lsn = self.archived_lsn.max(uploaded_to);
-        let due = self.partial_uploaded_at.is_none_or(|start_lsn| start_lsn.elapsed() >= partial_interval);
-        let within_segment = durable > self.next_segment_lsn && durable < self.next_segment_lsn + segment_bytes;
-        if failed.is_none() && due && within_segment && durable > self.archived_lsn && durable > self.history.fork_lsn() {
+        let due = self
+            .partial_uploaded_at
+            .is_none_or(|start_lsn| start_lsn.elapsed() >= partial_interval);
+        let within_segment =
+            durable > self.next_segment_lsn && durable < self.next_segment_lsn + segment_bytes;
+        if failed.is_none()
+            && due
+            && within_segment
+            && durable > self.archived_lsn
+            && durable > self.history.fork_lsn()
+        {
             self.upload_partial_segment(durable).await?;
             self.archived_lsn = durable;
             self.partial_uploaded_at = Some(Instant::now());
@@ -162,7 +172,9 @@ impl WalUploader {
         let segment_bytes = self.history.metadata.segment_bytes;
         let timeline = self.history.timeline_of_segment(start_lsn + segment_bytes);
         let file = segment_name(timeline, start_lsn / segment_bytes, segment_bytes);
-        let content = self.read_segment(file.clone(), start_lsn, segment_bytes).await?;
+        let content = self
+            .read_segment(file.clone(), start_lsn, segment_bytes)
+            .await?;
         self.encrypt_and_upload(file, None, content).await?;
         Ok(start_lsn)
     }
@@ -170,14 +182,30 @@ impl WalUploader {
     /// Uploads the current segment up to `end_lsn`, padded with zeros.
     async fn upload_partial_segment(&self, end_lsn: u64) -> anyhow::Result<()> {
         let segment_bytes = self.history.metadata.segment_bytes;
-        let file = segment_name(self.history.timeline, self.next_segment_lsn / segment_bytes, segment_bytes);
-        let mut content = self.read_segment(file.clone(), self.next_segment_lsn, end_lsn - self.next_segment_lsn).await?;
+        let file = segment_name(
+            self.history.timeline,
+            self.next_segment_lsn / segment_bytes,
+            segment_bytes,
+        );
+        let mut content = self
+            .read_segment(
+                file.clone(),
+                self.next_segment_lsn,
+                end_lsn - self.next_segment_lsn,
+            )
+            .await?;
         content.resize(usize::try_from(segment_bytes)?, 0);
-        self.encrypt_and_upload(file, Some(end_lsn - self.next_segment_lsn), content).await
+        self.encrypt_and_upload(file, Some(end_lsn - self.next_segment_lsn), content)
+            .await
     }
 
     /// Reads the first `length` bytes of a segment, and verifies that they belong at `start_lsn`.
-    async fn read_segment(&self, file: String, start_lsn: u64, length: u64) -> anyhow::Result<Vec<u8>> {
+    async fn read_segment(
+        &self,
+        file: String,
+        start_lsn: u64,
+        length: u64,
+    ) -> anyhow::Result<Vec<u8>> {
         let path = self.wal_dir.join(&file);
         let read = move || {
             use std::io::Read as _;
@@ -189,7 +217,8 @@ impl WalUploader {
         let content = tokio::task::spawn_blocking(read).await?;
         let content = content.with_context(|| format!("failed to read WAL segment {file}"))?;
         // A segment that PostgreSQL has recycled holds the content of another position.
-        let is_valid = content.len() as u64 == length && has_expected_page_addresses(&content, start_lsn);
+        let is_valid =
+            content.len() as u64 == length && has_expected_page_addresses(&content, start_lsn);
         anyhow::ensure!(
             is_valid,
             "WAL segment {file} is truncated or has been recycled"
@@ -197,12 +226,19 @@ impl WalUploader {
         Ok(content)
     }
 
-    async fn encrypt_and_upload(&self, file: String, partial_length: Option<u64>, content: Vec<u8>) -> anyhow::Result<()> {
+    async fn encrypt_and_upload(
+        &self,
+        file: String,
+        partial_length: Option<u64>,
+        content: Vec<u8>,
+    ) -> anyhow::Result<()> {
         let today = retention::format_day(Timestamp::now());
         let recipient = self.destination.recipient(&today);
         let recipient = recipient.context("no backup encryption key is available yet")?;
         let recipient = recipient.to_owned();
-        let packed = tokio::task::spawn_blocking(move || codec::compress_and_encrypt(&recipient, &content)).await?;
+        let packed =
+            tokio::task::spawn_blocking(move || codec::compress_and_encrypt(&recipient, &content))
+                .await?;
         let packed = packed.map_err(anyhow::Error::msg)?;
         let object = WalObject {
             term: self.term,
@@ -217,8 +253,12 @@ impl WalUploader {
 /// address, except in the pages that a WAL switch leaves empty.
 fn has_expected_page_addresses(content: &[u8], lsn: u64) -> bool {
     const WAL_PAGE_SIZE: usize = 8192;
-    let mut pages = content.chunks(WAL_PAGE_SIZE).zip((lsn..).step_by(WAL_PAGE_SIZE));
-    let first = content.get(..WAL_PAGE_SIZE.min(content.len())).unwrap_or_default();
+    let mut pages = content
+        .chunks(WAL_PAGE_SIZE)
+        .zip((lsn..).step_by(WAL_PAGE_SIZE));
+    let first = content
+        .get(..WAL_PAGE_SIZE.min(content.len()))
+        .unwrap_or_default();
     wal::has_valid_page_addresses(first, lsn)
         && pages.all(|(page, lsn)| {
             let empty = page
@@ -255,7 +295,13 @@ mod tests {
             &[page(lsn), page(lsn + 8192), empty.clone()].concat(),
             lsn
         ));
-        assert!(!has_expected_page_addresses(&[page(lsn), page(8192)].concat(), lsn));
-        assert!(!has_expected_page_addresses(&[empty, page(lsn + 8192)].concat(), lsn));
+        assert!(!has_expected_page_addresses(
+            &[page(lsn), page(8192)].concat(),
+            lsn
+        ));
+        assert!(!has_expected_page_addresses(
+            &[empty, page(lsn + 8192)].concat(),
+            lsn
+        ));
     }
 }

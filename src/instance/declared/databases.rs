@@ -38,7 +38,10 @@ const LIST_DATABASES_SQL: &str = "SELECT d.datname::text, pg_get_userbyid(d.datd
 
 /// Creates the missing databases and updates the existing ones. Fails only if the databases cannot
 /// be listed; other errors are in the report.
-pub(super) async fn reconcile(client: &Client, desired: &DeclaredObjects) -> anyhow::Result<DatabaseReport> {
+pub(super) async fn reconcile(
+    client: &Client,
+    desired: &DeclaredObjects,
+) -> anyhow::Result<DatabaseReport> {
     let marker = format!("{DECLARED_MARK}=on");
     let rows = client.query(LIST_DATABASES_SQL, &[&marker]).await;
     let mut observed = Vec::new();
@@ -74,7 +77,11 @@ pub(super) async fn reconcile(client: &Client, desired: &DeclaredObjects) -> any
     Ok(report)
 }
 
-async fn update_existing(client: &Client, existing: &ObservedDatabase, owner: Option<&String>) -> anyhow::Result<()> {
+async fn update_existing(
+    client: &Client,
+    existing: &ObservedDatabase,
+    owner: Option<&String>,
+) -> anyhow::Result<()> {
     let name = &existing.name;
     match (existing.marked, existing.allows_connections) {
         (true, _) => {}

@@ -92,6 +92,8 @@ mod tests {
         assert!(message("pgtrgm").contains("(did you mean pg_trgm?)"));
         assert!(message("vectro").contains("did you mean vector?"));
         assert!(!message("postgis").contains("did you mean"));
-        assert!(message("postgis").contains("set spec.postgres.image to an image that includes it"));
+        assert!(
+            message("postgis").contains("set spec.postgres.image to an image that includes it")
+        );
     }
 }

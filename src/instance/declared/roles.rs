@@ -96,7 +96,8 @@ pub(super) async fn reconcile(
     for role in desired.iter().filter(|r| !observed.contains_key(&r.name)) {
         info!(role = role.name, "creating a declared role");
         if let Err(e) = create(session, &role.name).await {
-            report.errors
+            report
+                .errors
                 .push(format!("role {} could not be created: {e:#}", role.name));
         }
     }
@@ -120,21 +121,24 @@ pub(super) async fn reconcile(
         report.errors.extend(errors);
         match passwords.0.get(name) {
             None => report.awaiting_password = true,
-            Some(password) => match ensure_role_password(session, name, password.as_bytes()).await {
-                Ok((_, true)) => info!(
-                    role = name,
-                    "set the password of a declared role from its Secret"
-                ),
-                Ok(_) => {}
-                Err(e) => report.errors.push(format!(
-                    "role {name} could not be given its password: {e:#}"
-                )),
-            },
+            Some(password) => {
+                match ensure_role_password(session, name, password.as_bytes()).await {
+                    Ok((_, true)) => info!(
+                        role = name,
+                        "set the password of a declared role from its Secret"
+                    ),
+                    Ok(_) => {}
+                    Err(e) => report.errors.push(format!(
+                        "role {name} could not be given its password: {e:#}"
+                    )),
+                }
+            }
         }
     }
     for (name, existing) in &observed {
         // In a restored backup, the application's role may be marked as a declared role.
-        let retained = name == owner || name == SUPERUSER || desired.iter().any(|r| r.name == *name);
+        let retained =
+            name == owner || name == SUPERUSER || desired.iter().any(|r| r.name == *name);
         if existing.groups.contains(DECLARED_ROLE) && !retained {
             lock_out(session, name, existing).await?;
         }
@@ -152,7 +156,10 @@ async fn create(session: &Session, name: &str) -> anyhow::Result<()> {
 
 async fn ensure_group_role(session: &Session) -> anyhow::Result<()> {
     const ROLE_EXISTS_SQL: &str = "SELECT 1 FROM pg_roles WHERE rolname = $1";
-    if session.query_exists(ROLE_EXISTS_SQL, &[DECLARED_ROLE]).await? {
+    if session
+        .query_exists(ROLE_EXISTS_SQL, &[DECLARED_ROLE])
+        .await?
+    {
         return Ok(());
     }
     let sql = format!("CREATE ROLE {DECLARED_ROLE} NOLOGIN");

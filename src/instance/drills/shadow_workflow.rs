@@ -16,7 +16,7 @@ use tokio_postgres::Client;
 
 use super::{CONNECT_TIMEOUT, execute};
 use crate::postgres::session::{LocalConnection, redact_error};
-use crate::workflows::{PostgresSocket, DesiredAccess, grants};
+use crate::workflows::{DesiredAccess, PostgresSocket, grants};
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::drills::{CONNECTIONS, PEOPLE};
 use domicile_api::names::rights::{Role, owner, role};
@@ -30,7 +30,8 @@ const SESSION_OPTIONS: &str = "-c statement_timeout=60s";
 pub fn desired_shadows(store: &PrivacyDataStore) -> Vec<RightsAccess> {
     let runs = super::desired_runs(store);
     let access_entries = store.status.iter().flat_map(|s| &s.rights);
-    access_entries.filter(|r| r.drill && r.ledger && runs.contains(&r.workflow))
+    access_entries
+        .filter(|r| r.drill && r.ledger && runs.contains(&r.workflow))
         .cloned()
         .collect()
 }
@@ -59,7 +60,14 @@ pub(super) async fn ensure(
     );
     execute(client, &sql).await?;
 
-    let mut connection = LocalConnection::connect(&socket.run_dir, socket.port, run, SESSION_OPTIONS, CONNECT_TIMEOUT).await?;
+    let mut connection = LocalConnection::connect(
+        &socket.run_dir,
+        socket.port,
+        run,
+        SESSION_OPTIONS,
+        CONNECT_TIMEOUT,
+    )
+    .await?;
     migrate(&mut connection.client, run)
         .await
         .context("failed to migrate the ledger")?;
@@ -84,7 +92,10 @@ pub(super) async fn ensure(
     // those privileges. Grant them again.
     execute(&connection.client, &grants_sql(run)).await?;
     let roles = Role::ALL.map(|kind| escape_identifier(&role(run, kind)));
-    let sql = format!("GRANT CONNECT ON DATABASE {database} TO {}", roles.join(", "));
+    let sql = format!(
+        "GRANT CONNECT ON DATABASE {database} TO {}",
+        roles.join(", ")
+    );
     execute(client, &sql).await
 }
 
@@ -100,7 +111,9 @@ async fn query_names(client: &Client, sql: &str, param: &str) -> anyhow::Result<
     let rows = client.query(sql, &[&param]).await;
     let rows = rows.map_err(|e| redact_error(&e))?;
     let names = rows.iter().map(|row| row.try_get(0));
-    names.collect::<Result<_, _>>().map_err(|e| redact_error(&e))
+    names
+        .collect::<Result<_, _>>()
+        .map_err(|e| redact_error(&e))
 }
 
 /// Returns the shadow workflow's existing roles, excluding any other members of the drill's role.

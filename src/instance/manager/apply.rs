@@ -43,6 +43,7 @@ impl Manager {
 
     /// Records a failure, which delays the next attempt.
     pub(super) fn record_failure(&mut self, reason: String) {
-        self.retry.record_failure(reason, &self.context.config.timing);
+        self.retry
+            .record_failure(reason, &self.context.config.timing);
     }
 }

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::Manager;
 use super::lifecycle::RunningPostgres;
 use crate::archiving::ARCHIVE_SLOT_NAME;
-use crate::archiving::control::{self, ArchiverStatus, BaseBackupStatus, ArchiverDirective};
+use crate::archiving::control::{self, ArchiverDirective, ArchiverStatus, BaseBackupStatus};
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::reaper::ChildGuard;
 use crate::postgres::server_status::ServerStatus;
@@ -48,7 +48,8 @@ impl ArchiverSupervisor {
             .unhealthy_since
             .is_some_and(|at| at.elapsed() >= ERROR_GRACE_PERIOD);
         let error = self.status.error.as_deref();
-        error.or((self.status.behind > MAX_NORMAL_LAG_BYTES).then_some(LAG_MESSAGE))
+        error
+            .or((self.status.behind > MAX_NORMAL_LAG_BYTES).then_some(LAG_MESSAGE))
             .filter(|_| is_persistent)
     }
 
@@ -69,7 +70,9 @@ impl ArchiverSupervisor {
                     message: error.chars().take(512).collect(),
                 });
             }
-            Some(BaseBackupStatus::Running { .. } | BaseBackupStatus::Done { .. }) => self.failed_backup = None,
+            Some(BaseBackupStatus::Running { .. } | BaseBackupStatus::Done { .. }) => {
+                self.failed_backup = None
+            }
             None => {}
         }
         self.status = status;
@@ -87,7 +90,8 @@ impl Manager {
             return;
         }
         let view = self.channels.agent.view.borrow().clone();
-        let (Some(store), Some(configuration)) = (&self.store_cache.store, &view.configuration) else {
+        let (Some(store), Some(configuration)) = (&self.store_cache.store, &view.configuration)
+        else {
             return;
         };
         let requested = store
@@ -161,7 +165,11 @@ impl Manager {
 
     /// Drops the archive slot, which would otherwise retain WAL that is never uploaded.
     async fn drop_archive_slot(&self, server_status: &ServerStatus) {
-        if !server_status.slots.iter().any(|slot| slot.name == ARCHIVE_SLOT_NAME) {
+        if !server_status
+            .slots
+            .iter()
+            .any(|slot| slot.name == ARCHIVE_SLOT_NAME)
+        {
             return;
         }
         let session = self.postgres.as_ref().and_then(RunningPostgres::session);
@@ -190,7 +198,11 @@ mod tests {
             ..ArchiverStatus::default()
         };
         supervisor.update_status(behind(MAX_NORMAL_LAG_BYTES + 1));
-        assert_eq!(supervisor.persistent_error(), None, "a short write burst is not reported");
+        assert_eq!(
+            supervisor.persistent_error(),
+            None,
+            "a short write burst is not reported"
+        );
         supervisor.unhealthy_since = Instant::now().checked_sub(ERROR_GRACE_PERIOD);
         supervisor.update_status(behind(MAX_NORMAL_LAG_BYTES + 1));
         assert_eq!(supervisor.persistent_error(), Some(LAG_MESSAGE));

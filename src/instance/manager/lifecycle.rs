@@ -13,14 +13,14 @@ use tracing::{info, warn};
 use super::Manager;
 use super::maintenance::MaintenanceState;
 use crate::agent::AgentInput;
+use crate::postgres::binaries::PostgresBinaries;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::postmaster::{Postmaster, ShutdownMode, accepts_connections};
-use crate::postgres::binaries::PostgresBinaries;
 use crate::postgres::process_state::PostgresExit;
-use crate::postgres::session::Session;
 use crate::postgres::server_status::{self, ServerStatus};
-use crate::postgres::{hba, binaries};
-use crate::replication::{overlapping_wal, wal_receiver, synchronous_standbys};
+use crate::postgres::session::Session;
+use crate::postgres::{binaries, hba};
+use crate::replication::{overlapping_wal, synchronous_standbys, wal_receiver};
 use domicile_shared::files;
 
 /// A running PostgreSQL server and its observed state.
@@ -92,7 +92,10 @@ impl Manager {
         wal_receiver::clear_upstream(&self.context.config.run_dir)?;
         // Always start with a quorum that no standby can satisfy, so that an accidentally promoted
         // standby cannot acknowledge commits.
-        synchronous_standbys::write_conf(&self.context.config.run_dir, synchronous_standbys::UNSATISFIABLE_QUORUM)?;
+        synchronous_standbys::write_conf(
+            &self.context.config.run_dir,
+            synchronous_standbys::UNSATISFIABLE_QUORUM,
+        )?;
         if mode == RunMode::Standby {
             // PostgreSQL would refuse to start too, but in the meantime a hung WAL receiver could
             // keep acknowledging writes to a segment that is removed below.
@@ -105,7 +108,9 @@ impl Manager {
             }
             let data = self.context.volume.pgdata();
             self.read_primary_minimums(&binaries).await;
-            match overlapping_wal::remove_short_segments(&binaries, &data, &self.context.children).await {
+            match overlapping_wal::remove_short_segments(&binaries, &data, &self.context.children)
+                .await
+            {
                 Ok(removed) if removed.is_empty() => {}
                 Ok(removed) => info!(
                     timelines = ?removed,
@@ -170,7 +175,8 @@ impl Manager {
             // errors per second.
             if !accepts_connections(&self.context.volume.pgdata(), running.process.pid()) {
                 let recovery_timeout = self.context.config.timing.clone_stall_timeout;
-                if running.stopping_since.is_none() && running.process.uptime() >= recovery_timeout {
+                if running.stopping_since.is_none() && running.process.uptime() >= recovery_timeout
+                {
                     self.discard_rewound_data(
                         "PostgreSQL did not reach a consistent recovery state in time",
                     );
@@ -284,7 +290,8 @@ impl Manager {
             let failed_twice = self.retry.failed_starts.is_multiple_of(2);
             if failed_twice && !disk_full {
                 let reason = fatal_message.as_deref().unwrap_or(&status);
-                self.parameters.toggle_fallback(&self.context.volume, reason);
+                self.parameters
+                    .toggle_fallback(&self.context.volume, reason);
             }
             if self.retry.failed_starts > 2 {
                 self.discard_rewound_data("PostgreSQL failed to start after the rewind");

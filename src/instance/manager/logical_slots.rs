@@ -13,8 +13,8 @@ use super::slots::drop_slot;
 use crate::agent::AgentInput;
 use crate::agent::voter_ids::instance_of;
 use crate::apiserver::store_view;
-use crate::postgres::settings;
 use crate::postgres::server_status::{LogicalSlot, ServerStatus};
+use crate::postgres::settings;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 use domicile_failover::SyncQuorum;
@@ -73,7 +73,8 @@ impl SlotSync {
         let Some(store) = store else {
             return Self::default();
         };
-        let counts = |name: &str| store_view::instance_status(store, name).map(SlotCounts::reported_in);
+        let counts =
+            |name: &str| store_view::instance_status(store, name).map(SlotCounts::reported_in);
         let primary = store_view::primary(store);
         let local = counts(instance).unwrap_or_default();
         Self {
@@ -142,8 +143,8 @@ impl Manager {
     pub(super) async fn track_standby_slots(&mut self, server_status: &ServerStatus) {
         let primary = self.channels.agent.view.borrow().primary.clone();
         // Until another primary serves, this instance may be elected again and need its slots.
-        let is_following =
-            server_status.is_streaming() && primary.is_some_and(|name| self.record_primary_slots(&name));
+        let is_following = server_status.is_streaming()
+            && primary.is_some_and(|name| self.record_primary_slots(&name));
         // A standby ignores this list. It applies from the instant of a promotion, before the manager can select standbys.
         let all_standbys = self.existing_standby_slots(server_status);
         let was_primary = self.slot_sync.was_primary;
@@ -165,7 +166,13 @@ impl Manager {
         let enabled = self.slot_sync.primary.failover > 0 || kept.iter().any(|slot| slot.synced);
         self.slot_sync.local = SlotCounts::count(kept);
         self.slot_sync.standby_slots = enabled.then_some(all_standbys);
-        if enabled && is_following && server_status.receiver.as_ref().is_some_and(|r| !r.uses_slot) {
+        if enabled
+            && is_following
+            && server_status
+                .receiver
+                .as_ref()
+                .is_some_and(|r| !r.uses_slot)
+        {
             let _ = self.channels.agent.input.send(AgentInput::UseSlot);
         }
     }
@@ -182,8 +189,13 @@ impl Manager {
         if !self.channels.agent.view.borrow().serving {
             return;
         }
-        let local = SlotCounts::count(self.server_status().into_iter().flat_map(|v| &v.logical_slots));
-        let ready = store_view::instance_status(store, &target).and_then(|entry| entry.failover_slots);
+        let local = SlotCounts::count(
+            self.server_status()
+                .into_iter()
+                .flat_map(|v| &v.logical_slots),
+        );
+        let ready =
+            store_view::instance_status(store, &target).and_then(|entry| entry.failover_slots);
         if ready.unwrap_or(0) >= local.failover {
             let _ = self
                 .channels
@@ -206,7 +218,10 @@ impl Manager {
     /// Returns the existing physical slots of the other instances. Early releases of PostgreSQL 17
     /// reject a list that names a missing slot.
     fn existing_standby_slots(&self, server_status: &ServerStatus) -> BTreeSet<String> {
-        let slots = self.other_instances().into_iter().map(|name| settings::slot_name(&name));
+        let slots = self
+            .other_instances()
+            .into_iter()
+            .map(|name| settings::slot_name(&name));
         slots
             .filter(|name| server_status.slots.iter().any(|slot| slot.name == *name))
             .collect()
@@ -238,7 +253,12 @@ fn select_standby_slots(
     mut existing: BTreeSet<String>,
 ) -> BTreeSet<String> {
     let slot_of = |voter: &String| settings::slot_name(instance_of(voter));
-    let is_active = |name: String| server_status.slots.iter().any(|s| s.active && s.name == name);
+    let is_active = |name: String| {
+        server_status
+            .slots
+            .iter()
+            .any(|s| s.active && s.name == name)
+    };
     // pg_basebackup uses the slot of the instance that it clones, and confirms whole segments only.
     let streaming: Vec<&String> = (server_status.replicas.iter())
         .filter(|replica| replica.state == "streaming" && !replica.name.ends_with("/clone"))
@@ -279,7 +299,11 @@ mod tests {
             ..ServerStatus::default()
         };
         let members = members.iter().map(|name| (*name).to_owned()).collect();
-        let selected = select_standby_slots(&SyncQuorum { members, acks }, &server_status, existing.into());
+        let selected = select_standby_slots(
+            &SyncQuorum { members, acks },
+            &server_status,
+            existing.into(),
+        );
         Vec::from_iter(selected).join(",")
     }
 

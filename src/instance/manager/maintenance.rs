@@ -17,12 +17,12 @@ use super::Manager;
 use super::lifecycle::RunningPostgres;
 use super::slots::is_managed_slot;
 use crate::apiserver::store_view;
-use crate::postgres::volume_growth::{GrowthTracker, VolumeUsage};
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::roles::AppliedCredentials;
 use crate::postgres::settings::{self, ConfigurationInput};
 use crate::postgres::usage::{self, ResourceUsage};
-use crate::postgres::{wal_size, roles, server_status};
+use crate::postgres::volume_growth::{GrowthTracker, VolumeUsage};
+use crate::postgres::{roles, server_status, wal_size};
 use crate::replication::unauthorized_clients::UnauthorizedClientDetector;
 use crate::{agent, declared, drills, residue, workflows};
 use domicile_shared::files;
@@ -114,7 +114,11 @@ impl Manager {
                 self.poll_wal_size().await;
                 self.track_primary_slots(&server_status);
                 self.update_conf(mode);
-                let roles_error = self.reconcile_roles(mode).await.err().map(|e| format!("{e:#}"));
+                let roles_error = self
+                    .reconcile_roles(mode)
+                    .await
+                    .err()
+                    .map(|e| format!("{e:#}"));
                 if let Some(error) = &roles_error
                     && self.maintenance.roles_error != roles_error
                 {
@@ -197,7 +201,11 @@ impl Manager {
             run_dir: &self.context.config.run_dir,
             detection_seconds: self.store_cache.detection_seconds(),
             wal_budget: self.wal_budget(),
-            is_erasure_target: self.store_cache.store.as_deref().is_some_and(residue::is_erasure_target),
+            is_erasure_target: self
+                .store_cache
+                .store
+                .as_deref()
+                .is_some_and(residue::is_erasure_target),
             all_instances_ready: self.maintenance.all_instances_ready,
             backups: self.secrets.backup_settings().as_ref(),
             user_parameters: &self.parameters.in_use,
@@ -212,7 +220,10 @@ impl Manager {
         let path = self.context.config.run_dir.join("conf/postgresql.conf");
         files::replace(&path, text.as_bytes(), 0o600)?;
         (self.maintenance.conf, self.maintenance.conf_fingerprint) = (text, fingerprint);
-        (self.maintenance.conf_loaded, self.maintenance.reload_requested_at) = (false, Some(Instant::now()));
+        (
+            self.maintenance.conf_loaded,
+            self.maintenance.reload_requested_at,
+        ) = (false, Some(Instant::now()));
         Ok(true)
     }
 
@@ -241,8 +252,13 @@ impl Manager {
             self.maintenance.wal_size_checked_at = Some(Instant::now());
             let previous = self.maintenance.wal_capacity;
             self.maintenance.wal_capacity = Some(wal_size::wal_capacity(free, wal_bytes, previous));
-            let usage = VolumeUsage { size, free, wal: wal_bytes };
-            self.maintenance.desired_volume_size = self.maintenance.growth.observe(Instant::now(), usage);
+            let usage = VolumeUsage {
+                size,
+                free,
+                wal: wal_bytes,
+            };
+            self.maintenance.desired_volume_size =
+                self.maintenance.growth.observe(Instant::now(), usage);
         }
     }
 
@@ -294,7 +310,10 @@ impl Manager {
         let Some(session) = running.session() else {
             return;
         };
-        let refresh_due = take_if_due(&mut self.maintenance.pending_restart_checked_at, CONFIG_POLL_INTERVAL);
+        let refresh_due = take_if_due(
+            &mut self.maintenance.pending_restart_checked_at,
+            CONFIG_POLL_INTERVAL,
+        );
         if (refresh_due || !self.maintenance.conf_loaded)
             && let Ok((fingerprint, pending)) = server_status::read_configuration(session).await
         {
@@ -303,14 +322,20 @@ impl Manager {
         }
         if self.maintenance.conf_loaded {
             self.parameters.record_loaded();
-        } else if take_if_due(&mut self.maintenance.reload_requested_at, CONFIG_POLL_INTERVAL) {
+        } else if take_if_due(
+            &mut self.maintenance.reload_requested_at,
+            CONFIG_POLL_INTERVAL,
+        ) {
             // A postmaster that is still starting misses the reload, so repeat it.
             running.process.reload();
         }
     }
 
     /// Terminates replication connections that do not come from one of the store's instances.
-    async fn terminate_unauthorized_clients(&mut self, server_status: &server_status::ServerStatus) {
+    async fn terminate_unauthorized_clients(
+        &mut self,
+        server_status: &server_status::ServerStatus,
+    ) {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return;
         };
@@ -328,7 +353,10 @@ impl Manager {
         );
         for client in unauthorized {
             let terminate_sql = "SELECT 1 WHERE pg_terminate_backend($1::text::integer)";
-            match session.query_exists(terminate_sql, &[&client.pid.to_string()]).await {
+            match session
+                .query_exists(terminate_sql, &[&client.pid.to_string()])
+                .await
+            {
                 // The backend has exited since the poll, or was terminated in the previous tick.
                 Ok(false) => {}
                 Ok(true) => {
@@ -353,18 +381,24 @@ impl Manager {
         };
         // Check periodically, because a user can change the roles in SQL, for example by setting a
         // password to connect manually.
-        let due = take_if_due(&mut self.maintenance.roles_checked_at, self.context.config.timing.file_poll_interval);
+        let due = take_if_due(
+            &mut self.maintenance.roles_checked_at,
+            self.context.config.timing.file_poll_interval,
+        );
         if due || !self.maintenance.roles_ready {
             roles::ensure_replication_role(session).await?;
         }
         if let Some(credentials) = &self.secrets.credentials {
             let is_current = match &self.maintenance.login {
-                Some(login) => login.matches(credentials) && (!due || login.is_current(session).await?),
+                Some(login) => {
+                    login.matches(credentials) && (!due || login.is_current(session).await?)
+                }
                 None => false,
             };
             if !is_current {
                 let database = &store.spec.database;
-                let (login, password_changed) = roles::ensure_application_role(session, database, credentials).await?;
+                let (login, password_changed) =
+                    roles::ensure_application_role(session, database, credentials).await?;
                 if password_changed {
                     info!("set the password of the application role from its Secret");
                 }
@@ -396,7 +430,9 @@ impl Manager {
         }
         let desired = workflows::DesiredAccess::from_store(store);
         let socket = self.postgres_socket();
-        self.maintenance.privileges.tick(&desired, &socket, Instant::now());
+        self.maintenance
+            .privileges
+            .tick(&desired, &socket, Instant::now());
     }
 
     /// Reconciles the databases, roles and extensions declared in the spec, in the background.
@@ -404,16 +440,22 @@ impl Manager {
         if let (Some(store), RunMode::Primary, true) =
             (&self.store_cache.store, mode, self.maintenance.roles_ready)
         {
-            let desired = declared::DeclaredObjects::from_store(store, &self.secrets.role_passwords);
+            let desired =
+                declared::DeclaredObjects::from_store(store, &self.secrets.role_passwords);
             let socket = self.postgres_socket();
-            self.maintenance.declared.tick(&desired, &socket, Instant::now());
+            self.maintenance
+                .declared
+                .tick(&desired, &socket, Instant::now());
         }
     }
 
     /// Reconciles the databases of failover drills, in the background.
     fn reconcile_drills(&mut self, mode: RunMode, server_status: &server_status::ServerStatus) {
         if let (Some(store), RunMode::Primary) = (&self.store_cache.store, mode) {
-            let (desired, shadow_workflows) = (drills::desired_runs(store), drills::shadow_workflow::desired_shadows(store));
+            let (desired, shadow_workflows) = (
+                drills::desired_runs(store),
+                drills::shadow_workflow::desired_shadows(store),
+            );
             let socket = self.postgres_socket();
             let reconciler = &mut self.maintenance.drills;
             let desired = (&*desired, &*shadow_workflows);
@@ -430,7 +472,10 @@ impl Manager {
 
     /// Returns the disk space and replication state that limit write-heavy background work.
     fn write_headroom(&self, server_status: &server_status::ServerStatus) -> residue::Headroom {
-        let replicas = server_status.replicas.iter().filter(|r| r.state == "streaming");
+        let replicas = server_status
+            .replicas
+            .iter()
+            .filter(|r| r.state == "streaming");
         let streaming: Vec<(&str, i64)> = replicas
             .map(|r| (agent::voter_ids::instance_of(&r.name), r.lag_bytes))
             .collect();
@@ -440,7 +485,11 @@ impl Manager {
     /// Periodically checks whether all instances are available. The result affects
     /// `postgresql.conf`, so checking on every tick would change the configuration in the middle of
     /// a failover. A standby relies on the store's status alone.
-    fn check_all_instances_ready(&mut self, mode: RunMode, server_status: &server_status::ServerStatus) {
+    fn check_all_instances_ready(
+        &mut self,
+        mode: RunMode,
+        server_status: &server_status::ServerStatus,
+    ) {
         if take_if_due(
             &mut self.maintenance.instances_checked_at,
             self.context.config.timing.residue_check_interval,
@@ -451,25 +500,41 @@ impl Manager {
                     .store
                     .as_deref()
                     .is_some_and(store_view::all_instances_ready),
-                RunMode::Primary | RunMode::Bootstrap => self.write_headroom(server_status).unavailable.is_none(),
+                RunMode::Primary | RunMode::Bootstrap => {
+                    self.write_headroom(server_status).unavailable.is_none()
+                }
             };
         }
     }
 
     /// Removes the residue of erased rows from PostgreSQL's files, in the background.
     fn clean_up_residue(&mut self, mode: RunMode, server_status: &server_status::ServerStatus) {
-        let desired = self.store_cache.store.as_deref().map(workflows::DesiredAccess::from_store);
+        let desired = self
+            .store_cache
+            .store
+            .as_deref()
+            .map(workflows::DesiredAccess::from_store);
         let Some(desired) = desired.filter(|w| !w.workflows.is_empty()) else {
             self.maintenance.residue = residue::ResidueCleaner::default();
             return;
         };
-        let (interval, now) = (self.context.config.timing.residue_check_interval, Instant::now());
+        let (interval, now) = (
+            self.context.config.timing.residue_check_interval,
+            Instant::now(),
+        );
         let socket = self.postgres_socket();
         match mode {
             RunMode::Primary => {
                 let headroom = self.write_headroom(server_status);
                 let cleaner = &mut self.maintenance.residue;
-                cleaner.tick(&desired, &socket, &server_status.lsn, &headroom, interval, now);
+                cleaner.tick(
+                    &desired,
+                    &socket,
+                    &server_status.lsn,
+                    &headroom,
+                    interval,
+                    now,
+                );
             }
             RunMode::Standby if desired.workflows.iter().any(|w| !w.tables.is_empty()) => {
                 let restartpoints = &mut self.maintenance.restartpoints;
@@ -488,7 +553,10 @@ impl Manager {
             self.context.log_events.clear_fatal();
             return;
         }
-        let since = *self.maintenance.not_streaming_since.get_or_insert_with(Instant::now);
+        let since = *self
+            .maintenance
+            .not_streaming_since
+            .get_or_insert_with(Instant::now);
         // Do not report brief interruptions. The error changes with every attempt, and each change
         // causes a status update.
         if since.elapsed() >= STREAM_ERROR_REPORT_DELAY {

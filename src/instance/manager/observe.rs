@@ -12,9 +12,9 @@ use super::plan::{self, AssignedRole, Freshness, ObservedInstance, ServerState};
 use crate::agent::AgentInput;
 use crate::apiserver::store_view;
 use crate::multi_cluster;
+use crate::postgres::binaries;
 use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::postmaster::RunMode;
-use crate::postgres::binaries;
 use domicile_failover::DesiredMode;
 use domicile_shared::tls::Certificate;
 
@@ -26,7 +26,8 @@ impl Manager {
             let instance = &self.context.config.instance;
             let disk = store_view::instance_status(&changed, instance).and_then(|e| e.disk.clone());
             if let Some(disk) = disk
-                && let Err(e) = multi_cluster::disk_identity::record_disk_id(&self.context.volume, &disk)
+                && let Err(e) =
+                    multi_cluster::disk_identity::record_disk_id(&self.context.volume, &disk)
             {
                 warn!(
                     error = format!("{e:#}"),
@@ -89,7 +90,11 @@ impl Manager {
             info!("certificate changed; reloading PostgreSQL");
             running.process.reload();
         }
-        let _ = self.channels.agent.input.send(AgentInput::Certificate(certificate));
+        let _ = self
+            .channels
+            .agent
+            .input
+            .send(AgentInput::Certificate(certificate));
     }
 
     /// Returns the role that the failover protocol assigns to this instance.
@@ -103,10 +108,16 @@ impl Manager {
             DesiredMode::Primary => AssignedRole::Primary,
             // The agent has been notified of the finished clone but has not updated its view yet.
             // Do not clone again for the same request.
-            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary if self.clone_state.finished => AssignedRole::Standby,
-            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary => AssignedRole::Rebuild {
-                source_ready: view.clone_source.is_some(),
-            },
+            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary
+                if self.clone_state.finished =>
+            {
+                AssignedRole::Standby
+            }
+            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary => {
+                AssignedRole::Rebuild {
+                    source_ready: view.clone_source.is_some(),
+                }
+            }
             DesiredMode::Standby if view.configuration.is_none() => AssignedRole::Unknown,
             DesiredMode::Standby => AssignedRole::Standby,
         }
@@ -116,7 +127,9 @@ impl Manager {
     pub(super) fn observed_state(&self) -> ObservedInstance {
         let freshness = if self.store_cache.live {
             Freshness::Live
-        } else if self.context.started_at.elapsed() >= self.context.config.timing.use_cached_store_after {
+        } else if self.context.started_at.elapsed()
+            >= self.context.config.timing.use_cached_store_after
+        {
             Freshness::Cached
         } else {
             Freshness::AwaitingApiServer
@@ -136,18 +149,16 @@ impl Manager {
                     "the PostgreSQL binaries have not been located yet".to_owned(),
                 ),
             },
-            server: self
-                .postgres
-                .as_ref()
-                .map_or(ServerState::Stopped, |p| ServerState::Running(p.process.mode())),
+            server: self.postgres.as_ref().map_or(ServerState::Stopped, |p| {
+                ServerState::Running(p.process.mode())
+            }),
             job: self.job.as_ref().map(|j| j.description.clone()),
             has_certificate: self.secrets.certificate.is_some(),
             has_credentials: self.secrets.credentials.is_some(),
-            parameters_validated: self
-                .store_cache
-                .store
-                .as_ref()
-                .is_some_and(|s| self.parameters.is_validated(&s.spec.postgres.with_libraries())),
+            parameters_validated: self.store_cache.store.as_ref().is_some_and(|s| {
+                self.parameters
+                    .is_validated(&s.spec.postgres.with_libraries())
+            }),
             backoff: self.retry.active_backoff(),
             role: self.assigned_role(),
             had_data: self.channels.agent.view.borrow().has_held_data,

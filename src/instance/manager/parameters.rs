@@ -11,7 +11,7 @@ use tracing::warn;
 use super::BackgroundTask;
 use crate::postgres::jobs::{self, JobContext, ValidatedParameters};
 use crate::postgres::volume::{self, Volume};
-use crate::postgres::{wal_size, settings};
+use crate::postgres::{settings, wal_size};
 use domicile_api::parameters::{LIBRARIES, fingerprint};
 
 /// The file on the volume that stores the last working parameters.
@@ -52,12 +52,18 @@ impl ParameterState {
 
     /// Returns whether `requested` has been validated. PostgreSQL is not started until it has.
     pub(super) fn is_validated(&self, requested: &BTreeMap<String, String>) -> bool {
-        self.validated.as_ref().is_some_and(|t| t.requested == *requested)
+        self.validated
+            .as_ref()
+            .is_some_and(|t| t.requested == *requested)
     }
 
     /// Starts validating `requested`, unless it is already validated or a validation is in
     /// progress.
-    pub(super) fn start_validation(&mut self, requested: &BTreeMap<String, String>, job_context: JobContext) {
+    pub(super) fn start_validation(
+        &mut self,
+        requested: &BTreeMap<String, String>,
+        job_context: JobContext,
+    ) {
         if self.validation_task.is_none() && !self.is_validated(requested) {
             let requested = requested.clone();
             self.validation_task = Some(BackgroundTask::spawn(async move {
@@ -159,7 +165,10 @@ impl ParameterState {
                 rejected.join(", ")
             ));
         }
-        let missing = self.validated.as_ref().map(|validated| &validated.missing_libraries);
+        let missing = self
+            .validated
+            .as_ref()
+            .map(|validated| &validated.missing_libraries);
         if let Some(missing) = missing.filter(|missing| !missing.is_empty()) {
             errors.push(format!(
                 "these libraries are missing from the image and are not loaded: {}; set postgres.image to an image that includes them, \
@@ -179,7 +188,11 @@ impl ParameterState {
     }
 
     /// Counts the parameters that are not applied, including those `pending` a restart.
-    pub(super) fn count_not_applied(&self, minimums: &BTreeMap<String, u64>, pending: &[String]) -> usize {
+    pub(super) fn count_not_applied(
+        &self,
+        minimums: &BTreeMap<String, u64>,
+        pending: &[String],
+    ) -> usize {
         let mut names: BTreeSet<&str> = pending.iter().map(String::as_str).collect();
         if let Some(validated) = &self.validated {
             names.extend(validated.rejected.iter().map(String::as_str));
@@ -224,7 +237,8 @@ mod tests {
 
     fn parameter_map(parameters: &[(&str, &str)]) -> BTreeMap<String, String> {
         let pairs = parameters.iter();
-        pairs.map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
+        pairs
+            .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
             .collect()
     }
 
@@ -254,7 +268,10 @@ mod tests {
     fn falls_back_to_last_working_parameters_then_retries_requested() {
         let dir = tempfile::tempdir().unwrap();
         let volume = Volume::open(dir.path()).unwrap();
-        let (last_working, requested) = (parameter_map(&[("work_mem", "8MB")]), parameter_map(&[("huge_pages", "on")]));
+        let (last_working, requested) = (
+            parameter_map(&[("work_mem", "8MB")]),
+            parameter_map(&[("huge_pages", "on")]),
+        );
         volume::write_state(dir.path(), PARAMETERS_FILE, &last_working).unwrap();
         let mut parameters = ParameterState::load(&volume);
         parameters.in_use = requested.clone();
@@ -271,8 +288,13 @@ mod tests {
         assert_eq!(parameters.in_use, last_working);
         parameters.record_start();
         parameters.record_loaded();
-        assert_eq!(parameters.loaded_fingerprint(), "", "the requested parameters are not loaded");
-        let not_applied = |pending: &[String]| parameters.count_not_applied(&BTreeMap::new(), pending);
+        assert_eq!(
+            parameters.loaded_fingerprint(),
+            "",
+            "the requested parameters are not loaded"
+        );
+        let not_applied =
+            |pending: &[String]| parameters.count_not_applied(&BTreeMap::new(), pending);
         // `work_mem` and `huge_pages` differ from the request. `work_mem` is also pending a
         // restart, but counts only once.
         assert_eq!(

@@ -162,9 +162,10 @@ pub fn next_step(observed: &ObservedInstance) -> NextStep {
             }
             _ => "the instance's replication role has changed, which requires a restart".to_owned(),
         }),
-        (ServerState::Running(RunMode::Bootstrap) | ServerState::Stopped, Err(NextStep::BecomeFirstVoter)) => {
-            NextStep::BecomeFirstVoter
-        }
+        (
+            ServerState::Running(RunMode::Bootstrap) | ServerState::Stopped,
+            Err(NextStep::BecomeFirstVoter),
+        ) => NextStep::BecomeFirstVoter,
         // Stop a standby before its data directory is replaced.
         (ServerState::Running(_), Err(NextStep::Clone { .. } | NextStep::RemoveLeftovers))
             if observed.role == (AssignedRole::Rebuild { source_ready: true }) =>
@@ -212,7 +213,9 @@ fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
     };
     // The operator's choice of primary applies only until the instances first agree on a
     // configuration.
-    let is_bootstrap_primary = role_unknown && !store.has_configuration && store.primary.as_deref() == Some(&observed.name);
+    let is_bootstrap_primary = role_unknown
+        && !store.has_configuration
+        && store.primary.as_deref() == Some(&observed.name);
 
     match &observed.content {
         VolumeContent::Unusable(reason) => fail(reason.clone()),
@@ -253,13 +256,18 @@ fn desired_mode(observed: &ObservedInstance) -> Result<RunMode, NextStep> {
             }
             // The standbys of a new store have that role before their first clone, so the role
             // alone does not imply lost data.
-            if observed.had_data && (observed.role == AssignedRole::Primary || observed.role == AssignedRole::Standby) {
+            if observed.had_data
+                && (observed.role == AssignedRole::Primary
+                    || observed.role == AssignedRole::Standby)
+            {
                 return wait(
                     "the volume has lost its data and is empty; waiting for a running primary to clone from. If no other instance has \
                      the data, reattach the original volume",
                 );
             }
-            if observed.role != (AssignedRole::Rebuild { source_ready: true }) || store.system_identifier.is_none() {
+            if observed.role != (AssignedRole::Rebuild { source_ready: true })
+                || store.system_identifier.is_none()
+            {
                 return wait("waiting for a running primary to clone from");
             }
             Err(plan_clone(observed, false))
@@ -296,12 +304,18 @@ fn check_compatible(
 /// Plans for an incomplete data directory. If this volume has held the store's data, the directory
 /// is re-cloned as soon as a primary is available. Otherwise its origin is unknown, and it is left
 /// untouched.
-fn plan_incomplete_data(observed: &ObservedInstance, store: &ObservedStore, reason: &str) -> Result<RunMode, NextStep> {
+fn plan_incomplete_data(
+    observed: &ObservedInstance,
+    store: &ObservedStore,
+    reason: &str,
+) -> Result<RunMode, NextStep> {
     match observed.role {
         AssignedRole::Fenced => Err(NextStep::Wait(
             "the instance was fenced manually".to_owned(),
         )),
-        AssignedRole::Rebuild { source_ready: true } if observed.had_data && store.system_identifier.is_some() => {
+        AssignedRole::Rebuild { source_ready: true }
+            if observed.had_data && store.system_identifier.is_some() =>
+        {
             Err(plan_clone(observed, true))
         }
         _ if observed.had_data => Err(NextStep::Fail(format!(
@@ -323,7 +337,9 @@ fn plan_existing_data(
         AssignedRole::Unknown if is_bootstrap_primary && !cluster.standby => {
             // Every Kubernetes cluster of the store must know the system identifier first, so that
             // none of them accepts other data as the store's.
-            if store.system_identifier.is_some() && store.missing_clusters.without_system_identifier.is_empty() {
+            if store.system_identifier.is_some()
+                && store.missing_clusters.without_system_identifier.is_empty()
+            {
                 Err(NextStep::BecomeFirstVoter)
             } else {
                 Ok(RunMode::Bootstrap)

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::plan::NextStep;
 use crate::postgres::postmaster::RunMode;
-use crate::postgres::settings::SYNC_NAMES_OVERRIDDEN_HINT;
 use crate::postgres::server_status::ServerStatus;
+use crate::postgres::settings::SYNC_NAMES_OVERRIDDEN_HINT;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 
 /// The maximum length of a status message in characters, as set in the CRD schema.
@@ -77,7 +77,9 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), S
         NextStep::Fail(reason) => return (InstanceRole::Failed, Err(reason.clone())),
         NextStep::Wait(reason) => return starting(reason),
         NextStep::Stop(reason) => return starting(&format!("stopping PostgreSQL: {reason}")),
-        NextStep::RemoveLeftovers => return starting("removing files left by an interrupted clone"),
+        NextStep::RemoveLeftovers => {
+            return starting("removing files left by an interrupted clone");
+        }
         NextStep::BecomeFirstVoter => {
             return starting("bootstrapping the store with this instance as its first voter");
         }
@@ -95,7 +97,10 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), S
         ),
         RunMode::Primary if !input.serving => starting("being promoted to primary"),
         RunMode::Primary if server_status.in_recovery => starting("PostgreSQL is in recovery"),
-        RunMode::Primary => (InstanceRole::Primary, check_primary_ready(input, server_status)),
+        RunMode::Primary => (
+            InstanceRole::Primary,
+            check_primary_ready(input, server_status),
+        ),
         RunMode::Standby if !server_status.in_recovery => {
             // The agent did not promote this standby, so it was promoted manually.
             (
@@ -106,7 +111,10 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), S
                 ),
             )
         }
-        RunMode::Standby => (InstanceRole::Standby, check_standby_ready(input, server_status)),
+        RunMode::Standby => (
+            InstanceRole::Standby,
+            check_standby_ready(input, server_status),
+        ),
     }
 }
 
@@ -137,7 +145,10 @@ pub fn can_defer_update(current: &InstanceStatus, updated: &InstanceStatus) -> b
     let lost_durability = updated.durable == Some(false) && current.durable == Some(true);
     // A new primary reports drill databases that already existed, which is not a real change.
     let drills_changed = current.role == updated.role && current.drills != updated.drills;
-    !became_ready && !lost_durability && !drills_changed && stable_fields(current) == stable_fields(updated)
+    !became_ready
+        && !lost_durability
+        && !drills_changed
+        && stable_fields(current) == stable_fields(updated)
 }
 
 /// Returns whether PostgreSQL applies the expected `synchronous_standby_names`. During a change
@@ -148,7 +159,10 @@ pub fn is_quorum_applied(server_status: &ServerStatus, expected: Option<&str>) -
     expected.is_none_or(|expected| expected == server_status.synchronous_standby_names)
 }
 
-fn check_primary_ready(input: &ReadinessInput<'_>, server_status: &ServerStatus) -> Result<(), String> {
+fn check_primary_ready(
+    input: &ReadinessInput<'_>,
+    server_status: &ServerStatus,
+) -> Result<(), String> {
     if is_quorum_applied(server_status, input.expected_sync_names) {
         Ok(())
     } else {
@@ -158,7 +172,10 @@ fn check_primary_ready(input: &ReadinessInput<'_>, server_status: &ServerStatus)
     }
 }
 
-fn check_standby_ready(input: &ReadinessInput<'_>, server_status: &ServerStatus) -> Result<(), String> {
+fn check_standby_ready(
+    input: &ReadinessInput<'_>,
+    server_status: &ServerStatus,
+) -> Result<(), String> {
     let primary = input.primary.unwrap_or("the primary");
     if !input.primary_reachable {
         // PostgreSQL's replication timeout is twice as long, and the status must explain the
@@ -200,7 +217,11 @@ mod tests {
     use super::*;
     use crate::postgres::server_status::WalReceiverStatus;
 
-    fn evaluate_step(step: &NextStep, server_status: Option<&ServerStatus>, warnings: &[String]) -> InstanceState {
+    fn evaluate_step(
+        step: &NextStep,
+        server_status: Option<&ServerStatus>,
+        warnings: &[String],
+    ) -> InstanceState {
         evaluate(&ReadinessInput {
             step,
             server_status,
@@ -227,9 +248,14 @@ mod tests {
             (InstanceRole::Primary, Ok(()), None)
         );
         server_status.synchronous_standby_names.clear();
-        let reason = evaluate_step(&step, Some(&server_status), &[]).ready.unwrap_err();
+        let reason = evaluate_step(&step, Some(&server_status), &[])
+            .ready
+            .unwrap_err();
         assert!(reason.contains("postgresql.auto.conf"), "{reason}");
-        assert!(!reason.contains("ALTER SYSTEM"), "ALTER SYSTEM is disabled: {reason}");
+        assert!(
+            !reason.contains("ALTER SYSTEM"),
+            "ALTER SYSTEM is disabled: {reason}"
+        );
         // PostgreSQL was polled while a new quorum configuration was being applied.
         assert!(is_quorum_applied(&server_status, None));
         server_status.in_recovery = true;
@@ -319,7 +345,10 @@ mod tests {
         };
         assert!(can_defer_update(&standby, &not_streaming));
         assert!(can_defer_update(&standby, &primary));
-        assert!(!can_defer_update(&not_streaming, &standby), "becoming ready is urgent");
+        assert!(
+            !can_defer_update(&not_streaming, &standby),
+            "becoming ready is urgent"
+        );
         assert!(!can_defer_update(&standby, &moved));
         assert!(!can_defer_update(&standby, &fenced));
         let drill = |entry: &InstanceStatus| InstanceStatus {

@@ -12,7 +12,7 @@ use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::jobs::{self, CloneSource};
 use crate::postgres::volume::{self, RewindState, Volume};
 use crate::postgres::{rewind, settings};
-use domicile_failover::{EraHistory, DesiredMode};
+use domicile_failover::{DesiredMode, EraHistory};
 
 /// The name of the rewind job in metrics.
 pub(super) const REWIND_JOB: &str = "rewind";
@@ -81,8 +81,9 @@ impl Manager {
         };
         self.clone_state.source_history = Some(source.history.clone());
         // Rewind only once. A data directory that is still unusable afterward must be re-cloned.
-        let can_rewind =
-            replace && matches!(self.disk.content, VolumeContent::Cluster(_)) && !self.clone_state.rewound;
+        let can_rewind = replace
+            && matches!(self.disk.content, VolumeContent::Cluster(_))
+            && !self.clone_state.rewound;
         if can_rewind && !self.clone_state.rewind_failed {
             let description = format!(
                 "rewinding the data directory to primary {} with pg_rewind",
@@ -117,7 +118,11 @@ impl Manager {
             return;
         }
         warn!(reason = reason, "discarding the rewound data directory");
-        match volume::write_state(self.context.volume.root(), volume::REWIND_FILE, &RewindState::Started) {
+        match volume::write_state(
+            self.context.volume.root(),
+            volume::REWIND_FILE,
+            &RewindState::Started,
+        ) {
             Ok(()) => self.stop_postgres("the data directory must be re-cloned"),
             Err(e) => warn!(
                 error = format!("{e:#}"),
@@ -142,7 +147,10 @@ impl Manager {
     /// starts a new one.
     pub(super) fn clear_finished_rebuild(&mut self) {
         let view = self.channels.agent.view.borrow();
-        if !matches!(view.desired_mode, DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary) {
+        if !matches!(
+            view.desired_mode,
+            DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary
+        ) {
             self.clone_state.finished = false;
         }
     }

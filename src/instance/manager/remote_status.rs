@@ -46,12 +46,16 @@ pub(super) fn build_remote_status(
     let (local, remote): (Vec<&InstanceStatus>, Vec<_>) = instances
         .iter()
         .partition(|entry| is_in_local_cluster(store, me, &entry.name));
-    let primary_configuration = primary_configuration.filter(|c| !is_in_local_cluster(store, me, instance_of(&c.primary)));
+    let primary_configuration =
+        primary_configuration.filter(|c| !is_in_local_cluster(store, me, instance_of(&c.primary)));
     if !serving && select_reporter(store, &local) != Some(me) {
         return None;
     }
     let mut status = RemoteStatus {
-        instances: remote.iter().map(|entry| to_remote_instance(entry)).collect(),
+        instances: remote
+            .iter()
+            .map(|entry| to_remote_instance(entry))
+            .collect(),
         ..RemoteStatus::default()
     };
     status.instances.sort_by(|a, b| a.name.cmp(&b.name));
@@ -65,7 +69,8 @@ pub(super) fn build_remote_status(
             addresses: BTreeSet::from([ip]),
             term,
         });
-        let is_ready_standby = |entry: &&&InstanceStatus| entry.ready == Some(true) && entry.name != name;
+        let is_ready_standby =
+            |entry: &&&InstanceStatus| entry.ready == Some(true) && entry.name != name;
         // If no local standby is ready, remote standbys serve the reads.
         let has_local_standby = local.iter().any(|entry| is_ready_standby(&entry));
         let standbys = if has_local_standby { &local } else { &remote };
@@ -139,9 +144,15 @@ mod tests {
 
     #[test]
     fn first_ready_instance_routes_to_remote_primary() {
-        let (merged_store, remote_configuration) = (store(&[101, 1]), configuration_with_primary("s-1/x"));
-        assert_eq!(build_remote_status(&merged_store, "s-101", false, Some(&remote_configuration)), None);
-        let status = build_remote_status(&merged_store, "s-102", false, Some(&remote_configuration)).unwrap();
+        let (merged_store, remote_configuration) =
+            (store(&[101, 1]), configuration_with_primary("s-1/x"));
+        assert_eq!(
+            build_remote_status(&merged_store, "s-101", false, Some(&remote_configuration)),
+            None
+        );
+        let status =
+            build_remote_status(&merged_store, "s-102", false, Some(&remote_configuration))
+                .unwrap();
         let endpoints = |ip: [u8; 4]| {
             Some(Endpoints {
                 addresses: BTreeSet::from([ip.into()]),
@@ -156,7 +167,13 @@ mod tests {
         assert_eq!((silent.configuration, silent.read_write), (None, None));
         // A local primary reports the configuration and endpoints by itself.
         let from_primary = build_remote_status(&merged_store, "s-101", true, None).unwrap();
-        assert_eq!((from_primary.instances.len(), from_primary.read_write), (1, None));
-        assert_eq!(build_remote_status(&store(&[101]), "s-102", false, Some(&remote_configuration)), None);
+        assert_eq!(
+            (from_primary.instances.len(), from_primary.read_write),
+            (1, None)
+        );
+        assert_eq!(
+            build_remote_status(&store(&[101]), "s-102", false, Some(&remote_configuration)),
+            None
+        );
     }
 }

@@ -8,18 +8,18 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::Manager;
-use super::remote_status;
 use super::logical_slots::SlotSync;
-use super::readiness::{self, MAX_MESSAGE_CHARS, ReadinessInput};
 use super::plan::{self, NextStep};
+use super::readiness::{self, MAX_MESSAGE_CHARS, ReadinessInput};
+use super::remote_status;
 use crate::agent::AgentView;
 use crate::agent::voter_ids::instance_of;
 use crate::apiserver::store_view::{self, Endpoints, StatusPatch};
 use crate::drills;
 use crate::postgres::data_directory::VolumeContent;
-use crate::postgres::volume_growth;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::settings;
+use crate::postgres::volume_growth;
 use crate::probes::StatusSnapshot;
 use crate::replication::synchronous_standbys;
 use domicile_api::instance_status::{Receiver, Slot, Status, Synchronous};
@@ -88,7 +88,8 @@ impl Manager {
             .filter(|m| streaming.contains_key(*m))
             .count();
         let needed = configuration.map_or(0, |c| c.sync.acks);
-        let commits_wait = view.serving && self.server_status().is_some() && streaming_members < needed;
+        let commits_wait =
+            view.serving && self.server_status().is_some() && streaming_members < needed;
         if commits_wait {
             warnings.push(format!(
                 "writes are blocked: too few synchronous standbys are streaming ({streaming_members} of {needed} required)"
@@ -101,7 +102,12 @@ impl Manager {
         let primary = view
             .primary
             .as_deref()
-            .or_else(|| self.store_cache.store.as_deref().and_then(store_view::primary))
+            .or_else(|| {
+                self.store_cache
+                    .store
+                    .as_deref()
+                    .and_then(store_view::primary)
+            })
             // If the store's status names this instance although it is not serving, the status is
             // stale.
             .filter(|p| view.serving || *p != self.context.config.instance);
@@ -117,10 +123,13 @@ impl Manager {
             last_error: last_error.as_deref(),
             warnings: &warnings,
         });
-        let quorum_applied = self.server_status().is_some_and(|v| readiness::is_quorum_applied(v, expected_sync_names));
+        let quorum_applied = self
+            .server_status()
+            .is_some_and(|v| readiness::is_quorum_applied(v, expected_sync_names));
         let is_primary = state.role == InstanceRole::Primary;
         let durable = is_primary
-            && configuration.is_some_and(|c| synchronous_standbys::is_durable(c, quorum_applied, &streaming));
+            && configuration
+                .is_some_and(|c| synchronous_standbys::is_durable(c, quorum_applied, &streaming));
         let status = self.detailed_status(&view, &state, durable, quorum_applied);
         if let Some(failover) = view
             .failover
@@ -150,12 +159,21 @@ impl Manager {
             .parameters
             .count_not_applied(&self.maintenance.primary_minimums, self.pending_restart());
         self.context.metrics.record_usage(usage, not_applied);
-        self.context.metrics.set_certificate_expiry(self.secrets.certificate_expiry);
+        self.context
+            .metrics
+            .set_certificate_expiry(self.secrets.certificate_expiry);
 
         let (read_write, read_only) = self.endpoints(&view, is_primary && state.ready.is_ok());
         let instance = &self.context.config.instance;
         let remote = self.store_cache.store.as_deref();
-        let remote = remote.and_then(|s| remote_status::build_remote_status(s, instance, view.serving, view.primary_configuration.as_ref()));
+        let remote = remote.and_then(|s| {
+            remote_status::build_remote_status(
+                s,
+                instance,
+                view.serving,
+                view.primary_configuration.as_ref(),
+            )
+        });
         let agreed = view.configuration.as_ref().filter(|_| view.serving);
         let agreed = agreed.or(remote.as_ref().and_then(|a| a.configuration.as_ref()));
         let entry = InstanceStatus {
@@ -188,9 +206,12 @@ impl Manager {
     }
 
     fn endpoints(&self, view: &AgentView, ready: bool) -> (Option<Endpoints>, Option<Endpoints>) {
-        let (Some(store), Some(server_status), Some(configuration), true) =
-            (&self.store_cache.store, self.server_status(), &view.configuration, ready)
-        else {
+        let (Some(store), Some(server_status), Some(configuration), true) = (
+            &self.store_cache.store,
+            self.server_status(),
+            &view.configuration,
+            ready,
+        ) else {
             return (None, None);
         };
         let term = to_api_term(configuration.term);
@@ -205,7 +226,8 @@ impl Manager {
             .filter(|e| e.ready == Some(true))
             .collect();
         // Prefer the standbys in this Kubernetes cluster, if there are any.
-        let is_local = |e: &&&InstanceStatus| cluster(&e.name) == cluster(&self.context.config.instance);
+        let is_local =
+            |e: &&&InstanceStatus| cluster(&e.name) == cluster(&self.context.config.instance);
         let has_local = standbys.iter().any(|e| is_local(&e));
         let standbys = standbys.iter().filter(|e| is_local(e) || !has_local);
         let standbys = standbys.filter_map(|e| e.address.as_deref()?.parse().ok());
@@ -220,37 +242,46 @@ impl Manager {
     fn send_patch(&self, mut patch: StatusPatch, serving: bool) {
         let multi_cluster = self.store_cache.store.as_deref();
         let multi_cluster = multi_cluster.is_some_and(|s| !s.spec.other_clusters().is_empty());
-        self.channels.api.desired_status.send_if_modified(|current| {
-            // In a multi-cluster store, another instance may by now publish the endpoints of a
-            // remote primary.
-            if let Some(current) = current
-                && (serving || !multi_cluster)
-            {
-                // Keep the last endpoints while the primary is unknown. Removing an address briefly
-                // would fail connections needlessly.
-                patch.read_write = patch.read_write.take().or_else(|| current.read_write.clone());
-                patch.read_only = patch.read_only.take().or_else(|| current.read_only.clone());
-            }
-            let changed = current.as_ref() != Some(&patch);
-            *current = Some(patch);
-            changed
-        });
+        self.channels
+            .api
+            .desired_status
+            .send_if_modified(|current| {
+                // In a multi-cluster store, another instance may by now publish the endpoints of a
+                // remote primary.
+                if let Some(current) = current
+                    && (serving || !multi_cluster)
+                {
+                    // Keep the last endpoints while the primary is unknown. Removing an address briefly
+                    // would fail connections needlessly.
+                    patch.read_write = patch
+                        .read_write
+                        .take()
+                        .or_else(|| current.read_write.clone());
+                    patch.read_only = patch.read_only.take().or_else(|| current.read_only.clone());
+                }
+                let changed = current.as_ref() != Some(&patch);
+                *current = Some(patch);
+                changed
+            });
     }
 
     /// Publishes the final status, in which the instance is no longer ready.
     pub(super) fn report_stopping(&self) {
-        self.channels.api.desired_status.send_if_modified(|current| {
-            let Some(patch) = current else { return false };
-            patch.entry.role = Some(InstanceRole::Starting);
-            patch.entry.ready = Some(false);
-            patch.entry.durable = patch.entry.durable.map(|_| false);
-            patch.entry.commits_wait = None;
-            patch.entry.message = Some("shutting down".to_owned());
-            patch.configuration = None;
-            patch.failover = None;
-            patch.may_create_entry = false;
-            true
-        });
+        self.channels
+            .api
+            .desired_status
+            .send_if_modified(|current| {
+                let Some(patch) = current else { return false };
+                patch.entry.role = Some(InstanceRole::Starting);
+                patch.entry.ready = Some(false);
+                patch.entry.durable = patch.entry.durable.map(|_| false);
+                patch.entry.commits_wait = None;
+                patch.entry.message = Some("shutting down".to_owned());
+                patch.configuration = None;
+                patch.failover = None;
+                patch.may_create_entry = false;
+                true
+            });
         self.channels.published.send_modify(|p| {
             p.ready = Err("shutting down".to_owned());
             p.status.ready = false;
@@ -299,7 +330,10 @@ impl Manager {
 
     /// Describes the parameters that cannot be applied without user action.
     fn parameters_error(&self) -> Option<String> {
-        let errors = self.parameters.errors(&self.maintenance.primary_minimums).join("; ");
+        let errors = self
+            .parameters
+            .errors(&self.maintenance.primary_minimums)
+            .join("; ");
         (!errors.is_empty()).then(|| errors.chars().take(MAX_MESSAGE_CHARS).collect())
     }
 
@@ -308,7 +342,9 @@ impl Manager {
     fn desired_volume_size(&self) -> Option<String> {
         let store = self.store_cache.store.as_deref()?;
         store.spec.storage.grow_to.as_ref()?;
-        self.maintenance.desired_volume_size.map(volume_growth::format_quantity)
+        self.maintenance
+            .desired_volume_size
+            .map(volume_growth::format_quantity)
     }
 
     fn system_identifier(&self) -> Option<String> {
@@ -403,7 +439,8 @@ impl Manager {
         else {
             return Vec::new();
         };
-        let mut databases = drills::reported_runs(&server_status.drills, &drills::desired_runs(store));
+        let mut databases =
+            drills::reported_runs(&server_status.drills, &drills::desired_runs(store));
         databases.truncate(MAX_DRILL_DATABASES);
         databases
     }
@@ -465,7 +502,10 @@ impl Manager {
                     .receiver
                     .as_ref()
                     .map_or_else(|| "absent".to_owned(), |r| r.state.clone()),
-                silent_seconds: server_status.receiver.as_ref().map(|r| r.since_last_message.as_secs_f64()),
+                silent_seconds: server_status
+                    .receiver
+                    .as_ref()
+                    .map(|r| r.since_last_message.as_secs_f64()),
                 replay_lag_bytes: server_status.replay_lag_bytes,
             }),
             sessions: view.relay_sessions.clone(),

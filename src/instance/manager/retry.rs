@@ -59,7 +59,9 @@ impl RetryState {
 
     /// Returns the last error and the remaining delay, or `None` if the backoff has expired.
     pub(super) fn active_backoff(&self) -> Option<(String, Duration)> {
-        let remaining = self.remaining_delay().filter(|remaining| !remaining.is_zero())?;
+        let remaining = self
+            .remaining_delay()
+            .filter(|remaining| !remaining.is_zero())?;
         Some((self.last_failure()?.to_owned(), remaining))
     }
 }
@@ -85,8 +87,14 @@ mod tests {
         }
         retry.delay_retry("the lease was over", &timing);
         assert!(retry.remaining_delay().unwrap() <= timing.backoff);
-        assert_eq!(retry.failures, 4, "a delayed retry does not count as a failure");
+        assert_eq!(
+            retry.failures, 4,
+            "a delayed retry does not count as a failure"
+        );
         retry.record_success();
-        assert_eq!((retry.remaining_delay(), retry.last_failure()), (None, None));
+        assert_eq!(
+            (retry.remaining_delay(), retry.last_failure()),
+            (None, None)
+        );
     }
 }

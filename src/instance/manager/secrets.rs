@@ -43,11 +43,14 @@ impl MountedSecrets {
     pub(super) fn backup_settings(&self) -> Option<BackupSettings> {
         let today = retention::format_day(Timestamp::now());
         let Some(backup) = &self.backup else {
-            return self.suspended_backups.clone().map(|suspended| BackupSettings {
-                journal_recipient: suspended.recipient,
-                expiry_days: suspended.gone_after_days,
-                suspended: true,
-            });
+            return self
+                .suspended_backups
+                .clone()
+                .map(|suspended| BackupSettings {
+                    journal_recipient: suspended.recipient,
+                    expiry_days: suspended.gone_after_days,
+                    suspended: true,
+                });
         };
         Some(BackupSettings {
             journal_recipient: backup.recipient(&today)?.to_owned(),

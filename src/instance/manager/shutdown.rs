@@ -44,8 +44,8 @@ impl Manager {
                 _ = postgres.wait_for_exit() => break,
                 () = tokio::time::sleep(self.context.config.timing.poll_interval) => {}
             }
-            let escalate =
-                started_at.elapsed() >= timeout || *self.channels.shutdown.borrow() == Some(ShutdownMode::Immediate);
+            let escalate = started_at.elapsed() >= timeout
+                || *self.channels.shutdown.borrow() == Some(ShutdownMode::Immediate);
             if escalate && mode != ShutdownMode::Immediate {
                 if started_at.elapsed() >= timeout {
                     warn!(timeout = ?timeout, "fast shutdown of PostgreSQL timed out; forcing an immediate shutdown");
@@ -72,7 +72,8 @@ impl Manager {
             view.serving && !view.configuration.as_ref().is_none_or(is_single_voter)
         };
         let _ = self.channels.agent.input.send(AgentInput::Shutdown);
-        let linger = Duration::from_secs(u64::from(self.store_cache.detection_seconds())).min(timeout / 4);
+        let linger =
+            Duration::from_secs(u64::from(self.store_cache.detection_seconds())).min(timeout / 4);
         let mut left_at: Option<Instant> = None;
         loop {
             self.refresh_liveness();
@@ -86,7 +87,9 @@ impl Manager {
                     return ShutdownMode::Fast;
                 }
             }
-            if started_at.elapsed() >= timeout / 2 || *self.channels.shutdown.borrow() == Some(ShutdownMode::Immediate) {
+            if started_at.elapsed() >= timeout / 2
+                || *self.channels.shutdown.borrow() == Some(ShutdownMode::Immediate)
+            {
                 warn!(waited = ?started_at.elapsed(), "switchover before shutdown did not complete; forcing an immediate shutdown");
                 return ShutdownMode::Immediate;
             }

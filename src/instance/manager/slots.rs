@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 
 use super::Manager;
-use super::maintenance::take_if_due;
 use super::lifecycle::RunningPostgres;
+use super::maintenance::take_if_due;
 use crate::agent;
 use crate::postgres::session::Session;
-use crate::postgres::{settings, server_status};
+use crate::postgres::{server_status, settings};
 use domicile_api::names;
 
 /// How long to keep the slot of an instance that is no longer listed, because the list can be
@@ -26,12 +26,22 @@ const ADVANCE_SLOT_SQL: &str = "SELECT pg_replication_slot_advance(s.slot_name, 
 impl Manager {
     /// Ensures that the primary has one slot for each other instance, and drops the slots of
     /// removed instances.
-    pub(super) async fn reconcile_primary_slots(&mut self, server_status: &server_status::ServerStatus) -> anyhow::Result<()> {
+    pub(super) async fn reconcile_primary_slots(
+        &mut self,
+        server_status: &server_status::ServerStatus,
+    ) -> anyhow::Result<()> {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return Ok(());
         };
-        let desired: BTreeSet<String> = self.other_instances().iter().map(|o| settings::slot_name(o)).collect();
-        let replicas = server_status.replicas.iter().filter(|r| r.state == "streaming");
+        let desired: BTreeSet<String> = self
+            .other_instances()
+            .iter()
+            .map(|o| settings::slot_name(o))
+            .collect();
+        let replicas = server_status
+            .replicas
+            .iter()
+            .filter(|r| r.state == "streaming");
         let streaming: BTreeSet<String> = replicas
             .map(|r| settings::slot_name(agent::voter_ids::instance_of(&r.name)))
             .collect();
@@ -43,8 +53,8 @@ impl Manager {
             let existing = server_status.slots.iter().find(|s| s.name == *slot);
             // Do not advance an awaited slot: logical consumers treat its position as the LSN that
             // its standby has flushed.
-            let can_advance =
-                existing.is_some_and(|s| !s.active && s.reserves_wal) && !self.slot_sync.is_awaited(slot);
+            let can_advance = existing.is_some_and(|s| !s.active && s.reserves_wal)
+                && !self.slot_sync.is_awaited(slot);
             if due && streaming.contains(slot) && can_advance {
                 // The standby started streaming without its slot during the election, and still
                 // does not use it.
@@ -74,7 +84,9 @@ impl Manager {
             .filter(|s| is_instance_slot(&self.context.config.store, &s.name))
             .map(|s| s.name.clone())
             .collect();
-        self.maintenance.slot_orphaned_since.retain(|name, _| orphaned.contains(name));
+        self.maintenance
+            .slot_orphaned_since
+            .retain(|name, _| orphaned.contains(name));
         for slot in orphaned {
             let since = *self
                 .maintenance
@@ -94,7 +106,10 @@ impl Manager {
     ///
     /// The slots retain WAL from a recent restartpoint. A former primary may have to rewind to the
     /// point of divergence, and an instance that is down during the failover needs the earlier WAL.
-    pub(super) async fn reconcile_standby_slots(&mut self, server_status: &server_status::ServerStatus) -> anyhow::Result<()> {
+    pub(super) async fn reconcile_standby_slots(
+        &mut self,
+        server_status: &server_status::ServerStatus,
+    ) -> anyhow::Result<()> {
         // Without a stream there is no new WAL to retain, and a promotion may be imminent.
         if !server_status.is_streaming() {
             return Ok(());
@@ -102,7 +117,11 @@ impl Manager {
         let Some(session) = self.postgres.as_ref().and_then(RunningPostgres::session) else {
             return Ok(());
         };
-        let desired: BTreeSet<String> = self.other_instances().iter().map(|o| settings::slot_name(o)).collect();
+        let desired: BTreeSet<String> = self
+            .other_instances()
+            .iter()
+            .map(|o| settings::slot_name(o))
+            .collect();
         let due = take_if_due(
             &mut self.maintenance.slots_advanced_at,
             self.context.config.timing.residue_check_interval,
@@ -115,15 +134,21 @@ impl Manager {
                 drop_slot(session, &slot.name).await?;
                 // Recreate it in the same tick, or it would be missing from `synchronized_standby_slots` in between.
                 if desired.contains(&slot.name) {
-                    session.query_exists(agent::postgres::ENSURE_SLOT_SQL, &[&slot.name]).await?;
+                    session
+                        .query_exists(agent::postgres::ENSURE_SLOT_SQL, &[&slot.name])
+                        .await?;
                 }
             } else {
-                session.query_exists(ADVANCE_SLOT_SQL, &[&slot.name]).await?;
+                session
+                    .query_exists(ADVANCE_SLOT_SQL, &[&slot.name])
+                    .await?;
             }
         }
         let exists = |slot: &&String| server_status.slots.iter().any(|s| s.name == **slot);
         for slot in desired.iter().filter(|s| !exists(s)) {
-            session.query_exists(agent::postgres::ENSURE_SLOT_SQL, &[slot]).await?;
+            session
+                .query_exists(agent::postgres::ENSURE_SLOT_SQL, &[slot])
+                .await?;
         }
         Ok(())
     }

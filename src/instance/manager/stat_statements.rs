@@ -31,7 +31,10 @@ impl Manager {
     /// primary only.
     pub(super) async fn reconcile_stat_statements(&mut self) {
         // Skip the first interval, so that this does not delay clients right after a failover.
-        let checked_at = *self.maintenance.stat_statements_checked_at.get_or_insert_with(Instant::now);
+        let checked_at = *self
+            .maintenance
+            .stat_statements_checked_at
+            .get_or_insert_with(Instant::now);
         if checked_at.elapsed() < self.context.config.timing.file_poll_interval {
             return;
         }

@@ -45,7 +45,13 @@ impl Collector for UsageMetrics {
         if let Some(expiry) = snapshot.certificate_expiry {
             let help = "Expiry time of the instance's certificate, in seconds since the Unix epoch";
             let unit = Some(&Unit::Seconds);
-            write_gauge(&mut encoder, "certificate_end_timestamp", help, unit, &expiry)?;
+            write_gauge(
+                &mut encoder,
+                "certificate_end_timestamp",
+                help,
+                unit,
+                &expiry,
+            )?;
         }
         snapshot
             .usage
@@ -101,7 +107,8 @@ fn write_usage(usage: &ResourceUsage, encoder: &mut DescriptorEncoder<'_>) -> fm
     let unit = Some(&Unit::Bytes);
     let mut retained = encoder.encode_descriptor("slot_held", help, unit, MetricType::Gauge)?;
     for (slot, bytes) in &usage.slots.bytes {
-        retained.encode_family(&[("slot", slot.as_str())])?
+        retained
+            .encode_family(&[("slot", slot.as_str())])?
             .encode_gauge(bytes)?;
     }
     Ok(())

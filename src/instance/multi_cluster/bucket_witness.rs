@@ -73,20 +73,28 @@ impl BucketWitness {
         // Each instance has its own test object, so that concurrent tests do not interfere.
         let test_object = format!("trial-{instance}.json");
         let task = tokio::spawn(watch_config(config_dir, test_object, state.clone()));
-        Self { fallback, state, task }
+        Self {
+            fallback,
+            state,
+            task,
+        }
     }
 
     /// Returns the bucket, or `None` if the witness is in the API server.
     fn bucket(&self) -> anyhow::Result<Option<Arc<BackupBucket>>> {
         let current = lock(&self.state).clone();
-        current.map(|current| current.bucket)
+        current
+            .map(|current| current.bucket)
             .transpose()
             .map_err(anyhow::Error::msg)
     }
 }
 
 /// Reads the mounted configuration. `untested` supplies the initial state of the configured bucket.
-fn read_config(config_dir: &Path, untested: impl FnOnce() -> Result<Arc<BackupBucket>, String>) -> Option<BucketState> {
+fn read_config(
+    config_dir: &Path,
+    untested: impl FnOnce() -> Result<Arc<BackupBucket>, String>,
+) -> Option<BucketState> {
     match BackupSecret::read(config_dir) {
         Ok(None) => None,
         Ok(config) => Some(BucketState {
@@ -114,10 +122,13 @@ async fn watch_config(config_dir: PathBuf, test_object: String, state: SharedBuc
             if unchanged.is_some_and(|b| b.bucket.is_ok()) {
                 continue;
             }
-            current.bucket = open_and_verify(config, &test_object).await.map_err(|e| format!("{e:#}"));
+            current.bucket = open_and_verify(config, &test_object)
+                .await
+                .map_err(|e| format!("{e:#}"));
         }
         let error_of = |current: &Option<BucketState>| {
-            current.as_ref()
+            current
+                .as_ref()
                 .and_then(|current| current.bucket.as_ref().err().cloned())
         };
         match (&next, error_of(&next)) {
@@ -131,7 +142,10 @@ async fn watch_config(config_dir: PathBuf, test_object: String, state: SharedBuc
     }
 }
 
-async fn open_and_verify(config: &BackupSecret, test_object: &str) -> anyhow::Result<Arc<BackupBucket>> {
+async fn open_and_verify(
+    config: &BackupSecret,
+    test_object: &str,
+) -> anyhow::Result<Arc<BackupBucket>> {
     let bucket = BackupBucket::open(&config.destination, &config.credentials)?;
     verify_conditional_writes(&bucket, test_object).await?;
     Ok(Arc::new(bucket))
@@ -141,12 +155,21 @@ async fn open_and_verify(config: &BackupSecret, test_object: &str) -> anyhow::Re
 /// left in place, because deleting it would require another permission.
 async fn verify_conditional_writes(bucket: &BackupBucket, test_object: &str) -> anyhow::Result<()> {
     bucket.compare_and_swap(test_object, None, "0").await?;
-    let etag = bucket.get_with_etag(test_object).await?.map(|(_, etag)| etag);
+    let etag = bucket
+        .get_with_etag(test_object)
+        .await?
+        .map(|(_, etag)| etag);
     let etag = etag.context("the bucket did not return a test object that was just written")?;
     let text = |label: &str| format!("{label} {}", Uuid::new_v4());
-    let recreated = bucket.compare_and_swap(test_object, None, text("1")).await?;
-    let first = bucket.compare_and_swap(test_object, Some(&etag), text("2")).await?;
-    let second = bucket.compare_and_swap(test_object, Some(&etag), text("3")).await?;
+    let recreated = bucket
+        .compare_and_swap(test_object, None, text("1"))
+        .await?;
+    let first = bucket
+        .compare_and_swap(test_object, Some(&etag), text("2"))
+        .await?;
+    let second = bucket
+        .compare_and_swap(test_object, Some(&etag), text("3"))
+        .await?;
     if recreated || !first || second {
         bail!(
             "the object store does not enforce conditional writes (If-Match, If-None-Match), so two clusters could both win the witness \
@@ -196,7 +219,9 @@ impl WitnessStorage for BucketWitness {
             let etag = object.metadata.resource_version.take();
             let etag = etag.context("the ETag of the object is unknown")?;
             let text = serde_json::to_vec(&object)?;
-            Ok(bucket.compare_and_swap(WITNESS_OBJECT, Some(&etag), text).await?)
+            Ok(bucket
+                .compare_and_swap(WITNESS_OBJECT, Some(&etag), text)
+                .await?)
         }
         .boxed()
     }

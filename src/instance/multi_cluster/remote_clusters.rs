@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::report::{ClusterReport, listed_clusters, cluster_number};
+use super::report::{ClusterReport, cluster_number, listed_clusters};
 use domicile_api::privacy_data_store::{Cluster, InstanceStatus};
 use domicile_api::{PrivacyDataStore, names};
 
@@ -32,9 +32,11 @@ pub struct PendingClusters {
 pub struct RemoteClusters {
     /// The last `spec.clusters` that included the local cluster.
     #[serde(default)]
-    #[serde(rename = "list")] pub(super) last_cluster_list: Vec<Cluster>,
+    #[serde(rename = "list")]
+    pub(super) last_cluster_list: Vec<Cluster>,
     /// The latest report of each instance, by instance name.
-    #[serde(rename = "said")] reports: BTreeMap<String, ClusterReport>,
+    #[serde(rename = "said")]
+    reports: BTreeMap<String, ClusterReport>,
     /// When each report arrived, for reports that this process received.
     #[serde(skip)]
     received_at: BTreeMap<String, Instant>,
@@ -90,10 +92,12 @@ impl RemoteClusters {
         }
         let rank = |name: &&str| {
             // Among instances with a recent report, only the number matters.
-            let stale_age = Some(self.report_age(name, now)).filter(|stale_age| *stale_age > REPORT_STALE_AFTER);
+            let stale_age = Some(self.report_age(name, now))
+                .filter(|stale_age| *stale_age > REPORT_STALE_AFTER);
             (stale_age, names::slot(store, name))
         };
-        by_cluster.into_iter()
+        by_cluster
+            .into_iter()
             .filter_map(|(cluster, names)| Some((cluster, names.into_iter().min_by_key(rank)?)))
             .collect()
     }
@@ -134,7 +138,9 @@ impl RemoteClusters {
         now: Instant,
     ) -> PrivacyDataStore {
         let mut merged = local.clone();
-        let (Some(store), Some(local_number)) = (local.metadata.name.as_deref(), local.spec.cluster()) else {
+        let (Some(store), Some(local_number)) =
+            (local.metadata.name.as_deref(), local.spec.cluster())
+        else {
             return merged;
         };
         let local_number = cluster_number(local_number);
@@ -193,7 +199,9 @@ impl RemoteClusters {
                 status.primary.clone_from(&report.primary);
             }
             if status.system_identifier.is_none() {
-                status.system_identifier.clone_from(&report.system_identifier);
+                status
+                    .system_identifier
+                    .clone_from(&report.system_identifier);
             }
         }
         merged
@@ -227,7 +235,9 @@ impl RemoteClusters {
             if report.is_none() {
                 pending.unreported.push(name.clone());
             }
-            if system_identifier.is_none() || report.and_then(|report| report.system_identifier.as_ref()) != system_identifier {
+            if system_identifier.is_none()
+                || report.and_then(|report| report.system_identifier.as_ref()) != system_identifier
+            {
                 pending.without_system_identifier.push(name);
             }
         }
@@ -243,7 +253,8 @@ impl RemoteClusters {
         for cluster in local.spec.other_clusters() {
             let reported = self.reports.values().flat_map(|report| &report.instances);
             let reported = reported.map(|entry| entry.name.clone());
-            let in_cluster = reported.filter(|name| names::cluster_of(store, name) == Some(cluster_number(cluster)));
+            let in_cluster = reported
+                .filter(|name| names::cluster_of(store, name) == Some(cluster_number(cluster)));
             let instances: BTreeSet<String> = cluster.instances(store).chain(in_cluster).collect();
             for instance in instances {
                 if let Some(address) = cluster.address_of(&instance) {
@@ -363,17 +374,28 @@ mod tests {
             report(&[2, 0, 1], &json!({ "systemIdentifier": "7" })),
             now,
         );
-        assert_eq!(remotes.pending_clusters(&local(Some("7")), now).without_system_identifier, ["c1"]);
+        assert_eq!(
+            remotes
+                .pending_clusters(&local(Some("7")), now)
+                .without_system_identifier,
+            ["c1"]
+        );
         remotes.record_report(
             "s-101",
             report(&[1, 0, 2], &json!({ "systemIdentifier": "7" })),
             now,
         );
-        assert_eq!(remotes.pending_clusters(&local(Some("7")), now), PendingClusters::default());
+        assert_eq!(
+            remotes.pending_clusters(&local(Some("7")), now),
+            PendingClusters::default()
+        );
         // Cached reports were received by an earlier process, so they do not count.
         let cached = serde_json::to_vec(&remotes).unwrap();
         let cached: RemoteClusters = serde_json::from_slice(&cached).unwrap();
-        assert_eq!(cached.pending_clusters(&local(Some("7")), now).unreported, ["c1", "c2"]);
+        assert_eq!(
+            cached.pending_clusters(&local(Some("7")), now).unreported,
+            ["c1", "c2"]
+        );
     }
 
     #[test]
@@ -381,11 +403,26 @@ mod tests {
         let (mut remotes, store_of) = (RemoteClusters::default(), |cluster_numbers: &[u32]| {
             Arc::new(store(cluster_numbers, &json!({})))
         });
-        let numbers =
-            |store: &PrivacyDataStore| store.spec.clusters.iter().map(cluster_number).collect::<Vec<_>>();
-        assert_eq!(numbers(&remotes.localize("s-201", store_of(&[0, 1, 2]))), [2, 0, 1]);
-        assert_eq!(numbers(&remotes.localize("s-201", store_of(&[0, 1]))), [2, 0, 1]);
-        assert_eq!(numbers(&remotes.localize("s-201", store_of(&[1, 2]))), [2, 1]);
+        let numbers = |store: &PrivacyDataStore| {
+            store
+                .spec
+                .clusters
+                .iter()
+                .map(cluster_number)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            numbers(&remotes.localize("s-201", store_of(&[0, 1, 2]))),
+            [2, 0, 1]
+        );
+        assert_eq!(
+            numbers(&remotes.localize("s-201", store_of(&[0, 1]))),
+            [2, 0, 1]
+        );
+        assert_eq!(
+            numbers(&remotes.localize("s-201", store_of(&[1, 2]))),
+            [2, 1]
+        );
     }
 
     #[test]
@@ -409,6 +446,9 @@ mod tests {
         remotes.record_report("s-102", report_with_id("new"), later);
         assert_eq!(id(&remotes, later).as_deref(), Some("new"));
         // All reports are stale, so the most recent one applies.
-        assert_eq!(id(&remotes, later + REPORT_STALE_AFTER * 9).as_deref(), Some("new"));
+        assert_eq!(
+            id(&remotes, later + REPORT_STALE_AFTER * 9).as_deref(),
+            Some("new")
+        );
     }
 }

@@ -46,13 +46,16 @@ impl ClusterReport {
         }
         let status = store.status.clone().unwrap_or_default();
         let local_instances = status.instances.iter();
-        let local_instances = local_instances.filter(|entry| names::cluster_of(name, &entry.name) == Some(local_number));
+        let local_instances = local_instances
+            .filter(|entry| names::cluster_of(name, &entry.name) == Some(local_number));
         Some(Self {
             clusters: listed_clusters(store),
             term: status.term.unwrap_or(0),
             primary: status.primary.clone(),
             system_identifier: status.system_identifier.clone(),
-            instances: local_instances.map(|entry| shared_fields(entry, &status)).collect(),
+            instances: local_instances
+                .map(|entry| shared_fields(entry, &status))
+                .collect(),
             detection_seconds: Some(store.spec.failover.detection_seconds),
         })
     }
@@ -80,7 +83,8 @@ pub fn cluster_number(cluster: &domicile_api::privacy_data_store::Cluster) -> u3
 #[must_use]
 pub fn listed_clusters(store: &PrivacyDataStore) -> BTreeMap<u32, String> {
     let clusters = store.spec.clusters.iter();
-    clusters.map(|cluster| (cluster_number(cluster), cluster.name.clone()))
+    clusters
+        .map(|cluster| (cluster_number(cluster), cluster.name.clone()))
         .collect()
 }
 

@@ -19,10 +19,10 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::SharedState;
-use super::frames::{Hello, FrameReader};
+use super::frames::{FrameReader, Hello};
 use super::identity::PeerIdentity;
 use super::peer::Peer;
-use super::socket::{enable_linear_retransmits, socket_for, configure_keepalive};
+use super::socket::{configure_keepalive, enable_linear_retransmits, socket_for};
 
 /// The timeout of the dial that confirms a peer failure. It is raised for peers with a higher
 /// latency.
@@ -115,7 +115,9 @@ pub(super) async fn dial(
                 let dial = Box::pin(dial_address(shared, &identity, name, address, generations));
                 let result = match timeout_at(deadline, dial).await {
                     Ok(result) => result,
-                    Err(_) => Err(DialError::Unreachable(format!("timed out after {dial_timeout:?}"))),
+                    Err(_) => Err(DialError::Unreachable(format!(
+                        "timed out after {dial_timeout:?}"
+                    ))),
                 };
                 if index == 0 {
                     preferred_done.cancel();
@@ -134,7 +136,9 @@ pub(super) async fn dial(
                 return Ok(result);
             }
             Err(DialError::Refused(reason)) => DialError::Refused(format!("{address}: {reason}")),
-            Err(DialError::Unreachable(reason)) => DialError::Unreachable(format!("{address}: {reason}")),
+            Err(DialError::Unreachable(reason)) => {
+                DialError::Unreachable(format!("{address}: {reason}"))
+            }
         };
         // Report the error of the last authenticated address. Without one, prefer `Unreachable`,
         // because an address that does not respond may be the right one.
@@ -200,7 +204,11 @@ async fn dial_address(
     // In TLS 1.3 the client finishes the handshake before the server has verified the client
     // certificate. Only the server's hello confirms that it was accepted.
     let mut reader = FrameReader::default();
-    match reader.read_frame(&mut stream).await.map_err(to_unreachable)? {
+    match reader
+        .read_frame(&mut stream)
+        .await
+        .map_err(to_unreachable)?
+    {
         Some(body) => Hello::parse(&body).map_err(to_unreachable)?,
         None => return Err(DialError::Unreachable(CLOSED_BY_PEER.to_owned())),
     };

@@ -143,7 +143,10 @@ mod tests {
         assert!(encode_frame(&vec![0; MAX_MESSAGE_BYTES + 1]).is_none());
         let read = |mut wire: &[u8]| block_on(FrameReader::default().read_frame(&mut wire));
         let oversized = u32::try_from(MAX_MESSAGE_BYTES + 1).unwrap().to_be_bytes();
-        assert_eq!(read(&oversized).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            read(&oversized).unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
         assert_eq!(read(&[]).unwrap(), None);
         assert_eq!(
             read(&[0, 0, 0, 9, 1]).unwrap_err().kind(),

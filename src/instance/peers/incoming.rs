@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tracing::{debug, warn};
 
-use super::frames::{Hello, RENEW_FRAME, FrameReader};
+use super::frames::{FrameReader, Hello, RENEW_FRAME};
 use super::identity::{PeerIdentity, client_instance_name};
 use super::socket::configure_keepalive;
 use super::{PeerEvent, SharedState};
@@ -108,7 +108,10 @@ struct RejectionLog {
 
 impl RejectionLog {
     fn record(&mut self, reason: &str) {
-        if self.logged_at.is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL) {
+        if self
+            .logged_at
+            .is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL)
+        {
             self.suppressed = self.suppressed.saturating_add(1);
             return;
         }
@@ -122,17 +125,28 @@ impl RejectionLog {
     }
 }
 
-async fn handshake_with_timeout(shared: Arc<SharedState>, stream: TcpStream) -> Result<Option<IncomingConnection>, String> {
+async fn handshake_with_timeout(
+    shared: Arc<SharedState>,
+    stream: TcpStream,
+) -> Result<Option<IncomingConnection>, String> {
     let from = stream
         .peer_addr()
         .map(|a| a.to_string())
         .unwrap_or_default();
     let result = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&shared, stream))).await;
-    result.unwrap_or_else(|_| Err(format!("the handshake timed out after {HANDSHAKE_TIMEOUT:?}")))
+    result
+        .unwrap_or_else(|_| {
+            Err(format!(
+                "the handshake timed out after {HANDSHAKE_TIMEOUT:?}"
+            ))
+        })
         .map_err(|reason| format!("{from}: {reason}"))
 }
 
-async fn handshake(shared: &Arc<SharedState>, stream: TcpStream) -> Result<Option<IncomingConnection>, String> {
+async fn handshake(
+    shared: &Arc<SharedState>,
+    stream: TcpStream,
+) -> Result<Option<IncomingConnection>, String> {
     let to_message = |e: io::Error| e.to_string();
     configure_keepalive(&stream, shared.detection_timeout()).map_err(to_message)?;
     let mut identity = shared.identity.clone();

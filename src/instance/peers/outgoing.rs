@@ -15,7 +15,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{debug, info};
 
-use super::dial::{CLOSED_BY_PEER, MIN_CONFIRM_TIMEOUT, DialError, PeerConnection, DialScope, dial, current_generations};
+use super::dial::{
+    CLOSED_BY_PEER, DialError, DialScope, MIN_CONFIRM_TIMEOUT, PeerConnection, current_generations,
+    dial,
+};
 use super::peer::Peer;
 use super::{PeerEvent, SharedState};
 
@@ -99,7 +102,9 @@ impl Dialer {
                     None
                 }
                 Err(DialError::Refused(reason))
-                    if self.reported_down_at.is_none_or(|at| at.elapsed() >= DOWN_REPORT_INTERVAL) =>
+                    if self
+                        .reported_down_at
+                        .is_none_or(|at| at.elapsed() >= DOWN_REPORT_INTERVAL) =>
                 {
                     match self.confirm_by_redial().await {
                         Ok(connection) => {
@@ -181,7 +186,8 @@ impl Dialer {
                             connection = next;
                         }
                         Err(error) => {
-                            self.report_down(format!("{reason}; {}", error.message())).await;
+                            self.report_down(format!("{reason}; {}", error.message()))
+                                .await;
                             return;
                         }
                     }
@@ -207,14 +213,28 @@ impl Dialer {
 
     /// Dials the last known address once more, to confirm a closed or refused connection.
     async fn confirm_by_redial(&mut self) -> Result<PeerConnection, DialError> {
-        let dial_timeout = MIN_CONFIRM_TIMEOUT.max(self.connect_duration * 2).min(self.shared.dial_timeout());
-        let connection = dial(self.shared.clone(), self.peer.clone(), dial_timeout, DialScope::LastKnownAddress).await?;
+        let dial_timeout = MIN_CONFIRM_TIMEOUT
+            .max(self.connect_duration * 2)
+            .min(self.shared.dial_timeout());
+        let connection = dial(
+            self.shared.clone(),
+            self.peer.clone(),
+            dial_timeout,
+            DialScope::LastKnownAddress,
+        )
+        .await?;
         self.connect_duration = connection.connect_duration;
         Ok(connection)
     }
 
     async fn dial(&mut self, dial_timeout: Duration) -> Result<PeerConnection, DialError> {
-        let connection = dial(self.shared.clone(), self.peer.clone(), dial_timeout, DialScope::AllAddresses).await?;
+        let connection = dial(
+            self.shared.clone(),
+            self.peer.clone(),
+            dial_timeout,
+            DialScope::AllAddresses,
+        )
+        .await?;
         self.connect_duration = connection.connect_duration;
         Ok(connection)
     }
@@ -230,11 +250,17 @@ impl Dialer {
         let mut renewal: Option<Renewal> = None;
         loop {
             let _ = identity.borrow_and_update();
-            let outdated = renewal_requested || connection.generations != current_generations(&shared, &peer);
+            let outdated =
+                renewal_requested || connection.generations != current_generations(&shared, &peer);
             let due = outdated && renewal.is_none();
             if due && Instant::now() >= not_before {
                 let dial_timeout = shared.dial_timeout();
-                let result = dial(shared.clone(), peer.clone(), dial_timeout, DialScope::AllAddresses);
+                let result = dial(
+                    shared.clone(),
+                    peer.clone(),
+                    dial_timeout,
+                    DialScope::AllAddresses,
+                );
                 renewal = Some(Box::pin(result));
             }
             let PeerConnection { stream, reader, .. } = &mut connection;
@@ -296,7 +322,11 @@ async fn wait_for_renewal(renewal: &mut Option<Renewal>) -> Result<PeerConnectio
 }
 
 /// Sends all queued frames that have not expired. Returns the disconnect if a write fails.
-async fn flush_outbox(shared: &SharedState, peer: &Peer, stream: &mut TlsStream<TcpStream>) -> Option<Disconnect> {
+async fn flush_outbox(
+    shared: &SharedState,
+    peer: &Peer,
+    stream: &mut TlsStream<TcpStream>,
+) -> Option<Disconnect> {
     while let Some(frame) = peer.outbox.pop() {
         let write = async {
             stream.write_all(&frame).await?;

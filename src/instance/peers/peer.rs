@@ -164,11 +164,17 @@ mod tests {
         let addr = |n: u16| SocketAddr::from(([127, 0, 0, 1], n));
         let peer = Peer::new("s-2");
         peer.set_configured_addresses((1..=9).map(addr).collect());
-        assert_eq!(peer.addresses().candidates(), [addr(1), addr(2), addr(3), addr(4)]);
+        assert_eq!(
+            peer.addresses().candidates(),
+            [addr(1), addr(2), addr(3), addr(4)]
+        );
         for n in [20, 21, 22] {
             peer.learn_address(addr(n));
         }
-        assert_eq!(peer.addresses().candidates(), [addr(22), addr(21), addr(1), addr(2)]);
+        assert_eq!(
+            peer.addresses().candidates(),
+            [addr(22), addr(21), addr(1), addr(2)]
+        );
         assert_eq!(peer.addresses().generation, 3);
         peer.learn_address(addr(22));
         peer.learn_address(SocketAddr::from(([0, 0, 0, 0], 5)));

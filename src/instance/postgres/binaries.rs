@@ -57,12 +57,14 @@ pub async fn find(
             continue;
         };
         match parse_version(&text) {
-            Some((major, version)) if SUPPORTED_MAJOR_VERSIONS.contains(&major) => found.push(PostgresBinaries {
-                library_dir: find_library_dir(&dir, children).await,
-                dir,
-                major,
-                version,
-            }),
+            Some((major, version)) if SUPPORTED_MAJOR_VERSIONS.contains(&major) => {
+                found.push(PostgresBinaries {
+                    library_dir: find_library_dir(&dir, children).await,
+                    dir,
+                    major,
+                    version,
+                })
+            }
             Some((_, version)) => unsupported = Some(version),
             None => {}
         }

@@ -94,7 +94,12 @@ pub fn render_database(upstream: &Upstream, downstream: &Downstream, database: &
 /// Returns the connection string with which a WAL receiver connects to the
 /// [`crate::replication::relay`] socket in `socket_dir`.
 #[must_use]
-pub fn render_relay(socket_dir: &Path, port: u16, application_name: &str, timeout_seconds: u32) -> String {
+pub fn render_relay(
+    socket_dir: &Path,
+    port: u16,
+    application_name: &str,
+    timeout_seconds: u32,
+) -> String {
     let pairs = [
         ("host", socket_dir.display().to_string()),
         ("port", port.to_string()),

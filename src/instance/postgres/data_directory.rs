@@ -47,10 +47,16 @@ pub fn inspect(data: &Path) -> VolumeContent {
         Err(e) => return VolumeContent::Unusable(format!("failed to read the volume: {e}")),
         Ok(_) => {}
     }
-    let read_error = |e: io::Error| VolumeContent::Unusable(format!("failed to read the volume: {e}"));
+    let read_error =
+        |e: io::Error| VolumeContent::Unusable(format!("failed to read the volume: {e}"));
     let incomplete_message =
         |detail: &str| format!("the data directory (data/ on the volume) is incomplete: {detail}");
-    let unusable = |detail: &str| VolumeContent::Unusable(format!("{}{UNUSABLE_VOLUME_HINT}", incomplete_message(detail)));
+    let unusable = |detail: &str| {
+        VolumeContent::Unusable(format!(
+            "{}{UNUSABLE_VOLUME_HINT}",
+            incomplete_message(detail)
+        ))
+    };
     let identifier = match system_identifier(data) {
         Ok(identifier) => identifier,
         Err(e) => return read_error(e),
@@ -61,7 +67,9 @@ pub fn inspect(data: &Path) -> VolumeContent {
             Err(_) => return unusable("PG_VERSION is invalid"),
         },
         Ok(None) if identifier.is_none() => {
-            return VolumeContent::Incomplete(incomplete_message("PG_VERSION and global/pg_control are missing"));
+            return VolumeContent::Incomplete(incomplete_message(
+                "PG_VERSION and global/pg_control are missing",
+            ));
         }
         Ok(None) => return unusable("PG_VERSION is missing"),
         Err(e) => return read_error(e),

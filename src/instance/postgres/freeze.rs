@@ -43,9 +43,7 @@ fn is_stopped(process: ProcessId) -> bool {
 pub fn suspend(tree: &mut ProcessTree) -> io::Result<()> {
     tree.postmaster().signal(Signal::SIGSTOP)?;
     let live = tree.live_processes()?;
-    live
-        .into_iter()
-        .try_for_each(|p| p.signal(Signal::SIGSTOP))
+    live.into_iter().try_for_each(|p| p.signal(Signal::SIGSTOP))
 }
 
 /// Sends SIGCONT to all processes, the postmaster last.

@@ -16,9 +16,9 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::process::Command;
 use tracing::info;
 
+use super::binaries::{self, PostgresBinaries};
 use super::conninfo::{self, Downstream, Upstream};
 use super::data_directory::VolumeContent;
-use super::binaries::{self, PostgresBinaries};
 use super::reaper::ChildRegistry;
 use super::{data_directory, settings, volume};
 use domicile_api::parameters::LIBRARIES;
@@ -246,12 +246,15 @@ pub struct ValidatedParameters {
 
 /// Validates the user's parameters together and, if PostgreSQL rejects the set, one at a time. A
 /// mistake thus disables one parameter instead of taking down the store.
-pub async fn validate_parameters(context: &JobContext, requested: BTreeMap<String, String>) -> ValidatedParameters {
+pub async fn validate_parameters(
+    context: &JobContext,
+    requested: BTreeMap<String, String>,
+) -> ValidatedParameters {
     let mut parameters = requested.clone();
     let libraries = parameters.remove(LIBRARIES).unwrap_or_default();
     let (mut candidates, reserved) = settings::filter_user_parameters(&parameters);
-    let (available, missing): (Vec<&str>, Vec<&str>) =
-        settings::parse_library_list(&libraries).partition(|library| context.binaries.has_library(library));
+    let (available, missing): (Vec<&str>, Vec<&str>) = settings::parse_library_list(&libraries)
+        .partition(|library| context.binaries.has_library(library));
     if !available.is_empty() {
         candidates.insert(LIBRARIES.to_owned(), available.join(", "));
     }
@@ -347,7 +350,9 @@ pub(crate) async fn run_tool(
     }
     let stderr_task = tokio::spawn(async move {
         let mut error_line = String::new();
-        let Some(stderr) = stderr else { return error_line };
+        let Some(stderr) = stderr else {
+            return error_line;
+        };
         // Tools print only a few lines. Stop reading after 1 MiB, which closes the pipe.
         let mut lines = BufReader::new(stderr.take(1 << 20)).lines();
         while let Ok(Some(line)) = lines.next_line().await {
@@ -397,7 +402,9 @@ async fn wait_for_stall(root: &Path, io_stats_path: Option<&str>, timeout: Optio
         let free = nix::sys::statvfs::statvfs(root).map(|s| s.blocks_available());
         let io_stats = io_stats_path.and_then(|path| std::fs::read_to_string(path).ok());
         let written = io_stats.and_then(|io_stats| {
-            let line = io_stats.lines().find(|line| line.starts_with("write_bytes"));
+            let line = io_stats
+                .lines()
+                .find(|line| line.starts_with("write_bytes"));
             line.map(str::to_owned)
         });
         (free.ok(), written)

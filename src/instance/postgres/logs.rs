@@ -38,12 +38,18 @@ impl LogEvents {
     /// Returns whether the upstream recently reported that it has removed WAL that this standby
     /// needs.
     pub fn is_wal_removed(&self) -> bool {
-        let reported_at = *self.wal_removed_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported_at = *self
+            .wal_removed_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         reported_at.is_some_and(|at| at.elapsed() < WAL_REMOVED_TTL)
     }
 
     pub fn clear_wal_removed(&self) {
-        *self.wal_removed_at.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .wal_removed_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     /// Returns whether PostgreSQL has run out of disk space since the last call.
@@ -66,15 +72,23 @@ impl LogEvents {
 
     /// Forgets the last fatal message once it is obsolete, for example at a new start.
     pub fn clear_fatal(&self) {
-        *self.last_fatal.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        *self.last_cause.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .last_fatal
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = None;
+        *self
+            .last_cause
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = None;
     }
 
     fn observe(&self, record: &LogRecord<'_>) {
         // A client's sort can exhaust its temporary space, and SQL can raise any SQLSTATE. Count
         // only errors that stop the server.
         let affects_server = is_system_process(record.backend) || record.severity == "PANIC";
-        if affects_server && (record.code == "53100" || record.text.contains("No space left on device")) {
+        if affects_server
+            && (record.code == "53100" || record.text.contains("No space left on device"))
+        {
             self.disk_full.store(true, Ordering::Relaxed);
         }
         if !is_system_process(record.backend) {
@@ -94,13 +108,19 @@ impl LogEvents {
                 .contains("cannot read from physical replication slot")
             || record.text.contains("cannot read from replication slot");
         if record.backend == "walreceiver" && wal_removed {
-            *self.wal_removed_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self
+                .wal_removed_at
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
         }
         let text: String = record.text.chars().take(200).collect();
         // A fatal error such as "configuration file ... contains errors" is explained by the LOG
         // line before it.
         if record.severity == "LOG" && record.code != "00000" {
-            *self.last_cause.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
+            *self
+                .last_cause
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(text);
         } else if matches!(record.severity, "FATAL" | "PANIC") {
             let cause = self
                 .last_cause
@@ -111,7 +131,10 @@ impl LogEvents {
                 Some(cause) => format!("{text} ({cause})"),
                 None => text,
             };
-            *self.last_fatal.lock().unwrap_or_else(PoisonError::into_inner) = Some(text);
+            *self
+                .last_fatal
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner) = Some(text);
         }
     }
 }
@@ -281,7 +304,10 @@ async fn read_line(
         let remaining = (MAX_LINE_BYTES - line.len().min(MAX_LINE_BYTES)) as u64;
         let mut dropped = Vec::new();
         let (read, at_newline) = if remaining > 0 {
-            let n = (&mut *reader).take(remaining).read_until(b'\n', line).await?;
+            let n = (&mut *reader)
+                .take(remaining)
+                .read_until(b'\n', line)
+                .await?;
             (n, line.last() == Some(&b'\n'))
         } else {
             let n = (&mut *reader)
@@ -309,8 +335,10 @@ mod tests {
 
     #[test]
     fn parses_log_records() {
-        let r = parse_record("domicile 71 28P01 [client backend] FATAL:  password authentication failed")
-            .unwrap();
+        let r = parse_record(
+            "domicile 71 28P01 [client backend] FATAL:  password authentication failed",
+        )
+        .unwrap();
         assert_eq!(
             (r.pid, r.code, r.backend, r.severity),
             ("71", "28P01", "client backend", "FATAL")

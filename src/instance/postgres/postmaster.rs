@@ -17,10 +17,10 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tracing::info;
 
+use super::binaries::{self, PostgresBinaries};
 use super::logs::{self, LogEvents};
 use super::procfs;
-use super::binaries::{self, PostgresBinaries};
-use super::reaper::{ChildRegistry, ChildGuard};
+use super::reaper::{ChildGuard, ChildRegistry};
 use super::settings;
 use domicile_shared::files;
 
@@ -107,7 +107,8 @@ impl Postmaster {
             let _ = setpriority_process(Some(id), NICENESS);
         }
         let stderr = child.stderr.take();
-        let log_task = stderr.map(|stderr| tokio::spawn(logs::forward_output(stderr, log_events.clone())));
+        let log_task =
+            stderr.map(|stderr| tokio::spawn(logs::forward_output(stderr, log_events.clone())));
         if let Some(stdout) = child.stdout.take() {
             tokio::spawn(logs::forward_output(stdout, log_events.clone()));
         }
@@ -247,9 +248,10 @@ fn has_pid_file_status(data: &Path, pid: u32, statuses: &[&str]) -> bool {
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
     let pid_matches = lines.next().and_then(|l| l.trim().parse().ok()) == Some(pid);
-    pid_matches && lines
-        .nth(6)
-        .is_some_and(|status| statuses.contains(&status.trim()))
+    pid_matches
+        && lines
+            .nth(6)
+            .is_some_and(|status| statuses.contains(&status.trim()))
 }
 
 #[cfg(test)]

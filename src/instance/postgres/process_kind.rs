@@ -50,7 +50,11 @@ pub fn classify_process(process: ProcessId, postmaster_title: &[u8]) -> ProcessK
 /// kernel's connection table would also give the answer, but scanning it for the whole machine
 /// takes longer than detaching from the upstream.
 #[must_use]
-pub fn is_client_backend(process: ProcessId, postmaster_title: &[u8], listening: &BTreeSet<u64>) -> bool {
+pub fn is_client_backend(
+    process: ProcessId,
+    postmaster_title: &[u8],
+    listening: &BTreeSet<u64>,
+) -> bool {
     // A postmaster without listening sockets is exiting, so the comparison proves nothing. Check
     // the title last, because the child may have become a WAL receiver in the meantime.
     !listening.is_empty()
@@ -103,7 +107,10 @@ mod tests {
             kind_of(b"postgres: s-2: walreceiver streaming 0/3000060\0\0"),
             ProcessKind::WalReceiver
         );
-        assert_eq!(kind_of(b"postgres: s-2: walreceiver \0"), ProcessKind::WalReceiver);
+        assert_eq!(
+            kind_of(b"postgres: s-2: walreceiver \0"),
+            ProcessKind::WalReceiver
+        );
         assert_eq!(
             kind_of(b"postgres: s-2: startup recovering 0001"),
             ProcessKind::Other

@@ -80,7 +80,11 @@ impl PostgresProcess {
             by_agent: std::mem::take(&mut state.stopped_by_agent),
             // An abandoned promotion leaves a standby with an expired deadline, which is not an
             // expired lease.
-            lease_expired: state.writable && state.lease_deadline.take().is_some_and(|t| t <= boottime_ms()),
+            lease_expired: state.writable
+                && state
+                    .lease_deadline
+                    .take()
+                    .is_some_and(|t| t <= boottime_ms()),
         }
     }
 
@@ -171,7 +175,11 @@ mod tests {
         // The agent tries to stop the first postmaster after the second one has started.
         server.record_start(second.id(), dir.path(), false);
         assert!(server.begin_agent_stop(Some(first_id)).is_none());
-        assert_eq!(server.record_exit(), exit(second_id, false, false), "the agent did not stop it");
+        assert_eq!(
+            server.record_exit(),
+            exit(second_id, false, false),
+            "the agent did not stop it"
+        );
 
         let tree = server.begin_agent_stop(Some(second_id)).unwrap();
         assert_eq!(tree.postmaster(), second_id);

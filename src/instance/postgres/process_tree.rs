@@ -48,7 +48,10 @@ impl ProcessTree {
     /// orphans can later be recognized by executable and data directory.
     #[must_use]
     pub fn new(postmaster: ProcessId) -> Self {
-        let identity = postmaster.is_alive().then(|| read_exe_and_cwd(postmaster.pid)).flatten();
+        let identity = postmaster
+            .is_alive()
+            .then(|| read_exe_and_cwd(postmaster.pid))
+            .flatten();
         Self {
             postmaster,
             // Check again, because the PID may have been reused during the read.
@@ -154,7 +157,10 @@ fn read_exe_and_cwd(pid: i32) -> Option<ExeAndCwd> {
 /// # Errors
 /// Fails if processes remain after `timeout`, usually because they are blocked on disk I/O. They
 /// may still respond to clients.
-pub async fn stop_immediately(tree: &mut ProcessTree, timeout: Duration) -> anyhow::Result<Duration> {
+pub async fn stop_immediately(
+    tree: &mut ProcessTree,
+    timeout: Duration,
+) -> anyhow::Result<Duration> {
     terminate(tree, SIGQUIT_GRACE_PERIOD.min(timeout / 2), timeout).await
 }
 
@@ -165,7 +171,11 @@ pub async fn kill_all(tree: &mut ProcessTree, timeout: Duration) -> anyhow::Resu
 }
 
 /// Gives the server `grace_period` to exit after SIGQUIT, then kills its remaining processes.
-async fn terminate(tree: &mut ProcessTree, grace_period: Duration, timeout: Duration) -> anyhow::Result<Duration> {
+async fn terminate(
+    tree: &mut ProcessTree,
+    grace_period: Duration,
+    timeout: Duration,
+) -> anyhow::Result<Duration> {
     let started_at = Instant::now();
     // Scan before the first signal, so that any orphans are already known.
     let mut live = tree.live_processes().context("failed to list processes")?;
@@ -245,7 +255,9 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(tree.live_processes().unwrap().len(), 2);
-        stop_immediately(&mut tree, Duration::from_secs(5)).await.unwrap();
+        stop_immediately(&mut tree, Duration::from_secs(5))
+            .await
+            .unwrap();
         assert!(before.iter().all(|p| !p.is_alive()));
     }
 
@@ -275,10 +287,14 @@ mod tests {
             start_time: real.start_time - 1,
             ..real
         });
-        stop_immediately(&mut other, Duration::from_secs(1)).await.unwrap();
+        stop_immediately(&mut other, Duration::from_secs(1))
+            .await
+            .unwrap();
         assert!(real.is_alive());
         let mut tree = ProcessTree::new(real);
-        stop_immediately(&mut tree, Duration::from_secs(5)).await.unwrap();
+        stop_immediately(&mut tree, Duration::from_secs(5))
+            .await
+            .unwrap();
         child.wait().unwrap();
     }
 }

@@ -57,7 +57,9 @@ impl ChildRegistry {
             let Ok(status) = waitid(Id::All, peek) else {
                 break;
             };
-            let Some(pid) = exited_pid(&status) else { break };
+            let Some(pid) = exited_pid(&status) else {
+                break;
+            };
             if pids.contains(&pid.as_raw()) {
                 // A registered zombie hides the others until its waiter reaps it. The next run
                 // handles them.

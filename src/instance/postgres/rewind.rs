@@ -36,10 +36,10 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
+use super::binaries;
 use super::conninfo::{self, Upstream};
 use super::data_directory;
 use super::jobs::{self, CloneSource, JobContext};
-use super::binaries;
 use super::stat_statements;
 use super::volume::{self, RewindState};
 use super::wal;
@@ -73,7 +73,9 @@ pub async fn rewind(
     certificate: &tls::Certificate,
 ) -> anyhow::Result<()> {
     let data = context.volume_root.join(volume::DATA_DIR);
-    jobs::remove_leftovers(&context.volume_root).await.map_err(anyhow::Error::msg)?;
+    jobs::remove_leftovers(&context.volume_root)
+        .await
+        .map_err(anyhow::Error::msg)?;
     let result = try_rewind(context, &data, source, origin, certificate).await;
     // Remove the key, so that no later process can replicate unless the manager allows it.
     let _ = tls::remove_client_key(&context.run_dir);
@@ -88,11 +90,15 @@ async fn try_rewind(
     origin: &UpstreamSource,
     certificate: &tls::Certificate,
 ) -> anyhow::Result<()> {
-    ensure!(wal::is_shut_down_cleanly(data_dir), "PostgreSQL was not shut down cleanly");
+    ensure!(
+        wal::is_shut_down_cleanly(data_dir),
+        "PostgreSQL was not shut down cleanly"
+    );
     let local_timeline = binaries::current_timeline(&context.binaries, data_dir, &context.children)
         .await
         .map_err(anyhow::Error::msg)?;
-    let switch_points = wal::read_history(&data_dir.join("pg_wal"), local_timeline).unwrap_or_default();
+    let switch_points =
+        wal::read_history(&data_dir.join("pg_wal"), local_timeline).unwrap_or_default();
     ensure!(
         !is_timeline_ambiguous(local_timeline, &switch_points, origin),
         "pg_rewind cannot distinguish the local timeline {local_timeline} from another timeline with the same ID"
@@ -124,7 +130,11 @@ async fn try_rewind(
     );
     stat_statements::unlink_query_text_dir(data_dir)?;
     let fingerprint_before = fingerprint_data_dir(data_dir).await?;
-    volume::write_state(&context.volume_root, volume::REWIND_FILE, &RewindState::Started)?;
+    volume::write_state(
+        &context.volume_root,
+        volume::REWIND_FILE,
+        &RewindState::Started,
+    )?;
     let stall = Some(source.stall_timeout);
     let rewound = jobs::run_tool(command, "pg_rewind", context, stall, Duration::MAX).await;
     if let Err(e) = rewound {
@@ -140,20 +150,38 @@ async fn try_rewind(
         bail!("the data directory has not diverged from the primary");
     };
 
-    let (timeline, end_lsn) = binaries::min_recovery_point(&context.binaries, data_dir, &context.children)
-        .await
-        .map_err(anyhow::Error::msg)?;
+    let (timeline, end_lsn) =
+        binaries::min_recovery_point(&context.binaries, data_dir, &context.children)
+            .await
+            .map_err(anyhow::Error::msg)?;
     primary.wait_for_flush(end_lsn).await?;
     for segment_start in segment_starts(start_lsn, end_lsn, segment_size) {
-        primary.fetch_segment(&pg_wal, timeline, segment_start, segment_size).await?;
+        primary
+            .fetch_segment(&pg_wal, timeline, segment_start, segment_size)
+            .await?;
     }
-    let (replay_timeline, replay_start) =
-        parse_backup_label(&String::from_utf8_lossy(&label)).context("failed to parse backup_label")?;
-    let missing = missing_segments(&pg_wal, segment_starts(replay_start, end_lsn, segment_size), segment_size)?;
-    restore_segments(&pg_wal, &preserved_dir, replay_timeline, timeline, &missing, segment_size)?;
+    let (replay_timeline, replay_start) = parse_backup_label(&String::from_utf8_lossy(&label))
+        .context("failed to parse backup_label")?;
+    let missing = missing_segments(
+        &pg_wal,
+        segment_starts(replay_start, end_lsn, segment_size),
+        segment_size,
+    )?;
+    restore_segments(
+        &pg_wal,
+        &preserved_dir,
+        replay_timeline,
+        timeline,
+        &missing,
+        segment_size,
+    )?;
     files::replace_durably(&data_dir.join("standby.signal"), b"", 0o600)?;
     files::sync_parent(&pg_wal.join("any"))?;
-    volume::write_state(&context.volume_root, volume::REWIND_FILE, &RewindState::Done)?;
+    volume::write_state(
+        &context.volume_root,
+        volume::REWIND_FILE,
+        &RewindState::Done,
+    )?;
     info!(
         from = wal::format_lsn(replay_start),
         to = wal::format_lsn(end_lsn),
@@ -195,7 +223,9 @@ impl PrimaryConnection {
         let tls = MakeRustlsConnect::new(peers::tls_client_config(certificate)?);
         let (client, connection) = tokio::time::timeout(QUERY_TIMEOUT, config.connect(tls))
             .await
-            .with_context(|| format!("timed out after {QUERY_TIMEOUT:?} connecting to the primary"))?
+            .with_context(|| {
+                format!("timed out after {QUERY_TIMEOUT:?} connecting to the primary")
+            })?
             .context("failed to connect to the primary")?;
         let driver = tokio::spawn(async move {
             // A connection failure surfaces as an error of the next query.
@@ -211,7 +241,12 @@ impl PrimaryConnection {
     async fn ensure_timeline_checkpointed(&self) -> anyhow::Result<()> {
         const TIMELINE_CHECKPOINTED_SQL: &str = "SELECT lpad(upper(to_hex(timeline_id)), 8, '0') = \
             left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_checkpoint()";
-        if !self.client.query_one(TIMELINE_CHECKPOINTED_SQL, &[]).await?.try_get(0)? {
+        if !self
+            .client
+            .query_one(TIMELINE_CHECKPOINTED_SQL, &[])
+            .await?
+            .try_get(0)?
+        {
             tokio::time::timeout(CHECKPOINT_TIMEOUT, self.client.batch_execute("CHECKPOINT"))
                 .await
                 .with_context(|| {
@@ -250,21 +285,33 @@ impl PrimaryConnection {
     }
 
     /// Downloads the WAL segment that starts at `segment_start` into `dir`.
-    async fn fetch_segment(&self, dir: &Path, timeline: u32, segment_start: Lsn, segment_size: u64) -> anyhow::Result<()> {
+    async fn fetch_segment(
+        &self,
+        dir: &Path,
+        timeline: u32,
+        segment_start: Lsn,
+        segment_size: u64,
+    ) -> anyhow::Result<()> {
         const READ_FILE_SQL: &str = "SELECT pg_read_binary_file($1, $2, $3, true)";
         let name = wal::segment_name(timeline, segment_start, segment_size);
         let path = format!("pg_wal/{name}");
         let mut contents = Vec::new();
         for offset in (0..segment_size).step_by(usize::try_from(FETCH_CHUNK_BYTES)?) {
-            let (offset, length) = (i64::try_from(offset)?, i64::try_from(FETCH_CHUNK_BYTES.min(segment_size))?);
+            let (offset, length) = (
+                i64::try_from(offset)?,
+                i64::try_from(FETCH_CHUNK_BYTES.min(segment_size))?,
+            );
             let parameters: [&(dyn ToSql + Sync); 3] = [&path, &offset, &length];
-            let row = tokio::time::timeout(QUERY_TIMEOUT, self.client.query_one(READ_FILE_SQL, &parameters))
-                .await
-                .with_context(|| {
-                    format!(
-                        "timed out after {QUERY_TIMEOUT:?} reading WAL segment {name} from the primary"
-                    )
-                })??;
+            let row = tokio::time::timeout(
+                QUERY_TIMEOUT,
+                self.client.query_one(READ_FILE_SQL, &parameters),
+            )
+            .await
+            .with_context(|| {
+                format!(
+                    "timed out after {QUERY_TIMEOUT:?} reading WAL segment {name} from the primary"
+                )
+            })??;
             let bytes: Option<&[u8]> = row.try_get(0)?;
             contents.extend_from_slice(
                 bytes.with_context(|| format!("the primary does not have WAL segment {name}"))?,
@@ -285,12 +332,19 @@ impl PrimaryConnection {
 /// If a primary fails before any standby has received WAL from its timeline, its successor starts a
 /// timeline with the same ID at the same LSN. A rewind would then keep the changes that only the
 /// failed primary made.
-fn is_timeline_ambiguous(local_timeline: u32, switch_points: &wal::TimelineHistory, origin: &UpstreamSource) -> bool {
+fn is_timeline_ambiguous(
+    local_timeline: u32,
+    switch_points: &wal::TimelineHistory,
+    origin: &UpstreamSource,
+) -> bool {
     // An era has timeline 0 if its primary failed before announcing its timeline.
     let Some(shared) = origin.shared_timeline.filter(|shared| *shared > 0) else {
         return true;
     };
-    let local_switch_lsn = switch_points.iter().find(|(t, _)| *t == shared).map(|(_, at)| *at);
+    let local_switch_lsn = switch_points
+        .iter()
+        .find(|(t, _)| *t == shared)
+        .map(|(_, at)| *at);
     let mut eras = origin.history.iter().skip_while(|e| e.timeline != shared);
     let next: Option<&Era> = eras.nth(1);
     let unknown = local_switch_lsn.is_none() || next.is_some_and(|era| era.timeline == 0);
@@ -330,7 +384,9 @@ fn missing_segments(
             .get(8..)
             .is_some_and(|n| present.contains(n))
     };
-    Ok(segments.filter(|segment_start| !is_present(segment_start)).collect())
+    Ok(segments
+        .filter(|segment_start| !is_present(segment_start))
+        .collect())
 }
 
 /// Restores the `missing` segments of `timeline` from `preserved_dir`, provided that they belong to
@@ -358,7 +414,8 @@ fn restore_segments(
     );
     for lsn in missing {
         let name = wal::segment_name(timeline, *lsn, segment_size);
-        let is_complete = std::fs::metadata(preserved_dir.join(&name)).is_ok_and(|m| m.len() == segment_size);
+        let is_complete =
+            std::fs::metadata(preserved_dir.join(&name)).is_ok_and(|m| m.len() == segment_size);
         // `pg_rewind` may have truncated the file, if the primary still had it at that time.
         ensure!(is_complete, "WAL segment {name} is missing");
         std::fs::rename(preserved_dir.join(&name), pg_wal.join(&name))?;
@@ -399,27 +456,38 @@ mod tests {
             timeline,
             start,
         };
-        let is_ambiguous = |local_timeline, switch_points: &[(u32, Lsn)], shared, primary_eras: &[Era]| {
-            let origin = UpstreamSource {
-                upstream: Upstream {
-                    name: "store-1".to_owned(),
-                    address: std::net::Ipv4Addr::LOCALHOST.into(),
-                    port: 5432,
-                },
-                history: primary_eras.to_vec(),
-                shared_timeline: shared,
+        let is_ambiguous =
+            |local_timeline, switch_points: &[(u32, Lsn)], shared, primary_eras: &[Era]| {
+                let origin = UpstreamSource {
+                    upstream: Upstream {
+                        name: "store-1".to_owned(),
+                        address: std::net::Ipv4Addr::LOCALHOST.into(),
+                        port: 5432,
+                    },
+                    history: primary_eras.to_vec(),
+                    shared_timeline: shared,
+                };
+                is_timeline_ambiguous(local_timeline, &switch_points.to_vec(), &origin)
             };
-            is_timeline_ambiguous(local_timeline, &switch_points.to_vec(), &origin)
-        };
         // The local instance was the primary in term 2, and term 3 branched off before the end of
         // its WAL.
         let primary_eras = [era(1, 1, 0), era(2, 2, 100), era(3, 3, 200)];
         assert!(!is_ambiguous(2, &[(1, 100)], Some(2), &primary_eras));
         // It was promoted in term 3 and failed. Term 4 started at the same LSN, and term 5 later.
         let primary_eras = [era(1, 1, 0), era(2, 2, 100), era(4, 3, 200), era(5, 4, 300)];
-        assert!(is_ambiguous(3, &[(1, 100), (2, 200)], Some(2), &primary_eras));
+        assert!(is_ambiguous(
+            3,
+            &[(1, 100), (2, 200)],
+            Some(2),
+            &primary_eras
+        ));
         // With a different start LSN, the point of divergence is unambiguous.
-        assert!(!is_ambiguous(3, &[(1, 100), (2, 190)], Some(2), &primary_eras));
+        assert!(!is_ambiguous(
+            3,
+            &[(1, 100), (2, 190)],
+            Some(2),
+            &primary_eras
+        ));
         // The primary of term 4 also failed before its timeline was known, and was reelected.
         let reelected = [era(1, 1, 0), era(2, 2, 100), era(4, 0, 200), era(5, 4, 300)];
         assert!(is_ambiguous(3, &[(1, 100), (2, 200)], Some(2), &reelected));
@@ -429,7 +497,10 @@ mod tests {
             Some(0),
             &reelected
         ));
-        assert!(is_ambiguous(3, &[], Some(2), &primary_eras), "no local timeline history");
+        assert!(
+            is_ambiguous(3, &[], Some(2), &primary_eras),
+            "no local timeline history"
+        );
         assert!(is_ambiguous(2, &[(1, 100)], None, &primary_eras));
     }
 
@@ -437,8 +508,15 @@ mod tests {
     fn lists_segments_that_cover_lsn_range() {
         let starts = |start, end| segment_starts(start, end, SEGMENT_SIZE).collect::<Vec<_>>();
         assert_eq!(starts(5, 6), [0]);
-        assert_eq!(starts(SEGMENT_SIZE - 1, SEGMENT_SIZE), [0], "the end LSN is exclusive");
-        assert_eq!(starts(SEGMENT_SIZE, 2 * SEGMENT_SIZE + 1), [SEGMENT_SIZE, 2 * SEGMENT_SIZE]);
+        assert_eq!(
+            starts(SEGMENT_SIZE - 1, SEGMENT_SIZE),
+            [0],
+            "the end LSN is exclusive"
+        );
+        assert_eq!(
+            starts(SEGMENT_SIZE, 2 * SEGMENT_SIZE + 1),
+            [SEGMENT_SIZE, 2 * SEGMENT_SIZE]
+        );
     }
 
     #[test]
@@ -446,7 +524,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pg_wal = dir.path().join("pg_wal");
         std::fs::create_dir(&pg_wal).unwrap();
-        let name = |timeline, number| wal::segment_name(timeline, number * SEGMENT_SIZE, SEGMENT_SIZE);
+        let name =
+            |timeline, number| wal::segment_name(timeline, number * SEGMENT_SIZE, SEGMENT_SIZE);
         for number in 1..=5 {
             let file = std::fs::File::create(pg_wal.join(name(1, number))).unwrap();
             file.set_len(SEGMENT_SIZE).unwrap();
@@ -461,18 +540,42 @@ mod tests {
             std::fs::write(pg_wal.join(path), "theirs").unwrap();
         }
         let switch_lsn = wal::format_lsn(4 * SEGMENT_SIZE + 7);
-        std::fs::write(pg_wal.join("00000002.history"), format!("1\t{switch_lsn}\tno\n")).unwrap();
+        std::fs::write(
+            pg_wal.join("00000002.history"),
+            format!("1\t{switch_lsn}\tno\n"),
+        )
+        .unwrap();
 
         let missing_between = |from: u64, to: u64| {
-            missing_segments(&pg_wal, segment_starts(from * SEGMENT_SIZE, to * SEGMENT_SIZE, SEGMENT_SIZE), SEGMENT_SIZE).unwrap()
+            missing_segments(
+                &pg_wal,
+                segment_starts(from * SEGMENT_SIZE, to * SEGMENT_SIZE, SEGMENT_SIZE),
+                SEGMENT_SIZE,
+            )
+            .unwrap()
         };
         assert_eq!(missing_between(2, 6), [2 * SEGMENT_SIZE, 3 * SEGMENT_SIZE]);
-        restore_segments(&pg_wal, &preserved_dir, 1, 2, &missing_between(2, 6), SEGMENT_SIZE).unwrap();
+        restore_segments(
+            &pg_wal,
+            &preserved_dir,
+            1,
+            2,
+            &missing_between(2, 6),
+            SEGMENT_SIZE,
+        )
+        .unwrap();
         assert_eq!(missing_between(2, 6), [0; 0]);
         assert!(!pg_wal.join(name(1, 1)).exists(), "segment 1 is not needed");
         // The primary has also lost the WAL after the point of divergence.
         std::fs::remove_file(pg_wal.join(name(2, 5))).unwrap();
-        let result = restore_segments(&pg_wal, &preserved_dir, 1, 2, &missing_between(2, 6), SEGMENT_SIZE);
+        let result = restore_segments(
+            &pg_wal,
+            &preserved_dir,
+            1,
+            2,
+            &missing_between(2, 6),
+            SEGMENT_SIZE,
+        );
         assert!(
             result
                 .unwrap_err()

@@ -27,8 +27,11 @@ const REWIND_FUNCTIONS: [&str; 4] = [
 /// Ensures that the role that standbys use to stream and rewind exists and has its privileges. This
 /// runs after every promotion and every few seconds, so it writes only what is missing.
 pub async fn ensure_replication_role(session: &Session) -> anyhow::Result<()> {
-    const CAN_REPLICATE_SQL: &str = "SELECT rolcanlogin AND rolreplication FROM pg_roles WHERE rolname = $1";
-    let role = session.query(CAN_REPLICATE_SQL, &[REPLICATION_ROLE]).await?;
+    const CAN_REPLICATE_SQL: &str =
+        "SELECT rolcanlogin AND rolreplication FROM pg_roles WHERE rolname = $1";
+    let role = session
+        .query(CAN_REPLICATE_SQL, &[REPLICATION_ROLE])
+        .await?;
     let can_replicate: Option<bool> = role.first().map(|role| role.try_get(0)).transpose()?;
     if can_replicate != Some(true) {
         let verb = can_replicate.map_or("CREATE", |_| "ALTER");
@@ -38,7 +41,10 @@ pub async fn ensure_replication_role(session: &Session) -> anyhow::Result<()> {
     for function in REWIND_FUNCTIONS {
         const LACKS_EXECUTE_SQL: &str =
             "SELECT 1 WHERE NOT has_function_privilege($1::text::name, $2::text, 'EXECUTE')";
-        if session.query_exists(LACKS_EXECUTE_SQL, &[REPLICATION_ROLE, function]).await? {
+        if session
+            .query_exists(LACKS_EXECUTE_SQL, &[REPLICATION_ROLE, function])
+            .await?
+        {
             let grant = format!("GRANT EXECUTE ON FUNCTION {function} TO {REPLICATION_ROLE}");
             session.execute(&grant).await?;
         }
@@ -46,7 +52,10 @@ pub async fn ensure_replication_role(session: &Session) -> anyhow::Result<()> {
     // In PostgreSQL 15, a rewind must first request a checkpoint (see `rewind`).
     const LACKS_CHECKPOINT_SQL: &str = "SELECT 1 WHERE current_setting('server_version_num')::int < 160000 \
         AND NOT pg_has_role($1::text::name, 'pg_checkpoint', 'MEMBER')";
-    if session.query_exists(LACKS_CHECKPOINT_SQL, &[REPLICATION_ROLE]).await? {
+    if session
+        .query_exists(LACKS_CHECKPOINT_SQL, &[REPLICATION_ROLE])
+        .await?
+    {
         let grant = format!("GRANT pg_checkpoint TO {REPLICATION_ROLE}");
         session.execute(&grant).await?;
     }
@@ -54,7 +63,10 @@ pub async fn ensure_replication_role(session: &Session) -> anyhow::Result<()> {
     // PostgreSQL 16.
     const LACKS_RESERVED_CONNECTIONS_SQL: &str = "SELECT 1 FROM pg_roles WHERE rolname = 'pg_use_reserved_connections' \
         AND NOT pg_has_role($1::text::name, oid, 'MEMBER')";
-    if session.query_exists(LACKS_RESERVED_CONNECTIONS_SQL, &[REPLICATION_ROLE]).await? {
+    if session
+        .query_exists(LACKS_RESERVED_CONNECTIONS_SQL, &[REPLICATION_ROLE])
+        .await?
+    {
         let grant = format!("GRANT pg_use_reserved_connections TO {REPLICATION_ROLE}");
         session.execute(&grant).await?;
     }
@@ -81,7 +93,9 @@ impl AppliedCredentials {
     /// Returns whether the role can still log in with these credentials. This reads one catalog
     /// row.
     pub async fn is_current(&self, session: &Session) -> anyhow::Result<bool> {
-        let rows = session.query(ROLE_LOGIN_SQL, &[&self.credentials.username]).await?;
+        let rows = session
+            .query(ROLE_LOGIN_SQL, &[&self.credentials.username])
+            .await?;
         let Some(role) = rows.first() else {
             return Ok(false);
         };
@@ -191,7 +205,10 @@ pub async fn restore_database_owner(session: &Session, database: &Database) -> a
     const OWNER_DIFFERS_SQL: &str = "SELECT 1 FROM pg_database d, pg_roles r \
         WHERE d.datname = $1 AND r.rolname = $2 AND d.datdba <> r.oid";
     let Database { name, owner, .. } = database;
-    if !session.query_exists(OWNER_DIFFERS_SQL, &[name, owner]).await? {
+    if !session
+        .query_exists(OWNER_DIFFERS_SQL, &[name, owner])
+        .await?
+    {
         return Ok(());
     }
     validate_names(database)?;

@@ -61,7 +61,10 @@ mod tests {
         // Covers precomposed and combining accents, a control character and an empty password.
         for password in ["a word", "é", "e\u{301}", "\u{7}", ""] {
             let verifier = scram_sha_256(password.as_bytes());
-            assert!(verify_password(&verifier, password.as_bytes()), "{password:?}");
+            assert!(
+                verify_password(&verifier, password.as_bytes()),
+                "{password:?}"
+            );
         }
         assert!(verify_password(&scram_sha_256(b"\xff"), b"\xff"));
     }
@@ -70,7 +73,13 @@ mod tests {
     fn rejects_unsupported_verifiers() {
         let too_many_iterations = PENCIL_VERIFIER.replace("4096", "100001");
         let zero_iterations = PENCIL_VERIFIER.replace("4096", "0");
-        for verifier in [&too_many_iterations, &zero_iterations, "md5b4ca", "SCRAM-SHA-256$4096:W22Z", ""] {
+        for verifier in [
+            &too_many_iterations,
+            &zero_iterations,
+            "md5b4ca",
+            "SCRAM-SHA-256$4096:W22Z",
+            "",
+        ] {
             assert!(!verify_password(verifier, b"pencil"), "{verifier}");
         }
     }

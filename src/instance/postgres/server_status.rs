@@ -238,7 +238,8 @@ fn parse_receiver_row(row: &Row) -> anyhow::Result<WalReceiverStatus> {
     Ok(WalReceiverStatus {
         state: row.try_get(0)?,
         host: relay::upstream_from_host(&host).unwrap_or(&host).to_owned(),
-        since_last_message: Duration::try_from_secs_f64(idle_seconds.max(0.0)).unwrap_or(Duration::MAX),
+        since_last_message: Duration::try_from_secs_f64(idle_seconds.max(0.0))
+            .unwrap_or(Duration::MAX),
         uses_slot: row.try_get(3)?,
     })
 }

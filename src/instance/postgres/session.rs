@@ -56,7 +56,14 @@ impl LocalConnection {
         options: &str,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        Self::open(run_dir, port, database, &format!("{SESSION_OPTIONS} {options}"), timeout).await
+        Self::open(
+            run_dir,
+            port,
+            database,
+            &format!("{SESSION_OPTIONS} {options}"),
+            timeout,
+        )
+        .await
     }
 
     async fn open(
@@ -98,7 +105,8 @@ impl Session {
         database: &str,
         timeout: Duration,
     ) -> anyhow::Result<Self> {
-        let LocalConnection { client, driver } = LocalConnection::open(run_dir, port, database, SESSION_OPTIONS, timeout).await?;
+        let LocalConnection { client, driver } =
+            LocalConnection::open(run_dir, port, database, SESSION_OPTIONS, timeout).await?;
         Ok(Self {
             client,
             prepared: Mutex::default(),

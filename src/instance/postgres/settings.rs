@@ -11,8 +11,8 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::wal_size::WalBudget;
 use super::stat_statements;
+use super::wal_size::WalBudget;
 use domicile_api::names;
 use domicile_api::parameters::{self, LIBRARIES, LOGGING_LIBRARIES};
 
@@ -114,13 +114,21 @@ const MIB: u64 = 1024 * 1024;
 /// Splits the user's parameters into the allowed ones and the names of those that are reserved or
 /// malformed.
 #[must_use]
-pub fn filter_user_parameters(user: &BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<String>) {
+pub fn filter_user_parameters(
+    user: &BTreeMap<String, String>,
+) -> (BTreeMap<String, String>, Vec<String>) {
     let mut allowed = BTreeMap::new();
     let mut ignored = Vec::new();
     for (name, value) in user {
         let lower = name.to_ascii_lowercase();
-        let managed = stat_statements::FIXED_SETTINGS.iter().any(|(managed, _)| *managed == lower);
-        if managed || is_reserved(&lower) || !is_valid_parameter_name(name) || value.contains(['\n', '\r', '\0']) {
+        let managed = stat_statements::FIXED_SETTINGS
+            .iter()
+            .any(|(managed, _)| *managed == lower);
+        if managed
+            || is_reserved(&lower)
+            || !is_valid_parameter_name(name)
+            || value.contains(['\n', '\r', '\0'])
+        {
             ignored.push(name.clone());
         } else {
             allowed.insert(name.clone(), value.clone());
@@ -170,7 +178,11 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
             set(name, value);
         }
     }
-    for (name, value) in input.user_parameters.iter().filter(|(name, _)| *name != LIBRARIES) {
+    for (name, value) in input
+        .user_parameters
+        .iter()
+        .filter(|(name, _)| *name != LIBRARIES)
+    {
         set(name, value);
     }
     for (name, value) in raised_parameters(input.user_parameters, input.primary_minimums) {
@@ -246,10 +258,20 @@ fn reserved_connections(user: &BTreeMap<String, String>, minimums: &BTreeMap<Str
 /// Returns `shared_preload_libraries`. The user's libraries load after Domicile's, so that they
 /// take precedence.
 fn preload_libraries(input: &ConfigurationInput<'_>) -> String {
-    let builtin = input.stat_statements_enabled.then_some(stat_statements::LIBRARY);
-    let requested = input.user_parameters.get(LIBRARIES).map_or("", String::as_str);
-    let requested = parse_library_list(requested).filter(|library| *library != stat_statements::LIBRARY);
-    builtin.into_iter().chain(requested).collect::<Vec<_>>().join(", ")
+    let builtin = input
+        .stat_statements_enabled
+        .then_some(stat_statements::LIBRARY);
+    let requested = input
+        .user_parameters
+        .get(LIBRARIES)
+        .map_or("", String::as_str);
+    let requested =
+        parse_library_list(requested).filter(|library| *library != stat_statements::LIBRARY);
+    builtin
+        .into_iter()
+        .chain(requested)
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Parses a comma-separated library list. Libraries that log statements are dropped, even if the
@@ -330,7 +352,10 @@ fn fixed_settings(input: &ConfigurationInput<'_>) -> Vec<(&'static str, String)>
     .collect();
     settings.extend([
         ("port", input.port.to_string()),
-        ("unix_socket_directories", input.run_dir.display().to_string()),
+        (
+            "unix_socket_directories",
+            input.run_dir.display().to_string(),
+        ),
         ("hba_file", path("conf/pg_hba.conf")),
         ("ident_file", path("conf/pg_ident.conf")),
         ("ssl_ca_file", path("tls/ca.crt")),

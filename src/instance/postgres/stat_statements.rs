@@ -48,7 +48,10 @@ const RESET_SQL: &str = "SELECT domicile.pg_stat_statements_reset()";
 ///
 /// Call this before starting PostgreSQL. If it fails, the library must not be preloaded.
 pub fn link_query_text_dir(pgdata: &Path, run_dir: &Path) -> io::Result<()> {
-    let (text_dir, memory_dir) = (pgdata.join(QUERY_TEXT_DIR), run_dir.join(STATEMENTS_FOLDER).join(QUERY_TEXT_DIR));
+    let (text_dir, memory_dir) = (
+        pgdata.join(QUERY_TEXT_DIR),
+        run_dir.join(STATEMENTS_FOLDER).join(QUERY_TEXT_DIR),
+    );
     tls::create_private_dir(&memory_dir)?;
     if std::fs::read_link(&text_dir).is_ok_and(|target| target == memory_dir) {
         return Ok(());
@@ -146,7 +149,9 @@ mod tests {
         assert_eq!(std::fs::read(memory_file).unwrap(), b"new");
         for _ in 0..2 {
             unlink_query_text_dir(&pgdata).unwrap();
-            assert!(pgdata.join(QUERY_TEXT_DIR).is_dir() && !pgdata.join(QUERY_TEXT_DIR).is_symlink());
+            assert!(
+                pgdata.join(QUERY_TEXT_DIR).is_dir() && !pgdata.join(QUERY_TEXT_DIR).is_symlink()
+            );
             assert!(!pgdata_file.exists());
         }
     }

@@ -69,7 +69,10 @@ const USAGE_SQL: &str = "SELECT clients.number, \
         WHERE restart_lsn IS NOT NULL AND wal_status <> 'lost') slots";
 
 /// Queries the current usage. `is_own` identifies Domicile's own slots by name.
-pub async fn read_usage(session: &Session, is_own: impl Fn(&str) -> bool) -> anyhow::Result<ResourceUsage> {
+pub async fn read_usage(
+    session: &Session,
+    is_own: impl Fn(&str) -> bool,
+) -> anyhow::Result<ResourceUsage> {
     let row = session.query_one(USAGE_SQL).await?;
     let deadlocks: i64 = row.try_get(5)?;
     let (names, bytes, active): (Vec<String>, Vec<i64>, Vec<bool>) =
@@ -89,12 +92,19 @@ pub async fn read_usage(session: &Session, is_own: impl Fn(&str) -> bool) -> any
     })
 }
 
-fn summarize_slots(slots: impl Iterator<Item = SlotRow>, is_own: impl Fn(&str) -> bool) -> RetainedWal {
+fn summarize_slots(
+    slots: impl Iterator<Item = SlotRow>,
+    is_own: impl Fn(&str) -> bool,
+) -> RetainedWal {
     let mut retained = RetainedWal::default();
     for (name, bytes, active) in slots {
         let own = is_own(&name);
         retained.inactive += usize::from(!own && !active);
-        let name = if own { name } else { OTHER_SLOTS_LABEL.to_owned() };
+        let name = if own {
+            name
+        } else {
+            OTHER_SLOTS_LABEL.to_owned()
+        };
         // Slots retain overlapping WAL, so take the maximum instead of the sum.
         let max_bytes = retained.bytes.entry(name).or_default();
         *max_bytes = bytes.max(*max_bytes);

@@ -29,7 +29,8 @@ const STATE_DIR: &str = "state";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RewindState {
     /// `pg_rewind` has started to modify PGDATA, which is a mix of two histories.
-    #[serde(rename = "Begun")] Started,
+    #[serde(rename = "Begun")]
+    Started,
     /// `pg_rewind` has finished. PGDATA is consistent once PostgreSQL has replayed its WAL.
     Done,
 }
@@ -108,7 +109,10 @@ impl Volume {
     pub fn space(&self) -> io::Result<(u64, u64)> {
         let stats = nix::sys::statvfs::statvfs(&self.root)?;
         let block_size = stats.fragment_size();
-        Ok((stats.blocks_available() * block_size, stats.blocks() * block_size))
+        Ok((
+            stats.blocks_available() * block_size,
+            stats.blocks() * block_size,
+        ))
     }
 
     /// Like [`Volume::space`], but counts temporary files of queries and of logical decoding as
@@ -318,7 +322,9 @@ mod tests {
         write_fake_cluster(&volume.pgdata(), 7);
         let is_complete = || matches!(volume.content(), VolumeContent::Cluster(_));
         let before = data_directory::fingerprint(&volume.pgdata());
-        volume.write_state(REWIND_FILE, &RewindState::Started).unwrap();
+        volume
+            .write_state(REWIND_FILE, &RewindState::Started)
+            .unwrap();
         assert!(matches!(volume.content(), VolumeContent::Incomplete(_)));
         assert_eq!(data_directory::fingerprint(&volume.pgdata()), before);
         std::fs::write(volume.pgdata().join("global/pg_control"), "another").unwrap();
@@ -371,7 +377,10 @@ mod tests {
         assert_eq!(id.id.len(), 5);
         assert_eq!(volume.ensure_identity().unwrap(), id);
         drop(volume);
-        assert_eq!(Volume::open(dir.path()).unwrap().stored_identity(), Some(id));
+        assert_eq!(
+            Volume::open(dir.path()).unwrap().stored_identity(),
+            Some(id)
+        );
     }
 
     #[test]

@@ -77,7 +77,9 @@ impl GrowthTracker {
         }
         let desired = (full_soon || used > usage.size / 5 * 4).then(|| {
             // Leave ample headroom, because cloud providers allow only a few resizes per day.
-            let projected_growth = short_term.extrapolate(HOUR).max(long_term.extrapolate(HOUR * 6));
+            let projected_growth = short_term
+                .extrapolate(HOUR)
+                .max(long_term.extrapolate(HOUR * 6));
             round_up((usage.size + usage.size / 4).max(used + projected_growth + usage.size / 5))
         });
         self.request = desired.map(|desired| (usage.size, desired));
@@ -86,12 +88,18 @@ impl GrowthTracker {
 
     /// Returns the growth rate over the last `window`, or zero if the samples span less than
     /// `min_span`.
-    fn growth_rate(&self, at: Instant, used: u64, (window, min_span): (Duration, Duration)) -> GrowthRate {
+    fn growth_rate(
+        &self,
+        at: Instant,
+        used: u64,
+        (window, min_span): (Duration, Duration),
+    ) -> GrowthRate {
         let first = self
             .samples
             .iter()
             .find(|(sampled_at, _)| at.duration_since(*sampled_at) <= window);
-        let Some((since, used_before)) = first.filter(|(sampled_at, _)| at.duration_since(*sampled_at) >= min_span)
+        let Some((since, used_before)) =
+            first.filter(|(sampled_at, _)| at.duration_since(*sampled_at) >= min_span)
         else {
             return GrowthRate::default();
         };
@@ -202,7 +210,10 @@ mod tests {
 
     #[test]
     fn rounds_and_formats_sizes_as_quantities() {
-        assert_eq!([125 * GIB, 1536 * MIB].map(format_quantity), ["125Gi", "1536Mi"]);
+        assert_eq!(
+            [125 * GIB, 1536 * MIB].map(format_quantity),
+            ["125Gi", "1536Mi"]
+        );
         assert_eq!(
             [round_up(5 * GIB + 1), round_up(GIB + 1)],
             [6 * GIB, GIB + MIB]

@@ -32,8 +32,16 @@ pub fn is_shut_down_cleanly(pgdata: &Path) -> bool {
 #[must_use]
 pub fn shutdown_end_lsn(pgdata: &Path) -> Option<Lsn> {
     let control = files::read_bounded(&pgdata.join("global/pg_control"), 64 << 10).ok()??;
-    let u32_at = |offset: usize| Some(u32::from_ne_bytes(*control.get(offset..)?.first_chunk::<4>()?));
-    let u64_at = |offset: usize| Some(u64::from_ne_bytes(*control.get(offset..)?.first_chunk::<8>()?));
+    let u32_at = |offset: usize| {
+        Some(u32::from_ne_bytes(
+            *control.get(offset..)?.first_chunk::<4>()?,
+        ))
+    };
+    let u64_at = |offset: usize| {
+        Some(u64::from_ne_bytes(
+            *control.get(offset..)?.first_chunk::<8>()?,
+        ))
+    };
     if u32_at(16)? != DB_SHUTDOWNED {
         return None;
     }
@@ -43,7 +51,8 @@ pub fn shutdown_end_lsn(pgdata: &Path) -> Option<Lsn> {
     let segment_bytes = segment_size(&wal_dir)?;
     let name = segment_name(timeline, checkpoint, segment_bytes);
     let mut file = File::open(wal_dir.join(name)).ok()?;
-    file.seek(SeekFrom::Start(checkpoint % segment_bytes)).ok()?;
+    file.seek(SeekFrom::Start(checkpoint % segment_bytes))
+        .ok()?;
     let mut length = [0; 4];
     file.read_exact(&mut length).ok()?;
     Some(record_end(
@@ -94,7 +103,11 @@ fn record_end(start: Lsn, length: u64, segment_bytes: u64) -> Lsn {
         }
         remaining -= page_space;
         lsn += page_space;
-        lsn += if lsn.is_multiple_of(segment_bytes) { 40 } else { 24 };
+        lsn += if lsn.is_multiple_of(segment_bytes) {
+            40
+        } else {
+            24
+        };
     }
 }
 
@@ -198,7 +211,10 @@ mod tests {
         };
         let two_pages = [page(0x300_0000), page(0x300_2000)].concat();
         assert!(has_valid_page_addresses(&two_pages, 0x300_0000));
-        assert!(has_valid_page_addresses(&two_pages[..8192 + 40], 0x300_0000));
+        assert!(has_valid_page_addresses(
+            &two_pages[..8192 + 40],
+            0x300_0000
+        ));
         assert!(!has_valid_page_addresses(&two_pages, 0x400_0000));
         assert!(!has_valid_page_addresses(&two_pages[100..], 0x300_0064));
         let recycled = [page(0x300_0000), page(0x100_2000)].concat();
@@ -225,7 +241,13 @@ mod tests {
         let segment_bytes = 16 << 20;
         assert_eq!(record_end(0x300_0028, 114, segment_bytes), 0x300_00A0);
         // Eight bytes fit on the page, and the next page's header follows.
-        assert_eq!(record_end(0x300_1FF8, 114, segment_bytes), 0x300_2000 + 24 + 112);
-        assert_eq!(record_end(0x3FF_FFF8, 114, segment_bytes), 0x400_0000 + 40 + 112);
+        assert_eq!(
+            record_end(0x300_1FF8, 114, segment_bytes),
+            0x300_2000 + 24 + 112
+        );
+        assert_eq!(
+            record_end(0x3FF_FFF8, 114, segment_bytes),
+            0x400_0000 + 40 + 112
+        );
     }
 }

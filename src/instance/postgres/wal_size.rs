@@ -34,7 +34,11 @@ pub fn wal_capacity(free: u64, wal_bytes: u64, previous: Option<u64>) -> u64 {
     let available = free.saturating_add(wal_bytes);
     let current = capacity_for(available);
     match previous {
-        Some(previous) if current > previous && capacity_for(available - available / 8) <= previous => previous,
+        Some(previous)
+            if current > previous && capacity_for(available - available / 8) <= previous =>
+        {
+            previous
+        }
         _ => current,
     }
 }
@@ -63,7 +67,9 @@ impl WalBudget {
     /// segment.
     #[must_use]
     pub fn default_min_wal_size(self) -> u64 {
-        (self.volume_mib() / 16).clamp(80, DEFAULT_MAX_WAL_MIB).min(self.default_max_wal_size())
+        (self.volume_mib() / 16)
+            .clamp(80, DEFAULT_MAX_WAL_MIB)
+            .min(self.default_max_wal_size())
     }
 
     /// Returns the upper limit for the user's WAL size parameters: a quarter of the volume.
@@ -142,9 +148,18 @@ mod tests {
     #[test]
     fn wal_limits_scale_with_volume_size() {
         let budgets = [1, 8, 100].map(volume);
-        assert_eq!(budgets.map(WalBudget::default_max_wal_size), [128, 1024, 1024]);
-        assert_eq!(budgets.map(WalBudget::default_min_wal_size), [80, 512, 1024]);
-        assert_eq!(budgets.map(WalBudget::max_slot_wal_keep_size), [256, 2048, 25600]);
+        assert_eq!(
+            budgets.map(WalBudget::default_max_wal_size),
+            [128, 1024, 1024]
+        );
+        assert_eq!(
+            budgets.map(WalBudget::default_min_wal_size),
+            [80, 512, 1024]
+        );
+        assert_eq!(
+            budgets.map(WalBudget::max_slot_wal_keep_size),
+            [256, 2048, 25600]
+        );
     }
 
     #[test]
@@ -155,7 +170,12 @@ mod tests {
         };
         assert_eq!(full.capacity, Some(64));
         assert_eq!(
-            [full.default_max_wal_size(), full.default_min_wal_size(), full.user_limit(), full.max_slot_wal_keep_size()],
+            [
+                full.default_max_wal_size(),
+                full.default_min_wal_size(),
+                full.user_limit(),
+                full.max_slot_wal_keep_size()
+            ],
             [64; 4]
         );
     }
@@ -175,7 +195,10 @@ mod tests {
     fn caps_user_wal_size_only_above_limit() {
         let capped = |value: &str| {
             let user = [("max_wal_size".to_owned(), value.to_owned())].into();
-            volume(1).capped_parameters(&user).get("max_wal_size").copied()
+            volume(1)
+                .capped_parameters(&user)
+                .get("max_wal_size")
+                .copied()
         };
         for allowed in ["256MB", "256", "0.25GB", "262144kB", "many"] {
             assert_eq!(capped(allowed), None, "{allowed}");

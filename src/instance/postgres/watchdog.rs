@@ -29,7 +29,7 @@ use tokio::process::{Child, ChildStdout, Command};
 use tracing::warn;
 
 use super::procfs::ProcessId;
-use super::reaper::{ChildRegistry, ChildGuard};
+use super::reaper::{ChildGuard, ChildRegistry};
 
 /// Name of the subcommand.
 pub const SUBCOMMAND: &str = "watchdog";
@@ -111,7 +111,10 @@ impl Watchdog {
     /// Returns `WouldBlock` if the watchdog hangs, and another error if it has exited. In both
     /// cases the caller must [`Watchdog::restart`] it.
     pub fn arm(&mut self, postmaster: ProcessId, deadline_ms: u64) -> io::Result<()> {
-        let ProcessId { pid, start_time: started } = postmaster;
+        let ProcessId {
+            pid,
+            start_time: started,
+        } = postmaster;
         let text = format!("serve {pid} {started} {deadline_ms}");
         let record = process::encode_record(&text);
         self.armed_record = Some(record);
@@ -173,7 +176,9 @@ impl Watchdog {
         }
         match self.child.wait().await {
             Ok(status) => WatchdogEvent::Exited(status.to_string()),
-            Err(e) => WatchdogEvent::Exited(format!("failed to wait for the watchdog process: {e}")),
+            Err(e) => {
+                WatchdogEvent::Exited(format!("failed to wait for the watchdog process: {e}"))
+            }
         }
     }
 }

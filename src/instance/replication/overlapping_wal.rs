@@ -44,7 +44,11 @@ struct SegmentFile {
 /// Returns the timelines whose file must be removed. `segments` is ordered from the newest timeline
 /// to the oldest.
 fn timelines_to_remove(segments: &[SegmentFile]) -> Vec<u32> {
-    let has_diverged = |segment: &SegmentFile| segment.switch_point.is_some_and(|switch_point| segment.end > switch_point);
+    let has_diverged = |segment: &SegmentFile| {
+        segment
+            .switch_point
+            .is_some_and(|switch_point| segment.end > switch_point)
+    };
     let max_end = segments.iter().map(|segment| segment.end).max();
     let Some(max_end) = max_end.filter(|_| !segments.iter().any(has_diverged)) else {
         return Vec::new();
@@ -69,14 +73,24 @@ pub async fn remove_short_segments(
     let Some(segment_bytes) = wal::segment_size(&wal_dir) else {
         return Ok(Vec::new());
     };
-    let switch_segments: BTreeSet<Lsn> = history.iter().map(|(_, lsn)| lsn - lsn % segment_bytes).collect();
+    let switch_segments: BTreeSet<Lsn> = history
+        .iter()
+        .map(|(_, lsn)| lsn - lsn % segment_bytes)
+        .collect();
     let mut removed = Vec::new();
     for start in switch_segments.into_iter().rev().take(MAX_SWITCH_SEGMENTS) {
         let path = |timeline| wal_dir.join(wal::segment_name(timeline, start, segment_bytes));
-        let next_path = |timeline| wal_dir.join(wal::segment_name(timeline, start + segment_bytes, segment_bytes));
+        let next_path = |timeline| {
+            wal_dir.join(wal::segment_name(
+                timeline,
+                start + segment_bytes,
+                segment_bytes,
+            ))
+        };
         let older = history.iter().rev().map(|(t, lsn)| (*t, Some(*lsn)));
         let timelines = std::iter::once((latest_timeline, None)).chain(older);
-        let existing: Vec<(u32, Option<Lsn>)> = timelines.filter(|(t, _)| path(*t).exists()).collect();
+        let existing: Vec<(u32, Option<Lsn>)> =
+            timelines.filter(|(t, _)| path(*t).exists()).collect();
         if existing.len() < 2 {
             continue;
         }
@@ -84,13 +98,18 @@ pub async fn remove_short_segments(
         for (timeline, switch_point) in existing {
             // A timeline that was left before the end of a newer file cannot add anything to it.
             let longest = segments.iter().map(|segment| segment.end).max();
-            if switch_point.is_some_and(|switch_point| longest.is_some_and(|end| switch_point <= end)) {
+            if switch_point
+                .is_some_and(|switch_point| longest.is_some_and(|end| switch_point <= end))
+            {
                 break;
             }
             // A record that starts before the switch point may end in the next segment.
-            let continuation = Some(next_path(timeline)).filter(|f| switch_point.is_some() && f.exists());
+            let continuation =
+                Some(next_path(timeline)).filter(|f| switch_point.is_some() && f.exists());
             let files = [Some(path(timeline)), continuation];
-            let Some(end) = last_record_end(programs, files.iter().flatten(), start, children).await? else {
+            let Some(end) =
+                last_record_end(programs, files.iter().flatten(), start, children).await?
+            else {
                 segments.clear();
                 break;
             };
@@ -178,7 +197,10 @@ mod tests {
     #[test]
     fn removes_file_only_if_older_one_has_more_of_same_history() {
         // The usual case: the new timeline's file extends past the switch point.
-        assert!(timelines_to_remove(&[segment_file(3, None, 120), segment_file(2, Some(100), 100)]).is_empty());
+        assert!(
+            timelines_to_remove(&[segment_file(3, None, 120), segment_file(2, Some(100), 100)])
+                .is_empty()
+        );
         // The standby stopped while streaming the new file.
         for end in [100, 90] {
             let both = [segment_file(3, None, 40), segment_file(2, Some(100), end)];
@@ -192,7 +214,10 @@ mod tests {
         ];
         assert_eq!(timelines_to_remove(&twice), [4, 3]);
         // The older timeline continued past the switch point, so it has diverged.
-        assert!(timelines_to_remove(&[segment_file(3, None, 40), segment_file(2, Some(100), 110)]).is_empty());
+        assert!(
+            timelines_to_remove(&[segment_file(3, None, 40), segment_file(2, Some(100), 110)])
+                .is_empty()
+        );
         assert!(timelines_to_remove(&[]).is_empty());
         assert!(timelines_to_remove(&[segment_file(3, None, 40)]).is_empty());
     }

@@ -87,7 +87,9 @@ pub fn is_durable<T>(
         .iter()
         .filter(|m| streaming.contains_key(*m))
         .count();
-    applied && configuration.sync.acks >= required_acks && streaming_members >= configuration.sync.acks
+    applied
+        && configuration.sync.acks >= required_acks
+        && streaming_members >= configuration.sync.acks
 }
 
 #[cfg(test)]
@@ -130,8 +132,17 @@ mod tests {
                 .map(|n| (*n).to_owned())
                 .collect::<BTreeSet<_>>()
         };
-        assert_eq!(other_instances("s", "s-1", &set(&["s-1", "s-3"]), 3), set(&["s-3"]));
-        assert_eq!(other_instances("s", "s-1", &set(&["s-1"]), 3), set(&["s-2", "s-3"]));
-        assert_eq!(other_instances("s", "s-2", &set(&[]), 3), set(&["s-1", "s-3"]));
+        assert_eq!(
+            other_instances("s", "s-1", &set(&["s-1", "s-3"]), 3),
+            set(&["s-3"])
+        );
+        assert_eq!(
+            other_instances("s", "s-1", &set(&["s-1"]), 3),
+            set(&["s-2", "s-3"])
+        );
+        assert_eq!(
+            other_instances("s", "s-2", &set(&[]), 3),
+            set(&["s-1", "s-3"])
+        );
     }
 }

@@ -100,7 +100,9 @@ impl UnauthorizedClientDetector {
         }
         self.duplicate_since = duplicate_since;
         for unauthorized in &found {
-            if self.reported.len() < MAX_REPORTED_CLIENTS || self.reported.contains_key(&unauthorized.message) {
+            if self.reported.len() < MAX_REPORTED_CLIENTS
+                || self.reported.contains_key(&unauthorized.message)
+            {
                 self.reported.insert(unauthorized.message.clone(), now);
             }
         }
@@ -156,7 +158,12 @@ mod tests {
 
     const GRACE_PERIOD: Duration = Duration::from_secs(7);
 
-    fn replication_client(pid: i32, certificate: &str, application_name: &str, address: &str) -> ReplicationClient {
+    fn replication_client(
+        pid: i32,
+        certificate: &str,
+        application_name: &str,
+        address: &str,
+    ) -> ReplicationClient {
         ReplicationClient {
             pid,
             certificate: certificate.into(),
@@ -210,13 +217,21 @@ mod tests {
             replication_client(7, "s-2", "s-2", "10.0.0.2"),
         ];
         assert_eq!(find_pids(&mut detector, &clients, now), [2, 3, 4, 5, 6, 7]);
-        assert_eq!(detector.recent_messages().len(), MAX_REPORTED_CLIENTS, "bounded");
+        assert_eq!(
+            detector.recent_messages().len(),
+            MAX_REPORTED_CLIENTS,
+            "bounded"
+        );
         assert_eq!(
             find_pids(&mut detector, &clients[1..2], now),
             [0; 0],
             "still exiting"
         );
-        assert_eq!(find_pids(&mut detector, &clients[1..2], now), [2], "did not exit");
+        assert_eq!(
+            find_pids(&mut detector, &clients[1..2], now),
+            [2],
+            "did not exit"
+        );
         assert!(detector.recent_messages().contains(
             &"unauthorized replication client at 10.0.0.9 with the certificate of s-2 and application_name \"pg_receivewal\": the \
                 application_name does not match the certificate".to_owned()

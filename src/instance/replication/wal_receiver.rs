@@ -42,8 +42,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::postgres::conninfo::{self, Downstream, Upstream};
+use crate::postgres::process_kind::{ProcessKind, children, classify_process, is_client_backend};
 use crate::postgres::procfs::{self, ProcessId};
-use crate::postgres::process_kind::{ProcessKind, children, is_client_backend, classify_process};
 use crate::postgres::settings;
 use domicile_shared::{files, tls};
 
@@ -127,7 +127,11 @@ pub fn is_upstream_cleared(run_dir: &Path) -> io::Result<bool> {
 /// Fails if a WAL receiver is still alive after `timeout`, or if the postmaster exited in the
 /// meantime. The caller must then stop PostgreSQL immediately. Until it has, the standby does not
 /// count as detached.
-pub async fn detach(run_dir: &Path, postmaster: ProcessId, timeout: Duration) -> anyhow::Result<Duration> {
+pub async fn detach(
+    run_dir: &Path,
+    postmaster: ProcessId,
+    timeout: Duration,
+) -> anyhow::Result<Duration> {
     let started = Instant::now();
     clear_upstream(run_dir).context("failed to clear primary_conninfo")?;
     procfs::reload_postmaster(postmaster.pid);
@@ -168,7 +172,8 @@ pub async fn detach(run_dir: &Path, postmaster: ProcessId, timeout: Duration) ->
 fn terminate_receivers(candidates: BTreeSet<ProcessId>, postmaster: i32) -> BTreeSet<ProcessId> {
     let postmaster_title = procfs::title(postmaster).unwrap_or_default();
     let listening = procfs::socket_inodes(postmaster).unwrap_or_default();
-    let may_be_receiver = |process: &ProcessId| match classify_process(*process, &postmaster_title) {
+    let may_be_receiver = |process: &ProcessId| match classify_process(*process, &postmaster_title)
+    {
         ProcessKind::WalReceiver => {
             let _ = kill(Pid::from_raw(process.pid), Signal::SIGTERM);
             true

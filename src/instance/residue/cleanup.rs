@@ -15,8 +15,8 @@ use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
 use tracing::debug;
 
-use super::tracker::{CleanupJob, CleanupTracker, CleanupProgress, CleanupStage};
 use super::cooldown::CleanupDurations;
+use super::tracker::{CleanupJob, CleanupProgress, CleanupStage, CleanupTracker};
 use super::xmin_horizon::find_xmin_holder;
 use super::yielding::{StatementOutcome, run_yielding};
 use super::{connect, wal_rotation};
@@ -122,7 +122,14 @@ pub async fn clean_table(
     while let Some(stage) = progress.remaining {
         let step = CleanupStep::new(job, stage, only);
         let started = Instant::now();
-        let outcome = run_with_timeouts(client, socket, &step.timeouts_sql, &step.sql, step.exclusive).await?;
+        let outcome = run_with_timeouts(
+            client,
+            socket,
+            &step.timeouts_sql,
+            &step.sql,
+            step.exclusive,
+        )
+        .await?;
         let elapsed = started.elapsed();
         if step.exclusive {
             progress.durations.exclusive += elapsed;
@@ -142,7 +149,10 @@ pub async fn clean_table(
         // Transactions that read the view during the refresh may still see its old rows.
         if stage == CleanupStage::Refresh
             && step.next == Some(CleanupStage::Vacuum)
-            && (job.rewritable || find_xmin_holder(client, progress.next_xid, false).await?.is_some())
+            && (job.rewritable
+                || find_xmin_holder(client, progress.next_xid, false)
+                    .await?
+                    .is_some())
         {
             break;
         }
@@ -233,7 +243,14 @@ pub async fn clean_statistics(
             (BOUNDED_TIMEOUTS_SQL, "VACUUM (INDEX_CLEANUP ON)")
         };
         let started = Instant::now();
-        let outcome = run_with_timeouts(client, socket, timeouts_sql, &format!("{command} {table}"), exclusive).await?;
+        let outcome = run_with_timeouts(
+            client,
+            socket,
+            timeouts_sql,
+            &format!("{command} {table}"),
+            exclusive,
+        )
+        .await?;
         if exclusive {
             durations.exclusive += started.elapsed();
         } else {
@@ -249,12 +266,16 @@ pub async fn clean_statistics(
                     redact_error(&e)
                 );
                 let now = Instant::now();
-                tracker.statistics.record_failure(reason, timed_out, durations, poll_interval, now);
+                tracker
+                    .statistics
+                    .record_failure(reason, timed_out, durations, poll_interval, now);
                 return Ok(());
             }
         }
     }
-    tracker.statistics.record_success(durations, poll_interval, Instant::now());
+    tracker
+        .statistics
+        .record_success(durations, poll_interval, Instant::now());
     tracker.advance_cleaned_lsn(wal_rotation::current_insert_lsn(client).await?);
     Ok(())
 }

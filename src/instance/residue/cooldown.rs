@@ -44,14 +44,24 @@ impl Cooldown {
     }
 
     /// Resets the failure count and starts the cooldown.
-    pub fn record_success(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+    pub fn record_success(
+        &mut self,
+        durations: CleanupDurations,
+        poll_interval: Duration,
+        now: Instant,
+    ) {
         self.failures = 0;
         self.start(durations, poll_interval, now);
     }
 
     /// Starts the cooldown, because a failure disturbs other sessions as much as a success. The
     /// minimum cooldown doubles with each failure.
-    pub fn record_failure(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+    pub fn record_failure(
+        &mut self,
+        durations: CleanupDurations,
+        poll_interval: Duration,
+        now: Instant,
+    ) {
         self.start(durations, poll_interval, now);
         self.failures = self.failures.saturating_add(1);
     }
@@ -81,13 +91,22 @@ mod tests {
         let mut cooldown = Cooldown::default();
         assert!(cooldown.has_elapsed(start));
         cooldown.record_failure(durations, POLL_INTERVAL, start);
-        assert!(!cooldown.has_elapsed(start + POLL_INTERVAL * 99) && cooldown.has_elapsed(start + POLL_INTERVAL * 100));
+        assert!(
+            !cooldown.has_elapsed(start + POLL_INTERVAL * 99)
+                && cooldown.has_elapsed(start + POLL_INTERVAL * 100)
+        );
         // Failures back off even if they took no time.
         let mut cooldown = Cooldown::default();
         for polls in [5, 10, 20, 40, 80, 160, 240, 240] {
             cooldown.record_failure(CleanupDurations::default(), POLL_INTERVAL, start);
-            assert!(!cooldown.has_elapsed(start + POLL_INTERVAL * (polls - 1)), "{polls}");
-            assert!(cooldown.has_elapsed(start + POLL_INTERVAL * polls), "{polls}");
+            assert!(
+                !cooldown.has_elapsed(start + POLL_INTERVAL * (polls - 1)),
+                "{polls}"
+            );
+            assert!(
+                cooldown.has_elapsed(start + POLL_INTERVAL * polls),
+                "{polls}"
+            );
         }
         cooldown.record_success(CleanupDurations::default(), POLL_INTERVAL, start);
         assert!(cooldown.has_elapsed(start + POLL_INTERVAL * 240) && cooldown.failures() == 0);

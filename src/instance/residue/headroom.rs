@@ -39,7 +39,9 @@ impl Headroom {
         for other in others {
             match streaming.iter().find(|(name, _)| name == other) {
                 None => headroom.unavailable = Some(other.clone()),
-                Some((_, lag_bytes)) if *lag_bytes > MAX_LAG_BYTES => headroom.lagging = Some(other.clone()),
+                Some((_, lag_bytes)) if *lag_bytes > MAX_LAG_BYTES => {
+                    headroom.lagging = Some(other.clone())
+                }
                 Some(_) => {}
             }
         }
@@ -72,7 +74,10 @@ impl Headroom {
         if !job.is_rewrite() {
             return None;
         }
-        let unavailable = self.unavailable.as_ref().map(|name| (name, "is unavailable"));
+        let unavailable = self
+            .unavailable
+            .as_ref()
+            .map(|name| (name, "is unavailable"));
         let lagging = self.lagging.as_ref().map(|name| (name, "is lagging"));
         let (name, state) = unavailable.or(lagging)?;
         Some(format!(

@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::yielding::run_yielding;
 use crate::postgres::session::{LocalConnection, redact_error};
-use crate::workflows::{PostgresSocket, DesiredAccess};
+use crate::workflows::{DesiredAccess, PostgresSocket};
 use domicile_api::names::rights::database;
 
 /// Number of poll intervals between two vacuum runs.
@@ -38,7 +38,14 @@ pub async fn vacuum_all(desired: DesiredAccess, socket: PostgresSocket) {
 }
 
 async fn vacuum_database(socket: &PostgresSocket, database: &str) -> anyhow::Result<()> {
-    let connection = LocalConnection::connect(&socket.run_dir, socket.port, database, SESSION_OPTIONS, super::CONNECT_TIMEOUT).await?;
+    let connection = LocalConnection::connect(
+        &socket.run_dir,
+        socket.port,
+        database,
+        SESSION_OPTIONS,
+        super::CONNECT_TIMEOUT,
+    )
+    .await?;
     let commands = connection.client.query(LIST_VACUUM_COMMANDS_SQL, &[]).await;
     for row in commands.map_err(|e| redact_error(&e))? {
         let sql: String = row.try_get(0)?;

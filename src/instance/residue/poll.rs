@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use tokio_postgres::Client;
 use tracing::info;
 
-use super::cleanup::{clean_table, clean_statistics};
+use super::cleanup::{clean_statistics, clean_table};
 use super::connect;
+use super::headroom::Headroom;
 use super::tracker::{
-    CleanupJob, CleanupTracker, CleanupProgress, CleanupStage, TableInfo, TableKind,
+    CleanupJob, CleanupProgress, CleanupStage, CleanupTracker, TableInfo, TableKind,
 };
 use super::xmin_horizon::find_xmin_holder;
-use super::headroom::Headroom;
 use crate::postgres::session::redact_error;
 use crate::postgres::stat_statements;
-use crate::workflows::{PostgresSocket, DesiredAccess, tenants};
+use crate::workflows::{DesiredAccess, PostgresSocket, tenants};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::table_name::split_or;
 
@@ -88,7 +88,8 @@ pub async fn poll_and_clean(
     clean_statistics(client, socket, tracker, poll_interval).await?;
     let mut rewritten_bytes = 0;
     for job in tracker.due_jobs(&tables, poll_interval, Instant::now()) {
-        if running_oids.contains(&job.table.oid) || Headroom::exceeds_budget(&job, rewritten_bytes) {
+        if running_oids.contains(&job.table.oid) || Headroom::exceeds_budget(&job, rewritten_bytes)
+        {
             continue;
         }
         let mut blocker = headroom.find_blocker(&job, rewritten_bytes);
@@ -165,7 +166,10 @@ async fn ensure_erasure_counting(client: &Client, desired: &DesiredAccess) -> an
     Ok(newly_enabled)
 }
 
-async fn read_affected_tables(client: &Client, desired: &DesiredAccess) -> anyhow::Result<Vec<TableInfo>> {
+async fn read_affected_tables(
+    client: &Client,
+    desired: &DesiredAccess,
+) -> anyhow::Result<Vec<TableInfo>> {
     let mut schemas = Vec::new();
     let mut names = Vec::new();
     let mut workflows = Vec::new();

@@ -37,7 +37,13 @@ pub struct StandbyCleaner {
 impl StandbyCleaner {
     /// Collects a finished task, and starts a new one if it is due and `lsn`, the replay position,
     /// has changed.
-    pub fn tick(&mut self, socket: &PostgresSocket, lsn: &str, poll_interval: Duration, now: Instant) {
+    pub fn tick(
+        &mut self,
+        socket: &PostgresSocket,
+        lsn: &str,
+        poll_interval: Duration,
+        now: Instant,
+    ) {
         if let Some(task) = self.task.take_if(|task| task.is_finished()) {
             match task.now_or_never() {
                 Some(Ok(Ok(reset_marker))) => self.reset_marker = reset_marker,
@@ -60,9 +66,13 @@ impl StandbyCleaner {
 
 /// Resets `pg_stat_statements` if the primary has, and requests a restartpoint if that is cheap.
 /// Returns the current reset marker.
-async fn clean_standby(socket: PostgresSocket, last_marker: Option<String>) -> anyhow::Result<Option<String>> {
+async fn clean_standby(
+    socket: PostgresSocket,
+    last_marker: Option<String>,
+) -> anyhow::Result<Option<String>> {
     let connection = connect(&socket, "postgres").await?;
-    let reset_marker = stat_statements::reset_on_standby(&connection.client, last_marker.as_deref()).await;
+    let reset_marker =
+        stat_statements::reset_on_standby(&connection.client, last_marker.as_deref()).await;
     let reset_marker = reset_marker.unwrap_or_else(|e| {
         warn!(
             error = format!("{e:#}"),
@@ -70,7 +80,10 @@ async fn clean_standby(socket: PostgresSocket, last_marker: Option<String>) -> a
         );
         last_marker
     });
-    let row = connection.client.query_one(RESTARTPOINT_IS_CHEAP_SQL, &[]).await;
+    let row = connection
+        .client
+        .query_one(RESTARTPOINT_IS_CHEAP_SQL, &[])
+        .await;
     if row.map_err(|e| redact_error(&e))?.try_get(0)? {
         let result = connection.client.batch_execute("CHECKPOINT").await;
         result.map_err(|e| redact_error(&e))?;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::cooldown::{Cooldown, CleanupDurations};
+use super::cooldown::{CleanupDurations, Cooldown};
 
 #[derive(Clone, Debug)]
 struct PendingStatistics {
@@ -57,7 +57,9 @@ impl StatisticsTracker {
     #[must_use]
     pub fn due_horizon(&self, now: Instant) -> Option<i64> {
         let pending = self.pending.as_ref()?;
-        self.cooldown.has_elapsed(now).then_some(pending.xid_horizon)
+        self.cooldown
+            .has_elapsed(now)
+            .then_some(pending.xid_horizon)
     }
 
     /// Returns whether the catalogs only get a plain `VACUUM`, because a rewrite has timed out.
@@ -72,7 +74,12 @@ impl StatisticsTracker {
     }
 
     /// Records that the dead rows have been removed.
-    pub fn record_success(&mut self, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+    pub fn record_success(
+        &mut self,
+        durations: CleanupDurations,
+        poll_interval: Duration,
+        now: Instant,
+    ) {
         let next_horizon = self.pending.take().and_then(|w| w.next_xid_horizon);
         self.blocker = None;
         self.cooldown.record_success(durations, poll_interval, now);
@@ -82,7 +89,14 @@ impl StatisticsTracker {
     }
 
     /// Records a failed cleanup. After a timeout, the catalogs are no longer rewritten.
-    pub fn record_failure(&mut self, reason: String, timed_out: bool, durations: CleanupDurations, poll_interval: Duration, now: Instant) {
+    pub fn record_failure(
+        &mut self,
+        reason: String,
+        timed_out: bool,
+        durations: CleanupDurations,
+        poll_interval: Duration,
+        now: Instant,
+    ) {
         self.blocker = Some(reason);
         self.vacuum_only |= timed_out;
         self.cooldown.record_failure(durations, poll_interval, now);
@@ -114,7 +128,10 @@ mod tests {
         // Another rebuild in the meantime has a later horizon.
         tracker.record_rebuild(200, start);
         assert_eq!(tracker.due_horizon(start), Some(100));
-        assert_eq!(tracker.overdue_blocker(|since| since == start), Some("a slot"));
+        assert_eq!(
+            tracker.overdue_blocker(|since| since == start),
+            Some("a slot")
+        );
         assert_eq!(tracker.overdue_blocker(|_| false), None);
         tracker.record_success(CleanupDurations::default(), POLL_INTERVAL, start);
         assert!(tracker.is_pending() && tracker.overdue_blocker(|_| true).is_none());
@@ -133,7 +150,13 @@ mod tests {
             exclusive: Duration::from_secs(10),
             ..CleanupDurations::default()
         };
-        tracker.record_failure("it is in use".into(), false, CleanupDurations::default(), POLL_INTERVAL, start);
+        tracker.record_failure(
+            "it is in use".into(),
+            false,
+            CleanupDurations::default(),
+            POLL_INTERVAL,
+            start,
+        );
         assert!(!tracker.is_vacuum_only());
         tracker.record_failure("it is in use".into(), true, durations, POLL_INTERVAL, start);
         assert!(tracker.is_vacuum_only() && tracker.is_pending());

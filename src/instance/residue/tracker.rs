@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::cooldown::{Cooldown, CleanupDurations};
+use super::cooldown::{CleanupDurations, Cooldown};
 use super::statistics::StatisticsTracker;
 use domicile_api::privacy_data_store::MAX_TABLE_REWRITE_BYTES;
 
@@ -208,7 +208,13 @@ impl CleanupTracker {
 
     /// Updates the tracker from the current `tables`, and schedules a cleanup for those affected by
     /// an erasure. `xid_horizon` is the next XID.
-    pub fn observe(&mut self, tables: &[TableInfo], erasure_count: i64, xid_horizon: i64, now: Instant) {
+    pub fn observe(
+        &mut self,
+        tables: &[TableInfo],
+        erasure_count: i64,
+        xid_horizon: i64,
+        now: Instant,
+    ) {
         self.tables
             .retain(|oid, _| tables.iter().any(|t| t.oid == *oid));
         for table in tables {
@@ -216,7 +222,9 @@ impl CleanupTracker {
             table.name.clone_into(&mut tracked.name);
             tracked.workflows.clone_from(&table.workflows);
             tracked.is_view = table.kind == TableKind::MaterializedView;
-            tracked.vacuum_residue = tracked.vacuum_residue.filter(|(relfilenode, _)| *relfilenode == table.relfilenode);
+            tracked.vacuum_residue = tracked
+                .vacuum_residue
+                .filter(|(relfilenode, _)| *relfilenode == table.relfilenode);
             let counters = (erasure_count, table.changed_rows);
             let stage = match table.kind {
                 TableKind::MaterializedView => CleanupStage::Refresh,
@@ -241,9 +249,13 @@ impl CleanupTracker {
             // erasure. The counters of a view or parent do not reflect the tables that it derives
             // from, so any erasure counts for those.
             let is_derived = table.kind != TableKind::Regular || table.has_children;
-            let changed = tracked.clean_counters.is_none_or(|(clean_erasure_count, clean_changed_rows)| {
-                clean_erasure_count != erasure_count && (is_derived || clean_changed_rows != table.changed_rows)
-            });
+            let changed =
+                tracked
+                    .clean_counters
+                    .is_none_or(|(clean_erasure_count, clean_changed_rows)| {
+                        clean_erasure_count != erasure_count
+                            && (is_derived || clean_changed_rows != table.changed_rows)
+                    });
             if changed {
                 tracked.pending = Some(PendingCleanup {
                     detected_at: now,
@@ -260,15 +272,20 @@ impl CleanupTracker {
     /// A table waits for at least one poll interval, so that one cleanup covers many erasures. A
     /// materialized view does not wait, because an erasure step depends on its refresh.
     #[must_use]
-    pub fn due_jobs(&self, tables: &[TableInfo], poll_interval: Duration, now: Instant) -> Vec<CleanupJob> {
+    pub fn due_jobs(
+        &self,
+        tables: &[TableInfo],
+        poll_interval: Duration,
+        now: Instant,
+    ) -> Vec<CleanupJob> {
         let mut jobs: Vec<CleanupJob> = tables
             .iter()
             .filter_map(|table| {
                 let tracked = self.tables.get(&table.oid)?;
                 let pending = tracked.pending.as_ref()?;
                 let waited = now.saturating_duration_since(pending.detected_at) >= poll_interval;
-                let is_due =
-                    (pending.stage == CleanupStage::Refresh || waited) && tracked.cooldown.has_elapsed(now);
+                let is_due = (pending.stage == CleanupStage::Refresh || waited)
+                    && tracked.cooldown.has_elapsed(now);
                 is_due.then(|| CleanupJob {
                     table: table.clone(),
                     stage: pending.stage,
@@ -300,10 +317,12 @@ impl CleanupTracker {
         let Some(tracked) = self.tables.get_mut(&job.table.oid) else {
             return;
         };
-        let vacuumed =
-            job.stage <= CleanupStage::Vacuum && progress.remaining.is_none_or(|s| s > CleanupStage::Vacuum);
+        let vacuumed = job.stage <= CleanupStage::Vacuum
+            && progress.remaining.is_none_or(|s| s > CleanupStage::Vacuum);
         if vacuumed && tracked.vacuum_only {
-            tracked.vacuum_residue = tracked.vacuum_residue.or(Some((job.table.relfilenode, now)));
+            tracked.vacuum_residue = tracked
+                .vacuum_residue
+                .or(Some((job.table.relfilenode, now)));
         }
         // A job does not cover erasures that were detected while the view was being refreshed.
         let is_covered = |e: &PendingCleanup| e.xid_horizon == job.xid_horizon;
@@ -322,13 +341,18 @@ impl CleanupTracker {
         }
         if let Some((reason, timed_out)) = progress.failure {
             tracked.blocker = Some(reason);
-            tracked.cooldown.record_failure(progress.durations, poll_interval, now);
+            tracked
+                .cooldown
+                .record_failure(progress.durations, poll_interval, now);
             let attempts_exhausted = tracked.cooldown.failures() >= MAX_REWRITE_ATTEMPTS;
-            tracked.vacuum_only |=
-                job.is_rewrite() && progress.remaining == Some(job.stage) && (timed_out || attempts_exhausted);
+            tracked.vacuum_only |= job.is_rewrite()
+                && progress.remaining == Some(job.stage)
+                && (timed_out || attempts_exhausted);
         } else {
             tracked.blocker = None;
-            tracked.cooldown.record_success(progress.durations, poll_interval, now);
+            tracked
+                .cooldown
+                .record_success(progress.durations, poll_interval, now);
         }
     }
 
@@ -363,12 +387,16 @@ impl CleanupTracker {
         for tracked in self.tables.values() {
             // An erasure step waits for the view, so report a refresh as soon as it has failed
             // twice.
-            let refresh_failing = |e: &PendingCleanup| e.stage == CleanupStage::Refresh && tracked.cooldown.failures() > 1;
+            let refresh_failing = |e: &PendingCleanup| {
+                e.stage == CleanupStage::Refresh && tracked.cooldown.failures() > 1
+            };
             let pending_overdue = tracked
                 .pending
                 .as_ref()
                 .is_some_and(|e| is_overdue(e.detected_at) || refresh_failing(e));
-            let residue_overdue = tracked.vacuum_residue.is_some_and(|(_, since)| is_overdue(since));
+            let residue_overdue = tracked
+                .vacuum_residue
+                .is_some_and(|(_, since)| is_overdue(since));
             let reason = tracked.blocker.as_deref().filter(|_| pending_overdue);
             if let Some(reason) = reason.or(residue_overdue.then_some(VACUUM_ONLY_MESSAGE)) {
                 let message = format!(
@@ -383,7 +411,9 @@ impl CleanupTracker {
         if let Some(reason) = self.statistics.overdue_blocker(is_overdue) {
             let message = format!("erased data remains in the planner statistics: {reason}");
             for workflow in self.workflows() {
-                messages.entry(workflow.to_owned()).or_insert(message.clone());
+                messages
+                    .entry(workflow.to_owned())
+                    .or_insert(message.clone());
             }
         }
         messages.into_iter().collect()

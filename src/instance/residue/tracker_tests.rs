@@ -26,7 +26,12 @@ fn exclusive_for(duration: Duration) -> CleanupDurations {
 }
 
 /// Returns the pending job for a table, ignoring when it is due.
-fn pending_job(tracker: &CleanupTracker, tables: &[TableInfo], oid: u32, now: Instant) -> CleanupJob {
+fn pending_job(
+    tracker: &CleanupTracker,
+    tables: &[TableInfo],
+    oid: u32,
+    now: Instant,
+) -> CleanupJob {
     let jobs = tracker.due_jobs(tables, Duration::ZERO, now + POLL_INTERVAL * 1000);
     jobs.into_iter().find(|job| job.table.oid == oid).unwrap()
 }
@@ -77,7 +82,11 @@ fn new_tracker_cleans_every_table_once() {
     let mut tracker = CleanupTracker::default();
     tracker.observe(&tables, 0, 100, start);
     assert!(tracker.has_pending_work());
-    assert_eq!(due_oids(&tracker, &tables, start), [0; 0], "not due immediately");
+    assert_eq!(
+        due_oids(&tracker, &tables, start),
+        [0; 0],
+        "not due immediately"
+    );
     assert_eq!(due_oids(&tracker, &tables, start + POLL_INTERVAL), [1, 2]);
 }
 
@@ -97,13 +106,29 @@ fn cleans_only_tables_changed_by_erasures() {
     // Another erasure arrives before the cleanup, and is handled after the table's cooldown.
     let updated = [table(1, 6), table(2, 0)];
     tracker.observe(&updated, 2, 400, later + POLL_INTERVAL);
-    assert_eq!(tracker.due_jobs(&updated, POLL_INTERVAL, later + POLL_INTERVAL)[0].xid_horizon, 300);
+    assert_eq!(
+        tracker.due_jobs(&updated, POLL_INTERVAL, later + POLL_INTERVAL)[0].xid_horizon,
+        300
+    );
     let duration = Duration::from_secs(2);
-    complete_job(&mut tracker, &updated, 1, duration, 9, later + POLL_INTERVAL);
+    complete_job(
+        &mut tracker,
+        &updated,
+        1,
+        duration,
+        9,
+        later + POLL_INTERVAL,
+    );
     assert_eq!(tracker.cleaned_lsn(), 9);
     tracker.observe(&updated, 2, 500, later + POLL_INTERVAL * 2);
-    assert_eq!(due_oids(&tracker, &updated, later + POLL_INTERVAL * 20), [0; 0]);
-    assert_eq!(due_oids(&tracker, &updated, later + POLL_INTERVAL * 21), [1]);
+    assert_eq!(
+        due_oids(&tracker, &updated, later + POLL_INTERVAL * 20),
+        [0; 0]
+    );
+    assert_eq!(
+        due_oids(&tracker, &updated, later + POLL_INTERVAL * 21),
+        [1]
+    );
 }
 
 #[test]
@@ -126,7 +151,10 @@ fn waits_for_delayed_statistics_counters() {
     let cleaned_at = later + POLL_INTERVAL * 20;
     complete_job(&mut tracker, &changed, 1, Duration::ZERO, 1, cleaned_at);
     reset_statistics(&mut tracker);
-    assert!(tracker.record_erasure_count(1, cleaned_at + POLL_INTERVAL) && !tracker.record_erasure_count(1, cleaned_at + POLL_INTERVAL * 2));
+    assert!(
+        tracker.record_erasure_count(1, cleaned_at + POLL_INTERVAL)
+            && !tracker.record_erasure_count(1, cleaned_at + POLL_INTERVAL * 2)
+    );
 }
 
 #[test]
@@ -154,8 +182,14 @@ fn caps_cooldown_regardless_of_job_duration() {
     complete_job(&mut tracker, &changed, 1, duration, 1, start);
     let changed_again = [table(1, 2)];
     tracker.observe(&changed_again, 2, 300, start);
-    assert_eq!(due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 239), [0; 0]);
-    assert_eq!(due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 240), [1]);
+    assert_eq!(
+        due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 239),
+        [0; 0]
+    );
+    assert_eq!(
+        due_oids(&tracker, &changed_again, start + POLL_INTERVAL * 240),
+        [1]
+    );
 }
 
 #[test]
@@ -194,13 +228,23 @@ fn falls_back_to_plain_vacuum_after_rewrite_timeout() {
     };
     tracker.record_progress(&first, timed_out, POLL_INTERVAL, start);
     // Ten seconds of exclusive locking cost a cooldown of 100 intervals.
-    assert_eq!(due_oids(&tracker, &tables, start + POLL_INTERVAL * 99), [0; 0]);
-    assert_eq!(due_oids(&tracker, &tables, start + POLL_INTERVAL * 100), [1]);
+    assert_eq!(
+        due_oids(&tracker, &tables, start + POLL_INTERVAL * 99),
+        [0; 0]
+    );
+    assert_eq!(
+        due_oids(&tracker, &tables, start + POLL_INTERVAL * 100),
+        [1]
+    );
     let retry = pending_job(&tracker, &tables, 1, start);
     assert!(!retry.is_rewrite() && !retry.is_brief() && retry.stage == CleanupStage::Vacuum);
     // The residue of a plain `VACUUM` is reported until the table is rewritten.
     complete_job(&mut tracker, &tables, 1, Duration::ZERO, 1, start);
-    assert!(tracker.overdue_messages(|_| true)[0].1.ends_with(VACUUM_ONLY_MESSAGE));
+    assert!(
+        tracker.overdue_messages(|_| true)[0]
+            .1
+            .ends_with(VACUUM_ONLY_MESSAGE)
+    );
     assert_eq!(tracker.overdue_messages(|_| false), []);
     let rewritten = [TableInfo {
         relfilenode: 77,
@@ -251,16 +295,27 @@ fn refreshes_view_again_after_concurrent_erasure() {
     tracker.observe(&tables, 1, 200, start);
     tracker.record_progress(&refresh, partial(250), POLL_INTERVAL, start);
     let second_refresh = pending_job(&tracker, &tables, 9, start);
-    assert_eq!((second_refresh.stage, second_refresh.xid_horizon), (CleanupStage::Refresh, 200));
+    assert_eq!(
+        (second_refresh.stage, second_refresh.xid_horizon),
+        (CleanupStage::Refresh, 200)
+    );
     tracker.record_progress(&second_refresh, partial(300), POLL_INTERVAL, start);
     let vacuum = pending_job(&tracker, &tables, 9, start);
-    assert_eq!((vacuum.stage, vacuum.xid_horizon), (CleanupStage::Vacuum, 300));
+    assert_eq!(
+        (vacuum.stage, vacuum.xid_horizon),
+        (CleanupStage::Vacuum, 300)
+    );
     assert!(vacuum.is_rewrite());
     // An erasure step waits for the view, so a failing refresh is reported early.
     tracker.observe(&tables, 2, 400, start);
     for attempt in 1..=2 {
         let refresh = pending_job(&tracker, &tables, 9, start);
-        tracker.record_progress(&refresh, CleanupProgress::connection_lost(&refresh), POLL_INTERVAL, start);
+        tracker.record_progress(
+            &refresh,
+            CleanupProgress::connection_lost(&refresh),
+            POLL_INTERVAL,
+            start,
+        );
         assert_eq!(tracker.overdue_messages(|_| false).len(), attempt - 1);
     }
 }

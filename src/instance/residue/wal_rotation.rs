@@ -122,9 +122,15 @@ async fn read_positions(client: &Client) -> anyhow::Result<WalPositions> {
     })
 }
 
-async fn find_retaining_slot(client: &Client, cutoff_lsn: u64, include_active: bool) -> anyhow::Result<Option<String>> {
+async fn find_retaining_slot(
+    client: &Client,
+    cutoff_lsn: u64,
+    include_active: bool,
+) -> anyhow::Result<Option<String>> {
     let cutoff_lsn = i64::try_from(cutoff_lsn)?;
-    let row = client.query_opt(RETAINING_SLOT_SQL, &[&cutoff_lsn, &include_active]).await;
+    let row = client
+        .query_opt(RETAINING_SLOT_SQL, &[&cutoff_lsn, &include_active])
+        .await;
     let row = row.map_err(|e| redact_error(&e))?;
     Ok(row.map(|r| r.try_get(0)).transpose()?)
 }
@@ -151,7 +157,8 @@ pub async fn rotate(
         // The slots of standbys that stream without a slot advance after a checkpoint. Active slots
         // advance once more WAL has been written.
         if positions.redo_lsn > cutoff_lsn
-            && let Some(reason) = find_retaining_slot(client, cutoff_lsn, was_retained || round > 0).await?
+            && let Some(reason) =
+                find_retaining_slot(client, cutoff_lsn, was_retained || round > 0).await?
         {
             return Ok(RotationOutcome::Retained(reason));
         }
@@ -160,7 +167,13 @@ pub async fn rotate(
             target_lsn = target_lsn.max(positions.removal_lsn(cutoff_lsn));
         }
         written += pad_wal(client, target_lsn, poll_interval).await?;
-        ensure_checkpoint(client, target_lsn - positions.segment_bytes, written, poll_interval).await?;
+        ensure_checkpoint(
+            client,
+            target_lsn - positions.segment_bytes,
+            written,
+            poll_interval,
+        )
+        .await?;
         // Give the standbys time to create a restartpoint, and their slots time to advance.
         tokio::time::sleep(poll_interval * 2 + poll_interval / 2).await;
     }
@@ -168,7 +181,12 @@ pub async fn rotate(
     if positions.newest_segment > positions.insert_lsn + positions.segment_bytes {
         // Segments that were recycled before workflows started to erase here keep their old content
         // until they are overwritten.
-        written += pad_wal(client, positions.newest_segment + 2 * positions.segment_bytes, poll_interval).await?;
+        written += pad_wal(
+            client,
+            positions.newest_segment + 2 * positions.segment_bytes,
+            poll_interval,
+        )
+        .await?;
     }
     if read_positions(client).await?.is_removed(cutoff_lsn) {
         return Ok(RotationOutcome::Removed { written });
@@ -191,7 +209,9 @@ async fn pad_wal(client: &Client, target_lsn: u64, poll_interval: Duration) -> a
     let mut written = 0;
     let mut lsn = current_insert_lsn(client).await?;
     while lsn < target_lsn {
-        let row = client.query_one(&statement, &[&PADDING_MESSAGE_BYTES]).await;
+        let row = client
+            .query_one(&statement, &[&PADDING_MESSAGE_BYTES])
+            .await;
         lsn = to_unsigned(row.map_err(|e| redact_error(&e))?.try_get(0)?);
         written += u64::from(PADDING_MESSAGE_BYTES.unsigned_abs());
         tokio::time::sleep(poll_interval / MESSAGES_PER_POLL).await;
@@ -211,7 +231,12 @@ async fn ensure_checkpoint(
         if positions.redo_lsn >= min_redo_lsn {
             return Ok(());
         }
-        if positions.insert_lsn.saturating_sub(positions.redo_lsn).saturating_sub(written) <= MAX_FORCED_CHECKPOINT_BYTES {
+        if positions
+            .insert_lsn
+            .saturating_sub(positions.redo_lsn)
+            .saturating_sub(written)
+            <= MAX_FORCED_CHECKPOINT_BYTES
+        {
             return client
                 .batch_execute("CHECKPOINT")
                 .await

@@ -37,7 +37,9 @@ pub async fn find_xmin_holder(
     xid_horizon: i64,
     for_catalog: bool,
 ) -> anyhow::Result<Option<String>> {
-    let row = client.query_opt(XMIN_HOLDER_SQL, &[&xid_horizon, &for_catalog]).await;
+    let row = client
+        .query_opt(XMIN_HOLDER_SQL, &[&xid_horizon, &for_catalog])
+        .await;
     let row = row.map_err(|e| redact_error(&e))?;
     Ok(row.map(|r| r.try_get(0)).transpose()?)
 }

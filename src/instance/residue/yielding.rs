@@ -49,7 +49,10 @@ pub async fn run_yielding(
     let monitor = connect(socket, "postgres").await?;
     loop {
         // Await the cancel request, so that it cannot hit the next statement instead.
-        let canceled = monitor.client.query_opt(CANCEL_IF_BLOCKING_SQL, &[&pid]).await;
+        let canceled = monitor
+            .client
+            .query_opt(CANCEL_IF_BLOCKING_SQL, &[&pid])
+            .await;
         yielded |= canceled.map_err(|e| redact_error(&e))?.is_some();
         if let Ok(result) = timeout(BLOCKING_CHECK_INTERVAL, &mut statement).await {
             return Ok(StatementOutcome { result, yielded });

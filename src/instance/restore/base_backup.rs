@@ -11,8 +11,8 @@ use futures::StreamExt as _;
 use tokio::sync::mpsc;
 
 use super::download::fetch;
-use crate::postgres::jobs::{JobContext, run_tool};
 use crate::postgres::binaries;
+use crate::postgres::jobs::{JobContext, run_tool};
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::base_backup_chunk_path;

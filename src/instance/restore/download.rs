@@ -23,7 +23,11 @@ pub async fn fetch(bucket: &BackupBucket, name: &str, max_bytes: usize) -> Resul
 
 /// Downloads an object, or returns `None` if it does not exist. Fails once the retries are
 /// exhausted.
-pub async fn fetch_optional(bucket: &BackupBucket, name: &str, max_bytes: usize) -> Result<Option<Vec<u8>>, String> {
+pub async fn fetch_optional(
+    bucket: &BackupBucket,
+    name: &str,
+    max_bytes: usize,
+) -> Result<Option<Vec<u8>>, String> {
     let mut backoff = INITIAL_BACKOFF;
     loop {
         match bucket.get(name, max_bytes).await {

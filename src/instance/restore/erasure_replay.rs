@@ -17,30 +17,35 @@ use tokio_postgres::Client;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::selection::{MAX_CLOCK_SKEW, SelectedBackup};
 use super::download::{fetch, fetch_optional};
 use super::recovery::RecoveredPostgres;
 use super::schema::{
-    RenameCandidate, RestoredTables, apply_renames, missing_references, rule_columns, missing_required_column, quote_name, split_name, find_rename_candidates,
-    read_tables, prune_rules,
+    RenameCandidate, RestoredTables, apply_renames, find_rename_candidates, missing_references,
+    missing_required_column, prune_rules, quote_name, read_tables, rule_columns, split_name,
 };
-use super::tenants::{group_by_schema, expand_request};
+use super::selection::{MAX_CLOCK_SKEW, SelectedBackup};
+use super::tenants::{expand_request, group_by_schema};
 use super::{SQL_TIMEOUT, open_lineage};
 use crate::postgres::session::{LocalConnection, redact_error};
 use crate::workflows::grants;
 use domicile_api::names::POSTGRES_PORT;
 use domicile_api::rights_targets::TableErasure;
-use domicile_backup::erasure_journal::{ErasureJournalEntry, JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE, WATERMARK_FILE, JournalWatermark, first_missing_object};
+use domicile_backup::erasure_journal::{
+    ErasureJournalEntry, JournalBatch, JournalRow, JournalWatermark, UNARCHIVED_ROWS_FILE,
+    WATERMARK_FILE, first_missing_object,
+};
 use domicile_backup::layout::parse_journal_number;
-use domicile_backup::restore_request::RestoreRequest;
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::restore_request::RestoreRequest;
 use domicile_erasure::tenants::expand_rules;
-use domicile_erasure::{Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject};
+use domicile_erasure::{
+    Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
+};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_shared::encryption::Keyring;
 use domicile_shared::files::read_bounded;
 use domicile_shared::postgres::PgConnector;
-use domicile_shared::encryption::Keyring;
 
 /// The role that re-applies the erasures.
 pub const RESTORE_ROLE: &str = "domicile_restore";
@@ -92,11 +97,12 @@ pub struct ErasureJournal {
 /// backups were disabled. The operator obtains them from the source store.
 pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, String> {
     let content = read_bounded(&dir.join(UNARCHIVED_ROWS_FILE), 1 << 20);
-    let Some(rows) = content.map_err(|e| format!("failed to read {UNARCHIVED_ROWS_FILE}: {e}"))? else {
+    let Some(rows) = content.map_err(|e| format!("failed to read {UNARCHIVED_ROWS_FILE}: {e}"))?
+    else {
         return Ok(None);
     };
-    let rows: JournalBatch =
-        serde_json::from_slice(&rows).map_err(|_| format!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
+    let rows: JournalBatch = serde_json::from_slice(&rows)
+        .map_err(|_| format!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
     Ok(Some(ErasureJournal {
         is_restored_lineage: false,
         object_numbers: BTreeSet::new(),
@@ -106,7 +112,10 @@ pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, Str
 }
 
 /// Reads the journals of all lineages of the restored database cluster.
-pub async fn read_journals(mounted: &BackupSecret, selected: &SelectedBackup) -> Result<Vec<ErasureJournal>, String> {
+pub async fn read_journals(
+    mounted: &BackupSecret,
+    selected: &SelectedBackup,
+) -> Result<Vec<ErasureJournal>, String> {
     let is_restored_lineage = std::iter::once((true, &selected.lineage_dir));
     let lineages = is_restored_lineage.chain(selected.related_dirs.iter().map(|dir| (false, dir)));
     // The restored database already has the entries from before the backup started, or has expired
@@ -132,7 +141,9 @@ pub async fn read_journals(mounted: &BackupSecret, selected: &SelectedBackup) ->
         let object_numbers = object_numbers.collect();
         let names = objects
             .into_iter()
-            .filter(|object| object.last_modified >= since && parse_journal_number(&object.name).is_some())
+            .filter(|object| {
+                object.last_modified >= since && parse_journal_number(&object.name).is_some()
+            })
             .map(|object| object.name);
         let bucket = &bucket;
         let rows = futures::stream::iter(names).map(|name| async move {
@@ -173,10 +184,20 @@ impl ErasureReplay<'_> {
         let client = &connection.client;
         let (applied, last_applied) = read_applied_erasures(client).await?;
         for journal in &journals {
-            let first = journal.object_numbers.first().copied().or(journal.last_number);
+            let first = journal
+                .object_numbers
+                .first()
+                .copied()
+                .or(journal.last_number);
             let first = first.map_or(0, |first| first.saturating_sub(1));
-            let applied = if journal.is_restored_lineage { last_applied } else { first };
-            if let Some(number) = first_missing_object(&journal.object_numbers, applied, journal.last_number) {
+            let applied = if journal.is_restored_lineage {
+                last_applied
+            } else {
+                first
+            };
+            if let Some(number) =
+                first_missing_object(&journal.object_numbers, applied, journal.last_number)
+            {
                 return Err(format!(
                     "erasure journal object {number} is missing from the bucket, so the list of data subjects to erase is incomplete; \
                      restore it from an object version or a copy of the bucket"
@@ -225,11 +246,15 @@ impl ErasureReplay<'_> {
 
     async fn connect(&self) -> Result<LocalConnection, String> {
         let run_dir = &self.server.run_dir;
-        let connection = LocalConnection::connect(run_dir, POSTGRES_PORT, self.database, "", SQL_TIMEOUT).await;
+        let connection =
+            LocalConnection::connect(run_dir, POSTGRES_PORT, self.database, "", SQL_TIMEOUT).await;
         connection.map_err(|e| format!("failed to connect to database {}: {e:#}", self.database))
     }
 
-    fn decrypt_entries<'r>(&self, ciphertext: impl Iterator<Item = &'r Vec<u8>>) -> Result<SubjectsByRules, String> {
+    fn decrypt_entries<'r>(
+        &self,
+        ciphertext: impl Iterator<Item = &'r Vec<u8>>,
+    ) -> Result<SubjectsByRules, String> {
         let mut groups = SubjectsByRules::new();
         for ciphertext in ciphertext {
             let entry = ErasureJournalEntry::decrypt(self.keys, ciphertext)
@@ -247,7 +272,11 @@ impl ErasureReplay<'_> {
 
     /// Verifies that every table and column in the rules exists in the backup, or that the user has
     /// declared it absent.
-    fn check_schema(&self, subjects: &SubjectsByRules, tables: &RestoredTables) -> Result<(), String> {
+    fn check_schema(
+        &self,
+        subjects: &SubjectsByRules,
+        tables: &RestoredTables,
+    ) -> Result<(), String> {
         let absent = &self.request.absent_tables;
         let absent_tables: BTreeSet<_> = absent.iter().map(|name| split_name(name)).collect();
         let rules = subjects.values().flat_map(|(rules, _)| rules);
@@ -297,13 +326,19 @@ impl ErasureReplay<'_> {
 
     /// Fails if rows of erased data subjects may exist under a former table or column name.
     /// Declaring a table absent does not prove that it was not renamed.
-    async fn check_rename_candidates(&self, subjects: &SubjectsByRules, in_backup: &RestoredTables) -> Result<(), String> {
+    async fn check_rename_candidates(
+        &self,
+        subjects: &SubjectsByRules,
+        in_backup: &RestoredTables,
+    ) -> Result<(), String> {
         let rules = subjects.values().flat_map(|(rules, _)| rules);
         let ruled_tables = rules.map(|rule| split_name(&rule.table)).collect();
         for (rules, subjects) in subjects.values() {
             // Each tenant that lacks a table yields the same candidates.
             let mut searched = BTreeSet::new();
-            for candidate in find_rename_candidates(rules, &ruled_tables, in_backup, &self.request.unrelated) {
+            for candidate in
+                find_rename_candidates(rules, &ruled_tables, in_backup, &self.request.unrelated)
+            {
                 if !searched.insert(serde_json::to_string(&candidate.rule).unwrap_or_default()) {
                     continue;
                 }
@@ -332,14 +367,19 @@ impl ErasureReplay<'_> {
 
     /// Returns whether `rule` matches rows of these data subjects. A failed probe counts as a
     /// match.
-    async fn has_matching_rows(&self, rule: &TableErasure, identifier_sets: &BTreeSet<Identifiers>) -> bool {
+    async fn has_matching_rows(
+        &self,
+        rule: &TableErasure,
+        identifier_sets: &BTreeSet<Identifiers>,
+    ) -> bool {
         let connector = self.connector(std::slice::from_ref(rule));
         let subjects: Vec<Subject<'_>> = identifier_sets
             .iter()
             .map(|identifiers| Subject { identifiers })
             .collect();
         let probed = connector.probe(&subjects, &[]).await;
-        let is_present = |probed: &Result<Presence, TargetError>| matches!(probed, Ok(Presence::Present));
+        let is_present =
+            |probed: &Result<Presence, TargetError>| matches!(probed, Ok(Presence::Present));
         probed.map_or(true, |probed| probed.iter().any(is_present))
     }
 
@@ -379,11 +419,16 @@ impl ErasureReplay<'_> {
                 execute(format!("REFRESH MATERIALIZED VIEW {}", quote_name(table))).await?;
             }
         }
-        let probed = connector.probe(&subjects, &evidence).await.map_err(erase_error)?;
-        let remaining = probed.into_iter().map(|probed| match probed.map_err(erase_error)? {
-            Presence::Present => Ok(1),
-            Presence::Absent { .. } | Presence::NotDurable { .. } => Ok(0),
-        });
+        let probed = connector
+            .probe(&subjects, &evidence)
+            .await
+            .map_err(erase_error)?;
+        let remaining = probed
+            .into_iter()
+            .map(|probed| match probed.map_err(erase_error)? {
+                Presence::Present => Ok(1),
+                Presence::Absent { .. } | Presence::NotDurable { .. } => Ok(0),
+            });
         let remaining: usize = remaining.sum::<Result<_, String>>()?;
         if remaining > 0 {
             return Err(format!(
@@ -435,7 +480,10 @@ async fn read_applied_erasures(client: &Client) -> Result<(BTreeSet<Uuid>, u64),
         )
     };
     let journal_exists = "SELECT to_regclass('domicile.erased') IS NOT NULL";
-    let journal_exists = client.query_one(journal_exists, &[]).await.map_err(read_error)?;
+    let journal_exists = client
+        .query_one(journal_exists, &[])
+        .await
+        .map_err(read_error)?;
     if !journal_exists.try_get::<_, bool>(0).map_err(read_error)? {
         return Ok((BTreeSet::new(), 0));
     }
@@ -454,16 +502,23 @@ async fn read_applied_erasures(client: &Client) -> Result<(BTreeSet<Uuid>, u64),
 /// Records the re-applied erasures, so that the next restore does not erase a data subject who has
 /// since returned as a customer. Object number 0 means that the new lineage does not have to
 /// archive them.
-async fn record_applied_erasures(client: &Client, entries: BTreeMap<Uuid, Vec<u8>>) -> Result<(), String> {
+async fn record_applied_erasures(
+    client: &Client,
+    entries: BTreeMap<Uuid, Vec<u8>>,
+) -> Result<(), String> {
     let write_error = |e| {
         format!(
             "failed to record the re-applied erasures in domicile.erased: {}",
             redact_error(&e)
         )
     };
-    let create_schema = "CREATE SCHEMA IF NOT EXISTS domicile; REVOKE ALL ON SCHEMA domicile FROM PUBLIC;";
+    let create_schema =
+        "CREATE SCHEMA IF NOT EXISTS domicile; REVOKE ALL ON SCHEMA domicile FROM PUBLIC;";
     let create_table = format!("{create_schema} {}", grants::CREATE_JOURNAL_SQL);
-    client.batch_execute(&create_table).await.map_err(write_error)?;
+    client
+        .batch_execute(&create_table)
+        .await
+        .map_err(write_error)?;
     let entries: Vec<(Uuid, Vec<u8>)> = entries.into_iter().collect();
     for batch in entries.chunks(INSERT_BATCH_SIZE) {
         let (ids, ciphertext): (Vec<Uuid>, Vec<&[u8]>) = batch
@@ -495,7 +550,9 @@ async fn create_role(client: &Client, database: &str) -> Result<(), String> {
 /// Drops [`RESTORE_ROLE`].
 pub async fn drop_role(server: &RecoveredPostgres, database: &str) -> Result<(), String> {
     let result = async {
-        let connection = LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT).await?;
+        let connection =
+            LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
+                .await?;
         let sql = format!("DROP OWNED BY {RESTORE_ROLE}; DROP ROLE {RESTORE_ROLE};");
         let result = connection.client.batch_execute(&sql).await;
         result.map_err(|e| redact_error(&e))
@@ -514,7 +571,13 @@ pub async fn run_checks(
     if checks.is_empty() {
         return Ok(());
     }
-    let address = PgConnector::from_socket(&server.run_dir, POSTGRES_PORT, database, RESTORE_ROLE, "domicile");
+    let address = PgConnector::from_socket(
+        &server.run_dir,
+        POSTGRES_PORT,
+        database,
+        RESTORE_ROLE,
+        "domicile",
+    );
     for check in checks {
         // Use a new connection for each check, so that one check cannot affect the next.
         let session = address

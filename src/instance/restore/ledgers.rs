@@ -10,11 +10,11 @@ use std::time::Duration;
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
-use super::selection::{self, SelectedBackup};
 use super::recovery::RecoveredPostgres;
+use super::selection::{self, SelectedBackup};
 use super::{RestoreContext, SQL_TIMEOUT, open_lineage};
-use crate::postgres::jobs::{JobContext, run_tool};
 use crate::postgres::binaries;
+use crate::postgres::jobs::{JobContext, run_tool};
 use crate::postgres::session::{LocalConnection, redact_error};
 use crate::postgres::volume::OLD_DATA_DIR;
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER, rights};
@@ -28,9 +28,14 @@ const LIST_LEDGERS_SQL: &str =
     "SELECT datname::text FROM pg_database WHERE datname LIKE 'rights-%' ORDER BY 1";
 
 /// Returns whether the source store ever had ledgers, even if only after the recovery target.
-pub async fn source_had_ledgers(mounted: &BackupSecret, selected: &SelectedBackup) -> Result<bool, String> {
+pub async fn source_had_ledgers(
+    mounted: &BackupSecret,
+    selected: &SelectedBackup,
+) -> Result<bool, String> {
     for dir in std::iter::once(&selected.lineage_dir).chain(&selected.related_dirs) {
-        let marker = open_lineage(mounted, dir)?.get(WORKFLOWS_MARKER_FILE, 1 << 10).await;
+        let marker = open_lineage(mounted, dir)?
+            .get(WORKFLOWS_MARKER_FILE, 1 << 10)
+            .await;
         if marker
             .map_err(|e| format!("failed to read the backups: {e}"))?
             .is_some()
@@ -56,7 +61,8 @@ async fn list_workflows(server: &RecoveredPostgres) -> Result<Vec<String>, Strin
 }
 
 async fn connect(server: &RecoveredPostgres, database: &str) -> Result<LocalConnection, String> {
-    let connection = LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT).await;
+    let connection =
+        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT).await;
     connection.map_err(|e| format!("failed to connect to the restored PostgreSQL server: {e:#}"))
 }
 
@@ -72,9 +78,17 @@ pub async fn replace_with_latest(
     );
     // Ignore the lineages of a later store with the same name.
     let system_identifier = Some(selected.lineage.system_identifier.as_str());
-    let latest = selection::select_backup(context.mounted, context.keys, RecoveryTarget::Latest, system_identifier).await?;
+    let latest = selection::select_backup(
+        context.mounted,
+        context.keys,
+        RecoveryTarget::Latest,
+        system_identifier,
+    )
+    .await?;
     let dir = context.volume.root().join(OLD_DATA_DIR);
-    let temporary = context.restore_into(&latest, RecoveryTarget::Latest, &dir, "ledgers").await;
+    let temporary = context
+        .restore_into(&latest, RecoveryTarget::Latest, &dir, "ledgers")
+        .await;
     let (mut temporary, _) = temporary.map_err(|reason| {
         format!("failed to restore the temporary second copy of the database, from which the latest state of privacy requests is \
             recovered: {reason}")
@@ -91,7 +105,9 @@ pub async fn replace_with_latest(
     }
     temporary.stop().await?;
     let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
-    let removed = removed.map_err(std::io::Error::other).and_then(|result| result);
+    let removed = removed
+        .map_err(std::io::Error::other)
+        .and_then(|result| result);
     removed.map_err(|e| format!("failed to remove the temporary second copy of the database: {e}"))
 }
 
@@ -133,7 +149,11 @@ async fn restore_ledger(
     log_restore(&connection.client).await.map_err(restore_error)
 }
 
-fn add_connection_args(command: &mut tokio::process::Command, server: &RecoveredPostgres, database: &str) {
+fn add_connection_args(
+    command: &mut tokio::process::Command,
+    server: &RecoveredPostgres,
+    database: &str,
+) {
     command
         .arg(format!("--host={}", server.run_dir.display()))
         .arg(format!("--port={POSTGRES_PORT}"))

@@ -9,13 +9,13 @@ use std::path::Path;
 use domicile_api::store_backup::RestoreRecord;
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata};
-use domicile_backup::restore_request::{RestoreRequest, RestoreOrigin};
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::restore_request::{RestoreOrigin, RestoreRequest};
 use domicile_shared::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{RECORD_FILE, selection, download, open_lineage};
+use super::{RECORD_FILE, download, open_lineage, selection};
 use crate::postgres::volume::Volume;
 
 /// Records which restore created the data directory, and its result. The file is in PGDATA, so that
@@ -33,11 +33,16 @@ struct Provenance {
 }
 
 /// Writes [`PROVENANCE_FILE`] to `pgdata`.
-pub fn write_provenance(pgdata: &Path, request: &RestoreRequest, record: &RestoreRecord) -> Result<(), String> {
+pub fn write_provenance(
+    pgdata: &Path,
+    request: &RestoreRequest,
+    record: &RestoreRecord,
+) -> Result<(), String> {
     let (source, record) = (request.origin(), record.clone());
     let json = serde_json::to_vec(&Provenance { by: source, record });
     let result = json.map_err(std::io::Error::other);
-    let result = result.and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600));
+    let result =
+        result.and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600));
     result.map_err(|e| format!("failed to write {PROVENANCE_FILE}: {e}"))
 }
 
@@ -62,7 +67,12 @@ pub fn existing_record(volume: &Volume, request: &RestoreRequest) -> Result<Rest
     let requested = request.origin();
     let (source, record) = match read_provenance(&volume.pgdata()) {
         Some(provenance) => (Some(provenance.by), Some(provenance.record)),
-        None => (None, volume.read_state(RECORD_FILE).map_err(|e| format!("{e:#}"))?),
+        None => (
+            None,
+            volume
+                .read_state(RECORD_FILE)
+                .map_err(|e| format!("{e:#}"))?,
+        ),
     };
     if let Some(record) = record.filter(|record| is_same_restore(record, source, &requested)) {
         return Ok(record);
@@ -76,13 +86,20 @@ pub fn existing_record(volume: &Volume, request: &RestoreRequest) -> Result<Rest
     ))
 }
 
-fn is_same_restore(record: &RestoreRecord, source: Option<RestoreOrigin>, requested: &RestoreOrigin) -> bool {
+fn is_same_restore(
+    record: &RestoreRecord,
+    source: Option<RestoreOrigin>,
+    requested: &RestoreOrigin,
+) -> bool {
     if let Some(source) = source {
         return source == *requested;
     }
     // Earlier releases stored only the record, not the recovery target.
     let past_target = match requested.recovery_target {
-        RecoveryTarget::Time(target_time) => record.last_commit.as_ref().is_some_and(|last| last.0 > target_time),
+        RecoveryTarget::Time(target_time) => record
+            .last_commit
+            .as_ref()
+            .is_some_and(|last| last.0 > target_time),
         RecoveryTarget::Latest | RecoveryTarget::Position(_) => false,
     };
     record.store == requested.store && !past_target
@@ -90,7 +107,10 @@ fn is_same_restore(record: &RestoreRecord, source: Option<RestoreOrigin>, reques
 
 /// Fails if the same restore has created this store before, and the store has since written backups
 /// that repeating the restore would discard.
-pub async fn ensure_no_newer_backups(mounted: &BackupSecret, request: &RestoreRequest) -> Result<(), String> {
+pub async fn ensure_no_newer_backups(
+    mounted: &BackupSecret,
+    request: &RestoreRequest,
+) -> Result<(), String> {
     let Some(target_store) = &request.into else {
         return Ok(());
     };
@@ -123,16 +143,24 @@ pub async fn ensure_no_newer_backups(mounted: &BackupSecret, request: &RestoreRe
 
 /// Returns when the store that `requested` created last archived WAL, or `None` if it has no
 /// completed backups.
-async fn last_archive_time(own_location: &BackupSecret, requested: &RestoreOrigin) -> Result<Option<Timestamp>, String> {
+async fn last_archive_time(
+    own_location: &BackupSecret,
+    requested: &RestoreOrigin,
+) -> Result<Option<Timestamp>, String> {
     let read_error = |e| format!("failed to read this store's own backups: {e}");
     let mut last_archived = None;
-    for lineage_dir in open_lineage(own_location, "")?.list_dirs("").await.map_err(read_error)? {
+    for lineage_dir in open_lineage(own_location, "")?
+        .list_dirs("")
+        .await
+        .map_err(read_error)?
+    {
         if layout::parse_lineage_term(&lineage_dir, None).is_none() {
             continue;
         }
         let bucket = open_lineage(own_location, &lineage_dir)?;
         let lineage = download::fetch_optional(&bucket, LINEAGE_FILE, MAX_METADATA_BYTES).await?;
-        let lineage = lineage.and_then(|lineage| serde_json::from_slice::<LineageMetadata>(&lineage).ok());
+        let lineage =
+            lineage.and_then(|lineage| serde_json::from_slice::<LineageMetadata>(&lineage).ok());
         if lineage.is_none_or(|lineage| lineage.restored.as_ref() != Some(requested)) {
             continue;
         }
@@ -141,7 +169,11 @@ async fn last_archive_time(own_location: &BackupSecret, requested: &RestoreOrigi
             continue;
         }
         let wal_objects = bucket.list("wal/", "").await.map_err(read_error)?;
-        last_archived = wal_objects.iter().map(|object| object.last_modified).max().max(last_archived);
+        last_archived = wal_objects
+            .iter()
+            .map(|object| object.last_modified)
+            .max()
+            .max(last_archived);
     }
     Ok(last_archived)
 }
@@ -174,6 +206,10 @@ mod tests {
             &source("n/old", at("2026-11-22T10:00:00Z"))
         ));
         assert!(!is_same_restore(&record, None, &earlier));
-        assert!(!is_same_restore(&record, None, &source("n/other", RecoveryTarget::Latest)));
+        assert!(!is_same_restore(
+            &record,
+            None,
+            &source("n/other", RecoveryTarget::Latest)
+        ));
     }
 }

@@ -35,7 +35,8 @@ const FATAL_MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a clean shutdown, which checkpoints all modified data.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// PostgreSQL's fatal error if the WAL ends before the recovery target.
-const TARGET_NOT_REACHED_MESSAGE: &str = "recovery ended before configured recovery target was reached";
+const TARGET_NOT_REACHED_MESSAGE: &str =
+    "recovery ended before configured recovery target was reached";
 /// Holds the user's `ALTER SYSTEM` settings. They would override the recovery configuration, so the
 /// file is emptied until the server has stopped.
 const AUTO_CONF_FILE: &str = "postgresql.auto.conf";
@@ -63,9 +64,15 @@ pub async fn recover(
     source: WalSource,
     recovery_target: RecoveryTarget,
 ) -> Result<RecoveredPostgres, String> {
-    Box::pin(run_recovery(tools, pgdata, run_dir, source, recovery_target))
-        .await
-        .map_err(|e| format!("WAL recovery failed: {e:#}"))
+    Box::pin(run_recovery(
+        tools,
+        pgdata,
+        run_dir,
+        source,
+        recovery_target,
+    ))
+    .await
+    .map_err(|e| format!("WAL recovery failed: {e:#}"))
 }
 
 async fn run_recovery(
@@ -89,9 +96,11 @@ async fn run_recovery(
     // history file that the bucket lacks.
     let timeline = source.wal.latest_timeline();
     let wal_server = WalServer::serve(source, run_dir, pgdata)?;
-    let minimum_settings = binaries::control_settings(&tools.binaries, pgdata, &tools.children).await;
+    let minimum_settings =
+        binaries::control_settings(&tools.binaries, pgdata, &tools.children).await;
     let minimum_settings = minimum_settings.map_err(anyhow::Error::msg)?;
-    let minimum_settings = settings::raised_parameters(&std::collections::BTreeMap::new(), &minimum_settings);
+    let minimum_settings =
+        settings::raised_parameters(&std::collections::BTreeMap::new(), &minimum_settings);
     let mut ended_early = false;
     let postmaster = loop {
         let target = (!ended_early).then_some(recovery_target);
@@ -100,7 +109,11 @@ async fn run_recovery(
             let _ = writeln!(conf, "{name} = {value}");
         }
         write_auth_config(run_dir)?;
-        files::replace(&run_dir.join("conf/postgresql.conf"), conf.as_bytes(), 0o600)?;
+        files::replace(
+            &run_dir.join("conf/postgresql.conf"),
+            conf.as_bytes(),
+            0o600,
+        )?;
         match start_and_wait(tools, pgdata, run_dir).await? {
             Ok(postmaster) => break postmaster,
             Err(reason) if !ended_early && reason.contains(TARGET_NOT_REACHED_MESSAGE) => {
@@ -112,7 +125,8 @@ async fn run_recovery(
             Err(reason) => anyhow::bail!(wal_server.last_error().unwrap_or(reason)),
         }
     };
-    let connection = LocalConnection::connect(run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT).await?;
+    let connection =
+        LocalConnection::connect(run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT).await?;
     let replay_status = "SELECT pg_last_xact_replay_timestamp(), pg_last_wal_replay_lsn()::text";
     let replay_status = connection.client.query_one(replay_status, &[]).await?;
     let lsn: Option<String> = replay_status.try_get(1)?;
@@ -136,8 +150,14 @@ async fn start_and_wait(
 ) -> anyhow::Result<Result<Postmaster, String>> {
     let log_events = Arc::new(LogEvents::default());
     let mode = RunMode::Bootstrap;
-    let mut postmaster =
-        Postmaster::start(&tools.binaries, pgdata, run_dir, mode, &log_events, &tools.children)?;
+    let mut postmaster = Postmaster::start(
+        &tools.binaries,
+        pgdata,
+        run_dir,
+        mode,
+        &log_events,
+        &tools.children,
+    )?;
     let pid = postmaster.pid();
     loop {
         if let Ok(status) = tokio::time::timeout(POLL_INTERVAL, postmaster.wait_for_exit()).await {
@@ -261,7 +281,11 @@ impl RecoveredPostgres {
                 ));
             }
         }
-        files::replace(&self.pgdata.join(AUTO_CONF_FILE), &self.saved_auto_conf, 0o600)
-            .map_err(|e| format!("failed to write {AUTO_CONF_FILE}: {e}"))
+        files::replace(
+            &self.pgdata.join(AUTO_CONF_FILE),
+            &self.saved_auto_conf,
+            0o600,
+        )
+        .map_err(|e| format!("failed to write {AUTO_CONF_FILE}: {e}"))
     }
 }

@@ -34,7 +34,9 @@ pub struct RestoredTable {
 /// Returns the columns of its own table that a rule uses.
 pub fn rule_columns(rule: &TableErasure) -> impl Iterator<Item = &String> {
     let conditions = rule.columns.keys().chain(rule.only.keys());
-    conditions.chain(rule.follow.keys()).chain(&rule.clear_columns)
+    conditions
+        .chain(rule.follow.keys())
+        .chain(&rule.clear_columns)
 }
 
 /// Returns the columns in a rule's `referencedBy` that the backup lacks, as `TABLE.COLUMN`.
@@ -85,7 +87,8 @@ pub fn prune_rules(mut rules: Vec<TableErasure>, tables: &RestoredTables) -> Vec
     loop {
         let listed: BTreeSet<_> = rules.iter().map(|rule| split_name(&rule.table)).collect();
         for rule in &mut rules {
-            rule.follow.retain(|_, parent| listed.contains(&split_name(parent)));
+            rule.follow
+                .retain(|_, parent| listed.contains(&split_name(parent)));
         }
         let previous_count = rules.len();
         rules.retain(|rule| {
@@ -115,10 +118,13 @@ pub fn missing_required_column<'r>(
         return rule.columns.keys().find(is_missing);
     }
     let is_followed = rules.iter().flat_map(TableErasure::joined_tables);
-    let is_followed = is_followed.map(|parent| split_name(parent)).any(|parent| parent == table_name);
+    let is_followed = is_followed
+        .map(|parent| split_name(parent))
+        .any(|parent| parent == table_name);
     let nothing_to_clear = rule.clear_columns.iter().all(|column| is_missing(&column));
     // A rule that cannot match anything in this backup leads to no other rows.
-    let can_match = !rule.columns.is_empty() || rule.follow.keys().any(|c| table.columns.contains(c));
+    let can_match =
+        !rule.columns.is_empty() || rule.follow.keys().any(|c| table.columns.contains(c));
     // Without the discriminator column, rows of other kinds with the same IDs would match.
     if let Some(discriminator) = rule.only.keys().find(is_missing)
         && can_match
@@ -141,7 +147,11 @@ pub fn apply_renames(
         .iter()
         .map(|(current, former)| (split_name(current), former))
         .collect();
-    let former_table = |current: String| renamed_tables.get(&split_name(&current)).map_or(current, |former| (*former).clone());
+    let former_table = |current: String| {
+        renamed_tables
+            .get(&split_name(&current))
+            .map_or(current, |former| (*former).clone())
+    };
     let rewrite_rule = |mut rule: TableErasure| {
         let current_table = rule.table.clone();
         let former_column = |current: String| {
@@ -219,7 +229,8 @@ pub fn find_rename_candidates(
                             .filter(|_| !rule.referenced_by.is_empty()),
                     )
                 };
-                let has_rows = ["r", "p", "m"].contains(&table.kind.as_str()) && !table.is_partition;
+                let has_rows =
+                    ["r", "p", "m"].contains(&table.kind.as_str()) && !table.is_partition;
                 let has_columns = required_columns().all(|column| table.columns.contains(column));
                 let excluded = ruled_tables.contains(name) || unrelated_tables.contains(name);
                 let is_system = SYSTEM_SCHEMAS.contains(&name.0.as_str());
@@ -237,7 +248,9 @@ pub fn find_rename_candidates(
                     former_name: candidate_name,
                 })
             })),
-            Some(table) => candidates.extend(column_rename_candidates(rule, rules, table, unrelated)),
+            Some(table) => {
+                candidates.extend(column_rename_candidates(rule, rules, table, unrelated))
+            }
         }
     }
     candidates
@@ -258,7 +271,11 @@ fn column_rename_candidates(
         return Vec::new();
     }
     let same_table = |other: &&TableErasure| split_name(&other.table) == split_name(&rule.table);
-    let used: BTreeSet<&String> = rules.iter().filter(same_table).flat_map(rule_columns).collect();
+    let used: BTreeSet<&String> = rules
+        .iter()
+        .filter(same_table)
+        .flat_map(rule_columns)
+        .collect();
     let is_candidate = |column: &&String| {
         !used.contains(column) && !unrelated.contains(&format!("{}.{column}", rule.table))
     };
@@ -280,7 +297,12 @@ fn column_rename_candidates(
             }),
         }
     };
-    table.identifying_columns.iter().filter(is_candidate).map(to_candidate).collect()
+    table
+        .identifying_columns
+        .iter()
+        .filter(is_candidate)
+        .map(to_candidate)
+        .collect()
 }
 
 /// Formats a table name as rules write it.
@@ -372,18 +394,33 @@ mod tests {
         clears.clear_columns = vec!["text".into()];
         let mut follows = rule("ticket", None, &[("booking", "note")]);
         let all_rules = [two_conditions.clone(), clears.clone(), follows.clone()];
-        assert_eq!(missing_required_column(&two_conditions, &all_rules, &tables), Some(&"mail".to_owned()));
+        assert_eq!(
+            missing_required_column(&two_conditions, &all_rules, &tables),
+            Some(&"mail".to_owned())
+        );
         // The same holds for rows of other kinds with the same IDs.
         let mut polymorphic = rule("note", Some("id"), &[]);
         polymorphic.only = [("kind".to_owned(), "User".to_owned())].into();
-        assert_eq!(missing_required_column(&polymorphic, &[], &tables), Some(&"kind".to_owned()));
+        assert_eq!(
+            missing_required_column(&polymorphic, &[], &tables),
+            Some(&"kind".to_owned())
+        );
         assert_eq!(prune_rules(vec![polymorphic], &tables), []);
         // The table had no column to clear yet, but it is the join path to the tickets.
-        assert_eq!(missing_required_column(&clears, &all_rules, &tables), Some(&"text".to_owned()));
-        assert_eq!(missing_required_column(&clears, &all_rules[..2], &tables), None);
+        assert_eq!(
+            missing_required_column(&clears, &all_rules, &tables),
+            Some(&"text".to_owned())
+        );
+        assert_eq!(
+            missing_required_column(&clears, &all_rules[..2], &tables),
+            None
+        );
         let mut self_referencing = rule("note", None, &[("reply_to", "note")]);
         self_referencing.clear_columns = vec!["reply_to".into()];
-        assert_eq!(missing_required_column(&self_referencing, &[self_referencing.clone()], &tables), None);
+        assert_eq!(
+            missing_required_column(&self_referencing, &[self_referencing.clone()], &tables),
+            None
+        );
         assert_eq!(prune_rules(all_rules.into(), &tables), []);
         follows.columns.insert("customer".into(), "id".into());
         let pruned = prune_rules(vec![clears, follows], &tables);
@@ -434,11 +471,15 @@ mod tests {
         let found = |unrelated: &[&str]| -> Vec<(String, String, bool)> {
             let unrelated: Vec<String> = unrelated.iter().map(|t| (*t).to_owned()).collect();
             let ruled_tables = rules.iter().map(|rule| split_name(&rule.table)).collect();
-            let candidates = find_rename_candidates(&rules, &ruled_tables, &in_backup, &unrelated).into_iter();
-            candidates.map(|s| (s.missing, s.former_name, s.rule.is_some()))
+            let candidates =
+                find_rename_candidates(&rules, &ruled_tables, &in_backup, &unrelated).into_iter();
+            candidates
+                .map(|s| (s.missing, s.former_name, s.rule.is_some()))
                 .collect()
         };
-        let candidate = |missing: &str, in_backup: &str, candidate| (missing.to_owned(), in_backup.to_owned(), candidate);
+        let candidate = |missing: &str, in_backup: &str, candidate| {
+            (missing.to_owned(), in_backup.to_owned(), candidate)
+        };
         assert_eq!(
             found(&["newsletter"]),
             [
@@ -453,13 +494,20 @@ mod tests {
     fn finds_rename_candidates_for_missing_column() {
         let rules = r#"[{"table": "customer", "where": {"email": "mail"}}]"#;
         let rules: Vec<TableErasure> = serde_json::from_str(rules).unwrap();
-        let tables: RestoredTables = [(split_name("customer"), table(&["mail", "referrer"]))].into();
-        let (ruled_tables, unrelated) = ([split_name("customer")].into(), ["customer.referrer".to_owned()]);
+        let tables: RestoredTables =
+            [(split_name("customer"), table(&["mail", "referrer"]))].into();
+        let (ruled_tables, unrelated) = (
+            [split_name("customer")].into(),
+            ["customer.referrer".to_owned()],
+        );
         let found = find_rename_candidates(&rules, &ruled_tables, &tables, &unrelated);
         let [found] = &found[..] else {
             panic!("{}", found.len());
         };
-        assert_eq!((&*found.missing, &*found.former_name), ("customer.email", "mail"));
+        assert_eq!(
+            (&*found.missing, &*found.former_name),
+            ("customer.email", "mail")
+        );
         let columns = &found.rule.as_ref().unwrap().columns;
         assert_eq!(columns, &[("mail".to_owned(), "mail".to_owned())].into());
     }

@@ -16,8 +16,8 @@ use super::open_lineage;
 use domicile_backup::base_backup::{self, BaseBackup, RecoveryTarget};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata, Lsn, key_suffix};
-use domicile_backup::wal_index::WalIndex;
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::wal_index::WalIndex;
 use domicile_shared::encryption::Keyring;
 
 const MAX_METADATA_BYTES: usize = 64 << 10;
@@ -68,7 +68,11 @@ impl LineageContents {
         let first_wal = self.wal.first_write_time();
         first_backup
             .zip(first_wal)
-            .is_some_and(|(first_backup, first_wal)| first_backup.checked_add(MAX_CLOCK_SKEW).is_ok_and(|latest| first_wal > latest))
+            .is_some_and(|(first_backup, first_wal)| {
+                first_backup
+                    .checked_add(MAX_CLOCK_SKEW)
+                    .is_ok_and(|latest| first_wal > latest)
+            })
     }
 }
 
@@ -85,9 +89,13 @@ pub async fn select_backup(
     system_identifier: Option<&str>,
 ) -> Result<SelectedBackup, String> {
     let read_error = |e| format!("failed to read the backups: {e}");
-    let key_ids: BTreeSet<String> = keys.public_keys().map(|key| key_suffix(&key).to_owned()).collect();
+    let key_ids: BTreeSet<String> = keys
+        .public_keys()
+        .map(|key| key_suffix(&key).to_owned())
+        .collect();
     // Earlier releases did not record the key.
-    let is_decryptable = |backup: &BaseBackup| backup.key.as_ref().is_none_or(|key| key_ids.contains(key));
+    let is_decryptable =
+        |backup: &BaseBackup| backup.key.as_ref().is_none_or(|key| key_ids.contains(key));
     let mut undecryptable = 0;
     let store_bucket = open_lineage(mounted, "")?;
     let mut lineages = Vec::new();
@@ -96,7 +104,11 @@ pub async fn select_backup(
             continue;
         }
         let bucket = open_lineage(mounted, &dir)?;
-        let Some(metadata) = bucket.get(LINEAGE_FILE, MAX_METADATA_BYTES).await.map_err(read_error)? else {
+        let Some(metadata) = bucket
+            .get(LINEAGE_FILE, MAX_METADATA_BYTES)
+            .await
+            .map_err(read_error)?
+        else {
             continue;
         };
         let metadata: LineageMetadata = serde_json::from_slice(&metadata)
@@ -147,7 +159,9 @@ pub async fn select_backup(
     };
     let backup = backup.clone();
     let lineage = lineages.swap_remove(index);
-    let same_cluster = |other: &LineageContents| other.metadata.system_identifier == lineage.metadata.system_identifier;
+    let same_cluster = |other: &LineageContents| {
+        other.metadata.system_identifier == lineage.metadata.system_identifier
+    };
     lineages.retain(same_cluster);
     let superseded_at = next_lineage_start(&lineage, &lineages, target);
     Ok(SelectedBackup {
@@ -187,10 +201,14 @@ fn describe_ambiguity(lineages: &[LineageContents]) -> Option<String> {
     let next_start = stores.iter().skip(1).map(|(started, _)| Some(*started));
     let next_start = next_start.chain([None]);
     let end_times = stores.iter().zip(next_start);
-    let end_times = end_times.map(|((_, last_archived), next_start)| next_start.filter(|_| copied).unwrap_or(*last_archived));
+    let end_times = end_times.map(|((_, last_archived), next_start)| {
+        next_start.filter(|_| copied).unwrap_or(*last_archived)
+    });
     let mut end_times: Vec<Timestamp> = end_times.collect();
     end_times.sort_unstable();
-    let end_times = end_times.iter().map(|end| end.strftime("%Y-%m-%dT%H:%M:%SZ"));
+    let end_times = end_times
+        .iter()
+        .map(|end| end.strftime("%Y-%m-%dT%H:%M:%SZ"));
     let end_times: Vec<String> = end_times.map(|end| end.to_string()).collect();
     Some(format!(
         "the bucket contains backups of {} different stores that used this name, with last commits at {}; to select one of these \
@@ -202,7 +220,11 @@ fn describe_ambiguity(lineages: &[LineageContents]) -> Option<String> {
 
 /// Returns when the lineage after `chosen` started, if that was not after `target`. Only that
 /// lineage's own base backups could reach the target, and it had none yet.
-fn next_lineage_start(chosen: &LineageContents, others: &[LineageContents], target: RecoveryTarget) -> Option<Timestamp> {
+fn next_lineage_start(
+    chosen: &LineageContents,
+    others: &[LineageContents],
+    target: RecoveryTarget,
+) -> Option<Timestamp> {
     let target = match target {
         RecoveryTarget::Latest => Timestamp::MAX,
         RecoveryTarget::Time(at) => at,
@@ -211,7 +233,9 @@ fn next_lineage_start(chosen: &LineageContents, others: &[LineageContents], targ
     let copied = chosen.is_copied() || others.iter().any(LineageContents::is_copied);
     let chosen_start = chosen.started_at(copied)?;
     let start_times = others.iter().filter_map(|other| other.started_at(copied));
-    start_times.filter(|at| *at > chosen_start && *at <= target).min()
+    start_times
+        .filter(|at| *at > chosen_start && *at <= target)
+        .min()
 }
 
 /// Returns the completed base backups of a lineage.
@@ -232,11 +256,17 @@ pub async fn list_completed_backups(bucket: &BackupBucket) -> Result<Vec<BaseBac
 /// Returns whether the archive has all WAL that `backup` needs to become consistent.
 fn has_required_wal(backup: &BaseBackup, wal: &WalIndex) -> bool {
     let reached = wal.end().is_some_and(|(end, _)| end >= backup.end);
-    reached && wal.first_gap(backup.start).is_none_or(|(from, _)| from >= backup.end)
+    reached
+        && wal
+            .first_gap(backup.start)
+            .is_none_or(|(from, _)| from >= backup.end)
 }
 
 /// Returns the index of the lineage that reaches `target`, and the base backup to use in it.
-fn choose_lineage(lineages: &[LineageContents], target: RecoveryTarget) -> Option<(usize, &BaseBackup)> {
+fn choose_lineage(
+    lineages: &[LineageContents],
+    target: RecoveryTarget,
+) -> Option<(usize, &BaseBackup)> {
     let candidates = lineages.iter().enumerate().filter_map(|(index, lineage)| {
         let backup = base_backup::select_base_backup(&lineage.backups, target)?;
         let (end, _) = lineage.wal.end()?;
@@ -284,7 +314,10 @@ mod tests {
     /// Builds a lineage whose segments have their number as timestamp, with one base backup in the
     /// first segment.
     fn test_lineage(segments: std::ops::Range<u64>) -> LineageContents {
-        let (start, end) = (segments.start * SEGMENT_BYTES, segments.start * SEGMENT_BYTES + 100);
+        let (start, end) = (
+            segments.start * SEGMENT_BYTES,
+            segments.start * SEGMENT_BYTES + 100,
+        );
         let first = at(i64::try_from(segments.start).unwrap());
         LineageContents {
             dir: String::new(),
@@ -323,13 +356,19 @@ mod tests {
         assert_eq!(chosen(RecoveryTarget::Time(at(31))), Some(1));
         assert_eq!(chosen(RecoveryTarget::Time(at(0))), None);
         assert_eq!(chosen(RecoveryTarget::Position(3 * SEGMENT_BYTES)), Some(0));
-        assert_eq!(chosen(RecoveryTarget::Position(30 * SEGMENT_BYTES)), Some(1));
+        assert_eq!(
+            chosen(RecoveryTarget::Position(30 * SEGMENT_BYTES)),
+            Some(1)
+        );
     }
 
     #[test]
     fn reports_ambiguity_between_stores_with_same_name() {
         let (old, mut new) = (test_lineage(1..20), test_lineage(30..40));
-        assert_eq!(describe_ambiguity(&[test_lineage(1..20), test_lineage(30..40)]), None);
+        assert_eq!(
+            describe_ambiguity(&[test_lineage(1..20), test_lineage(30..40)]),
+            None
+        );
         new.metadata.system_identifier = "8".into();
         let message = describe_ambiguity(&[old, new]).unwrap();
         assert!(
@@ -350,7 +389,13 @@ mod tests {
         let lineages = [copied(1..20, 9), copied(30..40, 8)];
         let chosen = choose_lineage(&lineages, RecoveryTarget::Latest).map(|(at, _)| at);
         assert_eq!(chosen, Some(1));
-        let superseded = |second| next_lineage_start(&lineages[0], &lineages[1..], RecoveryTarget::Time(at(second)));
+        let superseded = |second| {
+            next_lineage_start(
+                &lineages[0],
+                &lineages[1..],
+                RecoveryTarget::Time(at(second)),
+            )
+        };
         assert_eq!((superseded(25), superseded(35)), (None, Some(at(30))));
         let [old, mut new] = lineages;
         new.metadata.system_identifier = "8".into();

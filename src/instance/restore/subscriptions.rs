@@ -21,10 +21,18 @@ pub async fn disable_all(server: &RecoveredPostgres) -> Result<(), String> {
     let connect = |database: String| async move {
         LocalConnection::connect(&server.run_dir, POSTGRES_PORT, &database, "", SQL_TIMEOUT).await
     };
-    let connection = connect("postgres".to_owned()).await.map_err(disable_error)?;
-    let rows = connection.client.query(ENABLED_SUBSCRIPTIONS_SQL, &[]).await;
+    let connection = connect("postgres".to_owned())
+        .await
+        .map_err(disable_error)?;
+    let rows = connection
+        .client
+        .query(ENABLED_SUBSCRIPTIONS_SQL, &[])
+        .await;
     for row in rows.map_err(|e| disable_error(redact_error(&e)))? {
-        let text = |index: usize| row.try_get(index).map_err(|e| disable_error(redact_error(&e)));
+        let text = |index: usize| {
+            row.try_get(index)
+                .map_err(|e| disable_error(redact_error(&e)))
+        };
         let (database, name): (String, String) = (text(0)?, text(1)?);
         let connection = connect(database.clone()).await.map_err(disable_error)?;
         let sql = format!("ALTER SUBSCRIPTION {} DISABLE", escape_identifier(&name));

@@ -18,9 +18,9 @@ use tracing::warn;
 
 use super::download::{fetch, fetch_optional};
 use domicile_backup::bucket::BackupBucket;
+use domicile_backup::codec::decrypt_and_decompress;
 use domicile_backup::layout::{WalObject, parse_segment_name, segment_name};
 use domicile_backup::wal_index::WalIndex;
-use domicile_backup::codec::decrypt_and_decompress;
 use domicile_shared::encryption::Keyring;
 
 /// Number of segments to prefetch into memory, at 4 MiB each.
@@ -65,7 +65,10 @@ impl WalServer {
         // be opened.
         let mut options = pipe::OpenOptions::new();
         options.read_write(true);
-        let (requests, responses) = (options.open_receiver(&request_fifo)?, options.open_sender(&response_fifo)?);
+        let (requests, responses) = (
+            options.open_receiver(&request_fifo)?,
+            options.open_sender(&response_fifo)?,
+        );
         let last_error = Arc::new(Mutex::new(None));
         let server = ServerTask {
             source,
@@ -170,16 +173,19 @@ impl ServerTask {
             let max_bytes = usize::try_from(segment_bytes).unwrap_or(usize::MAX);
             // Incompressible data grows slightly.
             let max_encrypted_bytes = max_bytes.saturating_mul(2);
-            let (object, ciphertext) = match fetch_optional(&bucket, &object.name(), max_encrypted_bytes).await? {
-                Some(ciphertext) => (object, ciphertext),
-                // The source store is still running, and has replaced this partial segment with a
-                // longer one.
-                None => {
-                    let replacement = find_current_object(&bucket, &object, segment_bytes).await?;
-                    let ciphertext = fetch(&bucket, &replacement.name(), max_encrypted_bytes).await?;
-                    (replacement, ciphertext)
-                }
-            };
+            let (object, ciphertext) =
+                match fetch_optional(&bucket, &object.name(), max_encrypted_bytes).await? {
+                    Some(ciphertext) => (object, ciphertext),
+                    // The source store is still running, and has replaced this partial segment with a
+                    // longer one.
+                    None => {
+                        let replacement =
+                            find_current_object(&bucket, &object, segment_bytes).await?;
+                        let ciphertext =
+                            fetch(&bucket, &replacement.name(), max_encrypted_bytes).await?;
+                        (replacement, ciphertext)
+                    }
+                };
             let decode = move || decode_wal_file(&keys, &ciphertext, &object, expected_size);
             let decoded = tokio::task::spawn_blocking(decode).await;
             decoded.map_err(|e| e.to_string())?
@@ -192,7 +198,8 @@ impl ServerTask {
         let segment_bytes = self.source.segment_bytes;
         let last = number + PREFETCH_SEGMENTS;
         self.prefetched.retain(|file, _| {
-            parse_segment_name(file, segment_bytes).is_some_and(|(_, n)| (number..=last).contains(&n))
+            parse_segment_name(file, segment_bytes)
+                .is_some_and(|(_, n)| (number..=last).contains(&n))
         });
         let latest_timeline = self.source.wal.latest_timeline().unwrap_or(1);
         for next in number + 1..=last {
@@ -211,10 +218,16 @@ impl ServerTask {
 }
 
 /// Returns the object that now holds the same WAL file as `replaced`.
-async fn find_current_object(bucket: &BackupBucket, replaced: &WalObject, segment_bytes: u64) -> Result<WalObject, String> {
+async fn find_current_object(
+    bucket: &BackupBucket,
+    replaced: &WalObject,
+    segment_bytes: u64,
+) -> Result<WalObject, String> {
     let objects = bucket.list("wal/", "").await;
     let objects = objects.map_err(|e| format!("failed to list the WAL archive: {e}"))?;
-    let found = WalIndex::new(&objects, segment_bytes).find(&replaced.file).cloned();
+    let found = WalIndex::new(&objects, segment_bytes)
+        .find(&replaced.file)
+        .cloned();
     Ok(found.unwrap_or_else(|| replaced.clone()))
 }
 
@@ -228,8 +241,8 @@ fn decode_wal_file(
 ) -> Result<Vec<u8>, String> {
     let name = object.name();
     let max_bytes = usize::try_from(segment_bytes.unwrap_or(1 << 20)).unwrap_or(usize::MAX);
-    let mut plaintext =
-        decrypt_and_decompress(keys, ciphertext, max_bytes).map_err(|reason| format!("archived WAL file {name} {reason}"))?;
+    let mut plaintext = decrypt_and_decompress(keys, ciphertext, max_bytes)
+        .map_err(|reason| format!("archived WAL file {name} {reason}"))?;
     if segment_bytes.is_some() && plaintext.len() != max_bytes {
         if object.partial_len.is_none() {
             return Err(format!(

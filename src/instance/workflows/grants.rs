@@ -12,8 +12,8 @@ use tokio_postgres::{Client, Transaction};
 use tracing::info;
 
 use super::privileges::{
-    Grant, CatalogTable, CatalogTables, grant_changes_sql, describe_missing, needs_rls_bypass, desired_grants, split_name,
-    exclude_trigger_grants,
+    CatalogTable, CatalogTables, Grant, describe_missing, desired_grants, exclude_trigger_grants,
+    grant_changes_sql, needs_rls_bypass, split_name,
 };
 use super::related_tables::add_read_privileges;
 use super::{DesiredAccess, tenants, workflow_problem};
@@ -34,7 +34,8 @@ pub(crate) const CREATE_JOURNAL_SQL: &str = "CREATE TABLE IF NOT EXISTS domicile
      CREATE INDEX IF NOT EXISTS erased_new ON domicile.erased (erased_at) WHERE object IS NULL; \
      CREATE INDEX IF NOT EXISTS erased_object ON domicile.erased (object);";
 /// The workers' privileges on the erasure journal.
-const JOURNAL_PRIVILEGES: &str = "SELECT (id, object), INSERT (id, sealed) ON TABLE domicile.erased";
+const JOURNAL_PRIVILEGES: &str =
+    "SELECT (id, object), INSERT (id, sealed) ON TABLE domicile.erased";
 
 /// Reconciles the privileges of the workflow roles in `members` with `desired`. Returns the
 /// problems found, such as missing tables.
@@ -51,7 +52,8 @@ pub async fn reconcile(
     let mut rls_bypass_roles = BTreeSet::new();
     for workflow in desired.workflows.iter().filter(|w| !w.tables.is_empty()) {
         let listed = tenants::expand_patterns(&transaction, &workflow.tables).await?;
-        let table_names: Vec<(String, String)> = listed.iter().map(|t| split_name(&t.table)).collect();
+        let table_names: Vec<(String, String)> =
+            listed.iter().map(|t| split_name(&t.table)).collect();
         let tables = read_tables(&transaction, &table_names).await?;
         let (mut grants, missing) = desired_grants(&listed, &tables);
         let referenced = listed.iter().filter(|t| t.referenced);
@@ -111,17 +113,23 @@ pub async fn reconcile(
         let quoted_role = escape_identifier(member);
         match (has_journal_privileges(&transaction, member).await?, erases) {
             (true, false) => {
-                sql.push_str(&format!("REVOKE ALL ON TABLE domicile.erased FROM {quoted_role};"));
+                sql.push_str(&format!(
+                    "REVOKE ALL ON TABLE domicile.erased FROM {quoted_role};"
+                ));
             }
             (false, true) => sql.push_str(&format!("GRANT {JOURNAL_PRIVILEGES} TO {quoted_role};")),
             _ => {}
         }
         match (has_execute_privilege(&transaction, member).await?, erases) {
             (true, false) => {
-                sql.push_str(&format!("REVOKE ALL ON FUNCTION {REPLAYED_FUNCTION} FROM {quoted_role};"));
+                sql.push_str(&format!(
+                    "REVOKE ALL ON FUNCTION {REPLAYED_FUNCTION} FROM {quoted_role};"
+                ));
             }
             (false, true) => {
-                sql.push_str(&format!("GRANT EXECUTE ON FUNCTION {REPLAYED_FUNCTION} TO {quoted_role};"));
+                sql.push_str(&format!(
+                    "GRANT EXECUTE ON FUNCTION {REPLAYED_FUNCTION} TO {quoted_role};"
+                ));
             }
             _ => {}
         }
@@ -293,7 +301,10 @@ const SCHEMA_STATE_SQL: &str = "SELECT (SELECT n.nspowner = (SELECT oid FROM pg_
 /// show who else is connected.
 async fn ensure_domicile_schema(transaction: &Transaction<'_>) -> anyhow::Result<bool> {
     let row = transaction
-        .query_one(SCHEMA_STATE_SQL, &[&DOMICILE_SCHEMA, &replayed_function_body()])
+        .query_one(
+            SCHEMA_STATE_SQL,
+            &[&DOMICILE_SCHEMA, &replayed_function_body()],
+        )
         .await
         .map_err(|e| redact_error(&e))?;
     let owns_schema: Option<bool> = row.try_get(0).map_err(|e| redact_error(&e))?;
@@ -369,7 +380,10 @@ async fn owner_grants_sql(transaction: &Transaction<'_>) -> anyhow::Result<Strin
 
 /// Returns whether a role has the workers' privileges on the journal. Returns false if the table
 /// does not exist.
-async fn has_journal_privileges(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
+async fn has_journal_privileges(
+    transaction: &Transaction<'_>,
+    member: &str,
+) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(
             "SELECT count(*) >= 4 FROM pg_attribute a, aclexplode(a.attacl) x \
@@ -383,7 +397,10 @@ async fn has_journal_privileges(transaction: &Transaction<'_>, member: &str) -> 
 }
 
 /// Returns whether a role has been granted `EXECUTE` on `domicile.replayed`.
-async fn has_execute_privilege(transaction: &Transaction<'_>, member: &str) -> anyhow::Result<bool> {
+async fn has_execute_privilege(
+    transaction: &Transaction<'_>,
+    member: &str,
+) -> anyhow::Result<bool> {
     let row = transaction
         .query_one(
             "SELECT EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace, aclexplode(p.proacl) x \

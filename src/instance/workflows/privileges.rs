@@ -50,7 +50,8 @@ pub(super) fn exclude_trigger_grants(
         .partition(|grant| grant.privilege == TRIGGER_PRIVILEGE);
     let uses_schema =
         |grants: &BTreeSet<Grant>, schema: &String| grants.iter().any(|r| r.schema == *schema);
-    usable_schemas.retain(|schema| uses_schema(desired, schema) || !uses_schema(&trigger_grants, schema));
+    usable_schemas
+        .retain(|schema| uses_schema(desired, schema) || !uses_schema(&trigger_grants, schema));
     (current, usable_schemas)
 }
 
@@ -61,7 +62,10 @@ pub(super) fn split_name(name: &str) -> (String, String) {
 
 /// Returns the grants for the requested tables that exist, and a message for each request that
 /// cannot be met.
-pub(super) fn desired_grants(desired: &[TableAccess], tables: &CatalogTables) -> (BTreeSet<Grant>, Vec<String>) {
+pub(super) fn desired_grants(
+    desired: &[TableAccess],
+    tables: &CatalogTables,
+) -> (BTreeSet<Grant>, Vec<String>) {
     let mut grants = BTreeSet::new();
     let mut missing = Vec::new();
     for access in desired {
@@ -114,7 +118,11 @@ pub(super) fn needs_rls_bypass(granted: &CatalogTables) -> bool {
 }
 
 pub(super) fn describe_missing(database: &str, missing: &[String]) -> String {
-    let named = missing.iter().take(MAX_NAMED_OBJECTS).cloned().collect::<Vec<_>>();
+    let named = missing
+        .iter()
+        .take(MAX_NAMED_OBJECTS)
+        .cloned()
+        .collect::<Vec<_>>();
     let more = match missing.len().saturating_sub(MAX_NAMED_OBJECTS) {
         0 => String::new(),
         more => format!(", and {more} more"),
@@ -147,10 +155,16 @@ pub(super) fn grant_changes_sql(
         )
     };
     for grant in current.difference(desired) {
-        sql.push_str(&format!("REVOKE {} FROM {quoted_role} CASCADE;", privilege_clause(grant)));
+        sql.push_str(&format!(
+            "REVOKE {} FROM {quoted_role} CASCADE;",
+            privilege_clause(grant)
+        ));
     }
     for grant in desired.difference(current) {
-        sql.push_str(&format!("GRANT {} TO {quoted_role};", privilege_clause(grant)));
+        sql.push_str(&format!(
+            "GRANT {} TO {quoted_role};",
+            privilege_clause(grant)
+        ));
     }
     let mut schemas: BTreeSet<String> = desired.iter().map(|r| r.schema.clone()).collect();
     if needs_domicile_schema {
@@ -192,7 +206,8 @@ mod tests {
     }
 
     fn catalog(tables: &[(&str, CatalogTable)]) -> CatalogTables {
-        tables.iter()
+        tables
+            .iter()
             .map(|(name, table)| (split_name(name), table.clone()))
             .collect()
     }

@@ -8,7 +8,7 @@ use ring::aead::LessSafeKey;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{Keyring, CryptoError, associated_data, decrypt, encrypt};
+use super::{CryptoError, Keyring, associated_data, decrypt, encrypt};
 
 /// Encrypts and decrypts the export chunks of one request.
 pub struct ChunkKey {

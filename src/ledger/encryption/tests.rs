@@ -47,8 +47,16 @@ fn encrypt_today(keyring: &Keyring, submission: &Submission) -> EncryptedSubmiss
         .unwrap()
 }
 
-fn decrypt_submission(keyring: &Keyring, encrypted: &EncryptedSubmission) -> Result<Identifiers, CryptoError> {
-    keyring.decrypt_identifiers(encrypted.id, encrypted.key_epoch, &encrypted.wrapped_key, &encrypted.ciphertext)
+fn decrypt_submission(
+    keyring: &Keyring,
+    encrypted: &EncryptedSubmission,
+) -> Result<Identifiers, CryptoError> {
+    keyring.decrypt_identifiers(
+        encrypted.id,
+        encrypted.key_epoch,
+        &encrypted.wrapped_key,
+        &encrypted.ciphertext,
+    )
 }
 
 fn contains(haystack: &[u8], needle: &str) -> bool {
@@ -119,11 +127,15 @@ fn message_decrypts_only_for_its_request() {
     let encrypted = encrypt_today(&keyring, &with_message);
     let message = encrypted.message.clone().unwrap();
     assert!(!contains(&message, "Main"));
-    let decrypt_for = |id| keyring.decrypt_message(id, encrypted.key_epoch, &encrypted.wrapped_key, &message);
+    let decrypt_for =
+        |id| keyring.decrypt_message(id, encrypted.key_epoch, &encrypted.wrapped_key, &message);
     assert_eq!(decrypt_for(with_message.id).unwrap().0, text);
     assert!(decrypt_for(Uuid::now_v7()).is_err());
     // The message is part of the content hash.
-    assert_ne!(encrypted.content_hash, encrypt_today(&keyring, &without_message).content_hash);
+    assert_ne!(
+        encrypted.content_hash,
+        encrypt_today(&keyring, &without_message).content_hash
+    );
 }
 
 #[test]
@@ -135,15 +147,27 @@ fn ciphertext_is_bound_to_request_and_epoch() {
     assert!(decrypt_submission(&keyring, &first).is_ok());
     let mut tampered = first.clone();
     tampered.id = second.id;
-    assert_eq!(decrypt_submission(&keyring, &tampered), Err(CryptoError::Decrypt));
+    assert_eq!(
+        decrypt_submission(&keyring, &tampered),
+        Err(CryptoError::Decrypt)
+    );
     let mut tampered = first.clone();
     tampered.ciphertext = second.ciphertext;
-    assert_eq!(decrypt_submission(&keyring, &tampered), Err(CryptoError::Decrypt));
+    assert_eq!(
+        decrypt_submission(&keyring, &tampered),
+        Err(CryptoError::Decrypt)
+    );
     let mut tampered = first.clone();
     tampered.key_epoch = day("2026-11-28");
-    assert_eq!(decrypt_submission(&keyring, &tampered), Err(CryptoError::Decrypt));
+    assert_eq!(
+        decrypt_submission(&keyring, &tampered),
+        Err(CryptoError::Decrypt)
+    );
     // Two requests for the same data subject share their hashes, but not their keys.
-    assert_eq!((first.subject_hash, first.hashes), (second.subject_hash, second.hashes));
+    assert_eq!(
+        (first.subject_hash, first.hashes),
+        (second.subject_hash, second.hashes)
+    );
     assert_ne!(first.wrapped_key[1..], second.wrapped_key[1..]);
 }
 
@@ -180,7 +204,11 @@ fn content_hash_ignores_id_regime_order_and_time() {
 fn padding_hides_identifier_length() {
     let dir = key_dir(&[TODAY]);
     let keyring = Keyring::load(dir.path()).unwrap();
-    let length = |value: &str| encrypt_today(&keyring, &new_submission(&[("email", value)])).ciphertext.len();
+    let length = |value: &str| {
+        encrypt_today(&keyring, &new_submission(&[("email", value)]))
+            .ciphertext
+            .len()
+    };
     assert_eq!(length("a@b.c"), length("somebody@example.org"));
 }
 
@@ -202,7 +230,8 @@ fn picks_up_added_and_destroyed_keys_without_restart() {
         Err(CryptoError::KeyUnavailable(day("2026-11-28")))
     );
     // A clock that is a day behind uses tomorrow's key. A key that is two days old is not used.
-    let encrypt_on = |d: &str| keyring.encrypt_submission_on(day(d), &submission, None, Timestamp::UNIX_EPOCH);
+    let encrypt_on =
+        |d: &str| keyring.encrypt_submission_on(day(d), &submission, None, Timestamp::UNIX_EPOCH);
     assert!(encrypt_on("2026-11-28").is_ok() && encrypt_on("2026-11-30").is_ok());
     assert_eq!(
         encrypt_on("2026-12-01"),
@@ -216,9 +245,14 @@ fn picks_up_added_and_destroyed_keys_without_restart() {
 
 #[test]
 fn rejects_invalid_key_files_with_clear_errors() {
-    let load_error = |dir: &tempfile::TempDir| format!("{:#}", Keyring::load(dir.path()).unwrap_err());
+    let load_error =
+        |dir: &tempfile::TempDir| format!("{:#}", Keyring::load(dir.path()).unwrap_err());
     let dir = key_dir(&[TODAY]);
-    std::fs::write(dir.path().join(format!("{EPOCH_FILE_PREFIX}{TODAY}")), [b'k'; 44]).unwrap();
+    std::fs::write(
+        dir.path().join(format!("{EPOCH_FILE_PREFIX}{TODAY}")),
+        [b'k'; 44],
+    )
+    .unwrap();
     let message = load_error(&dir);
     assert!(
         message.contains("has 44 bytes, but must have exactly 32") && message.contains(TODAY),
@@ -249,7 +283,10 @@ fn token_is_bound_to_purpose_and_epoch_key() {
     let keyring = Keyring::load(dir.path()).unwrap();
     let mut encrypted = keyring.encrypt_token("session", b"ada").unwrap();
     assert!(!contains(&encrypted, "ada"));
-    assert_eq!(&keyring.decrypt_token("session", &encrypted).unwrap()[..], b"ada");
+    assert_eq!(
+        &keyring.decrypt_token("session", &encrypted).unwrap()[..],
+        b"ada"
+    );
     assert!(keyring.decrypt_token("begin", &encrypted).is_err());
     let other_keys = key_dir(&days.each_ref().map(String::as_str));
     let other_keys = Keyring::load(other_keys.path()).unwrap();

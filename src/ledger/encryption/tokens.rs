@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{RELOAD_INTERVAL, Keyring, CryptoError, associated_data, decrypt, encrypt};
+use super::{CryptoError, Keyring, RELOAD_INTERVAL, associated_data, decrypt, encrypt};
 
 /// The length of a date such as `2026-12-05`.
 const DATE_LEN: usize = 10;
@@ -19,7 +19,9 @@ impl Keyring {
     pub fn encrypt_token(&self, purpose: &str, plaintext: &[u8]) -> Result<Vec<u8>, CryptoError> {
         let today = Timestamp::now().to_zoned(TimeZone::UTC).date();
         let keys = self.keys(RELOAD_INTERVAL);
-        let (day, key) = keys.current_epoch_key(today).ok_or(CryptoError::NoCurrentKey(today))?;
+        let (day, key) = keys
+            .current_epoch_key(today)
+            .ok_or(CryptoError::NoCurrentKey(today))?;
         let mut token = day.to_string().into_bytes();
         token.extend(encrypt(key, plaintext, &token_aad(purpose, day))?);
         Ok(token)
@@ -32,11 +34,16 @@ impl Keyring {
         purpose: &str,
         token: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, CryptoError> {
-        let (day, token) = token.split_at_checked(DATE_LEN).ok_or(CryptoError::Decrypt)?;
+        let (day, token) = token
+            .split_at_checked(DATE_LEN)
+            .ok_or(CryptoError::Decrypt)?;
         let day: Option<Date> = std::str::from_utf8(day).ok().and_then(|d| d.parse().ok());
         let day = day.ok_or(CryptoError::Decrypt)?;
         let keys = self.keys(RELOAD_INTERVAL);
-        let key = keys.epochs.get(&day).ok_or(CryptoError::KeyUnavailable(day))?;
+        let key = keys
+            .epochs
+            .get(&day)
+            .ok_or(CryptoError::KeyUnavailable(day))?;
         decrypt(key, token, &token_aad(purpose, day))
     }
 }

@@ -1,7 +1,9 @@
--- What people do with requests, at a gateway or a desk. What was done stands in the record, by the same transaction.
+-- User actions on requests, from the gateway or the desk. Each action writes its audit entry in the
+-- same transaction.
 
--- Does it, for somebody who may, and says what came of it: changed, already, too-late, unknown, or own (who asks has filed it). `deed` has a word for it in `act`, and
--- what belongs to that in `details`.
+-- Applies an action on behalf of `who`, whom the caller has authorized. `deed` holds the action's
+-- name in `act` and its parameters in `details`. Returns changed, already, too-late, unknown, or
+-- own (`who` submitted the request and may not approve it).
 CREATE OR REPLACE FUNCTION ledger.act(wanted uuid, who text, deed jsonb) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -29,7 +31,8 @@ BEGIN
 END
 $$;
 
--- Whether another user must approve a request, because `who` submitted it under the two-person rule.
+-- Returns whether another user must approve a request, because `who` submitted it under the
+-- two-person rule.
 CREATE OR REPLACE FUNCTION ledger.takes_another(wanted uuid, who text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM ledger.request WHERE id = wanted AND state = 'awaiting-approval')
@@ -38,7 +41,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                         AND NOT r.entry::jsonb @> '{"details": {"selfApproval": true}}')
 $$;
 
--- Another entry in the record. Programs of earlier releases don't say who it was.
+-- Appends an entry to the audit log and returns its ID. `who` is null for clients of earlier
+-- releases, which do not send the user.
 CREATE OR REPLACE FUNCTION ledger.write_down(about uuid, who text, deed jsonb) RETURNS bigint
 LANGUAGE sql SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
     INSERT INTO ledger.record (request, entry)
@@ -46,14 +50,16 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC' AS $$
     RETURNING id
 $$;
 
--- What changed a request after this entry. To have looked at something changes nothing.
+-- Returns the audit entries after `since` that changed a request. Data accesses and downloads are
+-- not changes.
 CREATE OR REPLACE FUNCTION ledger.changes(wanted uuid, since bigint) RETURNS TABLE (id bigint, entry jsonb)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.id, r.entry::jsonb FROM ledger.record r
     WHERE r.request = wanted AND r.id > since AND r.entry::jsonb ->> 'act' NOT IN ('fetch', 'look')
 $$;
 
--- A person has made sure that the subject is who they say they are. Targets that came since get their steps.
+-- Approves a request after a user has verified the data subject's identity. Adds steps for targets
+-- that were added since submission.
 CREATE OR REPLACE FUNCTION ledger.approve(wanted uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -74,16 +80,18 @@ BEGIN
     END IF;
     PERFORM ledger.catch_up(ARRAY[wanted]);
     UPDATE ledger.request SET state = 'open' WHERE id = wanted;
-    -- Nobody can have claimed them so far.
+    -- The steps were parked, so no worker can have claimed them on an earlier timeline.
     UPDATE ledger.step SET state = 'ready', timeline = ledger.timeline()
     WHERE request = wanted AND state = 'parked';
     RETURN 'changed';
 END
 $$;
 
--- The subject takes the request back, or somebody refuses it, who is named in `refusal`. Possible as long as nothing of theirs can have been
--- erased: no step has erased anything, settles, or is in a worker's hands. What was looked for and found nowhere can be withdrawn, and a
--- copy until it was fetched. What was tried and failed stays in the record of the withdrawn request.
+-- Withdraws a request, or refuses it if `refusal` (the decision, including the user) is set.
+--
+-- Allowed only while no data can have been erased: no step has erased data, is settling or is
+-- leased. A request without a match can be withdrawn, and so can an access request until it closes.
+-- Failed attempts remain in the closed request's steps.
 CREATE OR REPLACE FUNCTION ledger.withdraw(wanted uuid, refusal jsonb) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -100,7 +108,7 @@ BEGIN
         FROM ledger.closed WHERE id = wanted;
         RETURN coalesce(ended, 'unknown');
     END IF;
-    -- A claim doesn't lock the request, but it locks its step: after this, none is under way unseen.
+    -- A claim locks its step but not the request. Locking the steps rules out a concurrent claim.
     PERFORM FROM ledger.step WHERE request = wanted ORDER BY lane FOR UPDATE;
     IF EXISTS (SELECT FROM ledger.step s
                WHERE s.request = wanted AND s.lane > 0
@@ -110,12 +118,12 @@ BEGIN
                          AND coalesce(s.evidence, ledger.known(s, here, false)) -> 'found' IS DISTINCT FROM 'false')) THEN
         RETURN 'too-late';
     END IF;
-    -- A withdrawn request has no outcomes.
+    -- A withdrawn request has no step outcomes.
     UPDATE ledger.step
     SET state = 'ready', outcome = NULL, until = NULL, section = NULL, evidence = NULL, finished_at = NULL,
         lease = NULL, worker = NULL, due_at = NULL
     WHERE request = wanted AND state IN ('done', 'leased');
-    -- What only a person carries out was always closed if it was refused.
+    -- A refused correction or opt-out is stored as 'closed', as in earlier releases.
     PERFORM ledger.end_requests(ARRAY[wanted], CASE WHEN refusal IS NULL THEN 'withdrawn'
                                                     WHEN asked IN ('correction', 'opt-out') THEN 'closed' ELSE 'refused' END);
     UPDATE ledger.closed SET decision = refusal WHERE id = wanted AND refusal IS NOT NULL;
@@ -123,8 +131,9 @@ BEGIN
 END
 $$;
 
--- The request isn't carried out, for a reason that is counted: `not-verifiable` (nobody can make sure who asks), `not-the-person`,
--- `exempt` (a section of the law permits it), `other`.
+-- Refuses a request. Reports count the `reason`: `not-verifiable` (the requester's identity cannot
+-- be verified), `not-the-person` (the requester is not the data subject), `exempt` (a legal
+-- exemption applies) or `other`.
 CREATE OR REPLACE FUNCTION ledger.refuse(wanted uuid, who text, reason text, section text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -136,7 +145,7 @@ BEGIN
 END
 $$;
 
--- The law's extension, once.
+-- Extends the legal deadline. Allowed once per request.
 CREATE OR REPLACE FUNCTION ledger.extend(wanted uuid, extended timestamptz, reason text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -158,8 +167,9 @@ BEGIN
 END
 $$;
 
--- Tries now what would be tried later; and from the beginning what is in review, since a rule was corrected, say. What was erased of
--- somebody whose request was held stays in its proof. Not what only a person carries out.
+-- Retries failed steps immediately, or re-executes a request that is in review, for example after a
+-- rule was corrected. A held request keeps the evidence of its earlier erasures. Does not apply to
+-- requests that are executed manually.
 CREATE OR REPLACE FUNCTION ledger.retry(wanted uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -175,8 +185,9 @@ BEGIN
         RETURN 'too-late';
     ELSIF now_is = 'in-review' THEN
         UPDATE ledger.request SET state = 'open', held = false WHERE id = wanted;
-        -- Its deadline may have been extended since. What ended since the person was filed anew is tried, too: the workflow has
-        -- that target, and its rules may need no more than is known.
+        -- The deadline may have been extended in the meantime. Steps that were retired by a
+        -- resubmission are retried too: their target still exists, and its rules may no longer need
+        -- the missing identifier.
         UPDATE ledger.step s
         SET erasure = CASE WHEN s.lane > 0 AND (s.outcome = 'retired' OR was_held) AND s.evidence ? 'erased'
                            THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END,
@@ -192,10 +203,12 @@ BEGIN
 END
 $$;
 
--- A person has done what there was to do: looked, and there is nobody to be found; carried out a correction or an opt-out, or
--- refused it, which is what `outcome` says; or handed an archive over. But nobody is found nowhere where no worker has looked yet: if
--- a target came to the workflow since, or got other rules, it is open again for that. Nor does anybody close a request by hand over what
--- the rules leave out: that is accepted for the whole workflow, with a reason.
+-- Closes a request after a user has completed its manual task: reviewed a request without a match,
+-- executed or refused a correction or opt-out (see `outcome`), or delivered an export.
+--
+-- A request cannot close as "no match" before every target was searched. If a target was added or
+-- its rules changed, the request is reopened instead. Nor can a user close a request despite an
+-- unaccepted omission: omissions are accepted for the whole workflow, with a reason.
 CREATE OR REPLACE FUNCTION ledger.conclude(wanted uuid, who text, outcome text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -229,7 +242,8 @@ BEGIN
     ELSIF EXISTS (SELECT FROM ledger.omission o WHERE o.accepted IS NULL) THEN
         RETURN 'too-late';
     ELSIF was_held THEN
-        -- It ends by itself in a moment, as what it comes to: somebody may have been erased.
+        -- The request is about to be resumed anyway. Let its steps decide the final state, because
+        -- data may have been erased.
         PERFORM ledger.end_whole(ARRAY[wanted]);
         IF NOT EXISTS (SELECT FROM ledger.request WHERE id = wanted) THEN
             RETURN 'already';
@@ -251,7 +265,8 @@ BEGIN
 END
 $$;
 
--- A request lacks an identifier that a target needs, and the person was filed anew with it: ends the steps that fail for that.
+-- Retires the steps that fail because an identifier is missing, after the request was resubmitted
+-- with that identifier.
 CREATE OR REPLACE FUNCTION ledger.supersede(wanted uuid, who text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -277,7 +292,7 @@ BEGIN
 END
 $$;
 
--- Somebody is about to have the copy of a person's data.
+-- Checks that a request's export can be downloaded. Returns 'changed' if so.
 CREATE OR REPLACE FUNCTION ledger.fetch(wanted uuid) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE is_there boolean;

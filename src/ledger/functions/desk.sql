@@ -1,9 +1,12 @@
--- What a desk may do: show requests to those who answer them, and do what they decide. Who asked, only to whoever is on record for it.
+-- The desk's functions: listing requests for staff and applying their actions. Personal data is
+-- returned only after the access has been written to the audit log.
 --
--- What is shown is read along indexes, in one moment, and on standbys as well: nothing of that may call ledger.timeline().
+-- The list and detail queries use indexes, read one snapshot, and also run on standbys. They must
+-- therefore not call ledger.timeline().
 
--- What waits for a person, after the given place: `work` is what there is to do. Beside it, how much there is of each, and what only
--- an administrator can mend; both are counted up to `enough`.
+-- Returns one page of manual tasks of the `wanted` kinds, after the cursor. Also returns the number
+-- of tasks of each kind, and the blockers that only an administrator can fix. Counts stop at
+-- `enough`.
 CREATE OR REPLACE FUNCTION desk.tasks(wanted text[], after_time timestamptz, after_id uuid, most integer, enough integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -27,14 +30,14 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         'troubles', ledger.troubles(enough))
 $$;
 
--- What there is to do, and for which requests; of each sort the nearest, after the given place:
---   approve       somebody makes sure that the person is who they say they are
---   nobody-found  no target had anything of them
---   carry-out     a correction or an opt-out
---   hand-over     the copy of their data is ready
---   file-again    a target needs an identifier that the request doesn't have
---   acknowledge   a law requires an acknowledgment of the open request; `deadline` is that of the acknowledgment
---   respond       the request is closed, and its final response is pending
+-- Returns the manual tasks of each kind with the earliest deadlines after the cursor:
+--   approve       verify the data subject's identity
+--   nobody-found  review a request for which no target had a match
+--   carry-out     execute a correction or an opt-out
+--   hand-over     deliver a finished export
+--   file-again    resubmit the request with an identifier that a target needs
+--   acknowledge   send the acknowledgment that a law requires; `deadline` is the acknowledgment's
+--   respond       send the final response to a closed request
 CREATE OR REPLACE FUNCTION ledger.work(wanted text[], after_time timestamptz, after_id uuid, most integer)
 RETURNS TABLE (work text, id uuid, deadline timestamptz)
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
@@ -72,8 +75,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
      ORDER BY c.due_at, c.request LIMIT most)
 $$;
 
--- What keeps requests from ending that only an administrator can mend, once for each target and reason: how many wait, and until when
--- the first of them is due, unless they are too many to look at.
+-- Returns the blockers that only an administrator can fix, one per target and reason. Each has the
+-- number of blocked requests and, unless that reaches `enough`, their earliest deadline.
 CREATE OR REPLACE FUNCTION ledger.troubles(enough integer) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -81,7 +84,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     lanes AS MATERIALIZED (
         SELECT l.id, l.target, ledger.is_retired(l.target) AS retired, ledger.held_up(l) AS held_up FROM ledger.lane l),
     found AS (
-        -- The target fails for everybody, or is gone.
+        -- The whole target fails, or was removed.
         SELECT l.target, CASE WHEN l.retired THEN 'retired' ELSE l.held_up ->> 'reason' END AS reason,
                CASE WHEN l.retired THEN NULL ELSE l.held_up ->> 'detail' END AS detail, x.deadline
         FROM lanes l CROSS JOIN LATERAL (
@@ -91,7 +94,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
              WHERE s.lane = l.id AND s.state IN ('leased', 'waiting') AND NOT s.settling LIMIT enough)) x
         WHERE l.retired OR l.held_up IS NOT NULL
         UNION ALL
-        -- Some people's steps fail.
+        -- Individual steps fail repeatedly.
         SELECT l.target, x.last_failure, x.detail, x.deadline
         FROM lanes l CROSS JOIN LATERAL (
             SELECT s.last_failure, s.detail, s.deadline FROM ledger.step s
@@ -100,7 +103,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
             LIMIT enough) x
         WHERE NOT l.retired AND l.held_up IS NULL
         UNION ALL
-        -- They are done everywhere, but the rules leave something out.
+        -- Requests are done at every target, but held by an unaccepted omission.
         SELECT NULL, 'rules-leave-out',
                (SELECT string_agg(format('%s at target %s', o.name, o.target), ', ' ORDER BY o.target, o.name)
                 FROM ledger.omission o WHERE o.accepted IS NULL), x.deadline
@@ -113,7 +116,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     FROM counted c
 $$;
 
--- An open request in a list.
+-- Formats an open request as a list row.
 CREATE OR REPLACE FUNCTION ledger.desk_entry(r ledger.request) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -121,7 +124,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         'received_at', r.received_at, 'deadline', r.deadline, 'extended', r.extended_to IS NOT NULL)
 $$;
 
--- One that has ended.
+-- Formats a closed request as a list row.
 CREATE OR REPLACE FUNCTION ledger.ended_entry(c ledger.closed) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -130,7 +133,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         'closed_at', c.closed_at, 'outcome', c.decision ->> 'outcome'))
 $$;
 
--- Requests that are not ended, by deadline, after the given place; of one kind or of all.
+-- Lists open requests in deadline order after the cursor. `wanted` is a request kind, or null for
+-- all kinds.
 CREATE OR REPLACE FUNCTION desk.open(
     states text[], wanted text, due_before timestamptz, after_time timestamptz, after_id uuid, most integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -138,7 +142,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     SELECT coalesce(jsonb_agg(ledger.desk_entry(r) || s.steps ORDER BY r.deadline, r.id), '[]')
     FROM (
         SELECT x.id FROM unnest(states) AS t (state) CROSS JOIN LATERAL (
-            -- Most are deletions: whoever looks for them finds one soon. The others have an index of their own.
+            -- Most requests are erasures, so the general index finds them quickly. The other kinds
+            -- have their own index.
             (SELECT q.id, q.deadline FROM ledger.request q
              WHERE coalesce(wanted, 'deletion') = 'deletion' AND q.state = t.state AND q.kind = coalesce(wanted, q.kind)
                  AND (q.deadline, q.id) > (after_time, after_id) AND q.deadline < due_before
@@ -156,7 +161,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         FROM ledger.step p WHERE p.request = r.id) s (steps)
 $$;
 
--- Requests that have ended, the last one first, before the given place; of one kind or of all.
+-- Lists closed requests, most recently closed first, before the cursor. `wanted` is a request kind,
+-- or null for all kinds.
 CREATE OR REPLACE FUNCTION desk.ended(states text[], wanted text, before_time timestamptz, before_id uuid, most integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -187,17 +193,19 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET j
         LIMIT enough) y
 $$;
 
--- The lowest UUIDv7 that can be generated at this time.
+-- Returns the lowest UUIDv7 that can be generated at this time.
 CREATE OR REPLACE FUNCTION ledger.first_id_at(moment timestamptz) RETURNS uuid
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT rpad(lpad(to_hex((extract(epoch FROM moment) * 1000)::bigint), 12, '0'), 32, '0')::uuid
 $$;
 
--- Counts of open requests, and of the requests received and closed in each of the last `weeks` weeks (from Monday, in UTC). Every count
--- stops at `enough`, which bounds the cost. `truncated` is true if a weekly count did.
+-- Counts the open requests, and the requests received and closed in each of the last `weeks` weeks
+-- (from Monday, in UTC). Every count stops at `enough`, which bounds the cost. `truncated` is true
+-- if a weekly count did.
 --
--- No index covers received_at. But a request is submitted after it is received, and its ID starts with the time of submission, so the
--- primary keys find all requests that were received in these weeks.
+-- No index covers received_at. But a request is submitted after it is received, and its ID starts
+-- with the time of submission, so the primary keys find all requests that were received in these
+-- weeks.
 CREATE OR REPLACE FUNCTION desk.overview(weeks integer, enough integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET TimeZone = 'UTC'
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
@@ -228,7 +236,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET j
         'overdue', ledger.count_open(a.states, '-infinity', now(), enough),
         'due_soon', ledger.count_open(a.states, now(), now() + interval '7 days', enough),
         'awaiting_approval', ledger.count_open('{awaiting-approval}', '-infinity', 'infinity', enough),
-        -- As in desk.open, most requests are assumed to be deletions, and the other types have their own index.
+        -- As in desk.open, most requests are assumed to be deletions, and the other types have
+        -- their own index.
         'open_by_kind', jsonb_build_object('deletion', (
             SELECT count(*) FROM (SELECT FROM ledger.request r WHERE r.kind = 'deletion' ORDER BY r.state, r.deadline LIMIT enough) x)) || (
             SELECT jsonb_object_agg(k.kind, (
@@ -241,9 +250,12 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET j
     FROM active a
 $$;
 
--- The requests whose ID ends in these 12 hexadecimal digits, newest first. Lists show this random part of the ID as the short reference.
--- It scans the primary key indexes, and reads only the matching rows of the tables. An index on the suffix would slow down every
--- submission and closing for the sake of an occasional search. The limit on closed requests keeps the scan within the query timeout.
+-- Returns the requests whose ID ends in these 12 hexadecimal digits, newest first. Lists show this
+-- random part of the ID as the short reference.
+--
+-- The query scans the primary key indexes, and reads only the matching rows of the tables. An index
+-- on the suffix would slow down every submission and closing for the sake of an occasional search.
+-- The limit on closed requests keeps the scan within the query timeout.
 CREATE OR REPLACE FUNCTION desk.find_by_id_suffix(suffix text, most integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET jit = off AS $$
@@ -259,7 +271,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         SELECT ledger.ended_entry(c) FROM ledger.closed c WHERE c.id = m.id) x (entry)
 $$;
 
--- One request, as a gateway shows it; what people did with it, the last first; and the last entry of the record that changed it (0: none).
+-- Returns gateway.view of a request, plus its user actions (newest first) and the ID of the last
+-- audit entry that changed it (0 if none).
 CREATE OR REPLACE FUNCTION desk.view(wanted uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT gateway.view(wanted) || jsonb_build_object(
@@ -273,8 +286,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
             WHERE c.id = wanted AND c.response_required))
 $$;
 
--- Somebody does something with a request, who saw it in this state, and after this entry of the record (0: none). If it isn't so any more,
--- nothing is done: `moved`, and by what. What is sent twice, since an answer was lost or a button pressed again, is done once.
+-- Applies an action only if the request is still in `seen_state` and no audit entry after
+-- `seen_entry` (0 if none) has changed it. Otherwise returns `moved` with the latest change. A
+-- repeated call, after a lost response or a double click, applies the action only once.
 CREATE OR REPLACE FUNCTION desk.act(wanted uuid, who text, deed jsonb, seen_state text, seen_entry bigint) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -282,7 +296,8 @@ DECLARE
     since jsonb;
 BEGIN
     PERFORM ledger.durably();
-    -- Workers normally enable this, but a workflow that scales to zero may not have run one since it got its desk.
+    -- Workers normally enable this, but a workflow that scales to zero may not have run one since
+    -- it got its desk.
     INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT state INTO now_is FROM ledger.request WHERE id = wanted FOR UPDATE;
     IF NOT FOUND THEN
@@ -298,9 +313,12 @@ BEGIN
 END
 $$;
 
--- The same with many requests of one state, in one transaction. Those that aren't in it any more are left alone, unless they are that by the
--- same act of the same person: its answer was lost. How many are done, how many are left to others since this person has filed them, and how
--- many others there are.
+-- Applies an action to the requests that are still in `seen_state`, in one transaction. A request
+-- whose last change was the same action by the same user also counts as changed, because the
+-- earlier response may have been lost.
+--
+-- Returns the number of changed requests, of those that another user must approve because `who`
+-- submitted them, and of all others.
 CREATE OR REPLACE FUNCTION desk.act_on_several(wanted uuid[], who text, deed jsonb, seen_state text) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -312,7 +330,7 @@ BEGIN
     PERFORM ledger.durably();
     -- As in desk.act.
     INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
-    -- In one order, so that two who do this don't wait for each other in a circle.
+    -- Lock in ID order to avoid deadlocks between concurrent bulk actions.
     PERFORM FROM ledger.request WHERE id = ANY (wanted) ORDER BY id FOR UPDATE;
     FOR one IN SELECT DISTINCT w FROM unnest(wanted) w ORDER BY w LOOP
         IF EXISTS (SELECT FROM ledger.request WHERE id = one AND state = seen_state) THEN
@@ -329,8 +347,8 @@ BEGIN
 END
 $$;
 
--- Whether somebody has looked at five hundred people within an hour, or for them, and nobody has permitted them more since. A stolen session
--- has bounds.
+-- Returns whether a user has reached the limit of 500 viewed data subjects or searches per hour,
+-- counted since the last reset. The limit bounds what a stolen session can read.
 CREATE OR REPLACE FUNCTION ledger.has_seen_many(who text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT count(DISTINCT coalesce(r.request::text, r.id::text)) >= 500 FROM ledger.record r
@@ -339,18 +357,19 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         WHERE p.entry::jsonb ->> 'act' = 'permit' AND p.entry::jsonb -> 'details' ->> 'user' = who))
 $$;
 
--- Who is to wait for that.
+-- Returns the users who have reached that limit.
 CREATE OR REPLACE FUNCTION desk.stopped() RETURNS text[]
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(array_agg(x.who ORDER BY x.who), '{}') FROM (
         SELECT r.entry::jsonb ->> 'by' AS who FROM ledger.record r
         WHERE r.entry::jsonb ->> 'act' = 'look' AND r.at > now() - interval '1 hour' GROUP BY 1 HAVING count(*) >= 500
-        -- Asked once of each person, not of each of their looks.
+        -- OFFSET 0 makes the check below run once per user, not once per access.
         OFFSET 0) x
     WHERE ledger.has_seen_many(x.who)
 $$;
 
--- Somebody permits one of them as many people again. False: they needn't wait, or ask for themselves.
+-- Resets the limit of the user `wanted` on behalf of `who`. Returns false if that user is not
+-- rate-limited or is `who`.
 CREATE OR REPLACE FUNCTION desk.permit(wanted text, who text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -363,8 +382,9 @@ BEGIN
 END
 $$;
 
--- Somebody looks for a person, by keyed hashes of the ways in which one identifier is written. It counts as a look, and the entry in the
--- record says which requests were found, the last hundred: it is their ticket for desk.found. Null: they have looked at too many people.
+-- Searches for a data subject by the keyed hashes of an identifier's variants. The search is logged
+-- as a data access, and the audit entry lists the latest 100 matching requests. Returns the entry's
+-- ID as a ticket for desk.found, or null if the user is rate-limited.
 CREATE OR REPLACE FUNCTION desk.search(hashes bytea[], who text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -377,14 +397,15 @@ BEGIN
     found := ARRAY(
         SELECT m.request FROM ledger.mention m
         WHERE m.person = ANY (ARRAY(SELECT substring(h FOR 16) FROM unnest(search.hashes) h))
-        -- Deletions that ended before there were mentions.
+        -- Erasures that closed before ledger.mention existed.
         UNION SELECT e.request FROM ledger.erased e WHERE e.hash = ANY (search.hashes)
         ORDER BY 1 DESC LIMIT 100);
     RETURN ledger.write_down(NULL, who, jsonb_build_object('act', 'look', 'details', jsonb_build_object('found', to_jsonb(found))));
 END
 $$;
 
--- What somebody has found within the last hour, as it is now. Null: it is longer ago, or was somebody else.
+-- Returns the current state of the requests that a search found. Returns null if the ticket is more
+-- than an hour old or belongs to another user.
 CREATE OR REPLACE FUNCTION desk.found(ticket bigint, who text) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT (
@@ -397,9 +418,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         AND e.at > now() - interval '1 hour'
 $$;
 
--- Somebody wants to see who made a request that is open. That stands in the record from now on, and its entry is their ticket for
--- desk.person; -1: they have seen five hundred people within an hour, and are to wait; null: nobody knows any more who it was.
--- The same applies to the contact address of a closed request.
+-- Logs a user's access to the identifiers of an open request, or to the contact address of a closed
+-- one. Returns the audit entry's ID as a ticket for desk.person, -1 if the user is rate-limited, or
+-- null if the data no longer exists.
 CREATE OR REPLACE FUNCTION desk.look(wanted uuid, who text) RETURNS bigint
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -414,8 +435,9 @@ BEGIN
 END
 $$;
 
--- The request of a ticket for this act, which is a minute old at most. None in the transaction that wrote it: that could be taken back once
--- an answer is here.
+-- Returns the request of a ticket that was issued for this action within the last minute. A ticket
+-- is not valid in the transaction that wrote it, because the caller could roll back the audit entry
+-- after reading the data.
 CREATE OR REPLACE FUNCTION ledger.admitted(ticket bigint, deed text) RETURNS uuid
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT e.request FROM ledger.record e
@@ -423,7 +445,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         AND e.transaction IS DISTINCT FROM pg_current_xact_id_if_assigned()
 $$;
 
--- Who made a request, and what they wrote, encrypted, for whoever has a ticket of desk.look.
+-- Returns a request's encrypted identifiers and message, given a ticket from desk.look.
 CREATE OR REPLACE FUNCTION desk.person(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, sealed bytea, message bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.epoch, r.wrapped_key, r.sealed, m.sealed
@@ -433,13 +455,15 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM ledger.contact c WHERE c.request = ledger.admitted(ticket, 'look') AND c.expires_at > now() AND c.epoch IS NOT NULL
 $$;
 
--- Somebody wants the copy of a person's data. As desk.look, a ticket for desk.archive; null: there is none.
+-- Logs the download of an export. Returns a ticket for desk.archive, or null if no export is
+-- available.
 CREATE OR REPLACE FUNCTION desk.fetch(wanted uuid, who text) RETURNS bigint
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN ledger.fetch(wanted) = 'changed' THEN ledger.write_down(wanted, who, '{"act": "fetch"}') END
 $$;
 
--- As gateway.archive and gateway.pieces. Pieces say nothing to who doesn't have the key that comes with the former.
+-- Like gateway.archive and gateway.pieces. Chunks need no ticket, because they are unreadable
+-- without the key that desk.archive returns.
 CREATE OR REPLACE FUNCTION desk.archive(ticket bigint) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT * FROM gateway.archive(ledger.admitted(ticket, 'fetch'))

@@ -1,8 +1,11 @@
--- How a request ends: when it is done at every target that the workflow has then.
+-- Closes requests once they are done at every target that the workflow has at that time.
 
--- Whether a step stands for its target as that is now: it has still to be done, or was done by the present rules. One that was
--- ended by a person's word, since the target was gone, doesn't: it is back. If the person was filed anew, that request does it.
--- Workers of earlier releases don't say by which rules they did it, and hear of new ones up to two minutes late.
+-- Returns whether a step covers its target's current configuration: the step is still pending, or
+-- was done under the current rules.
+--
+-- A step that was retired because its target was removed does not, since the target is back. One
+-- that was retired by a resubmission does, because the new request covers the target. Workers of
+-- earlier releases do not report their rules digest, and load new rules up to two minutes late.
 CREATE OR REPLACE FUNCTION ledger.stands(s ledger.step, t ledger.target) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN s.state <> 'done' THEN true
@@ -11,15 +14,16 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
                 ELSE s.rules = t.rules END
 $$;
 
--- Whether a request lacks a step for one of the workflow's targets as that is now.
+-- Returns whether a request lacks a step that covers the target's current configuration.
 CREATE OR REPLACE FUNCTION ledger.lacks(wanted uuid, t ledger.target) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT NOT EXISTS (SELECT FROM ledger.step s JOIN ledger.lane l ON l.id = s.lane
                        WHERE s.request = wanted AND l.target = t.name AND ledger.stands(s, t))
 $$;
 
--- Gives requests, none of them in review, a step for each target that came to the workflow, or got other rules, since they were
--- done there. What was erased by the former rules is kept. A request that a person carries out has no steps.
+-- Adds or resets steps for targets that are new, or whose rules changed after the step was done.
+-- Keeps the evidence of erasures under the former rules. The requests must not be in review.
+-- Manually executed requests get no steps.
 CREATE OR REPLACE FUNCTION ledger.catch_up(ids uuid[]) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.step AS s (request, lane, state, deadline, received_at)
@@ -29,8 +33,9 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
     WHERE r.id = ANY (ids) AND r.kind IN ('deletion', 'access') AND ledger.lacks(r.id, t)
     ON CONFLICT (request, lane) DO UPDATE
     SET (state, due_at) = (
-            -- Done by other rules after these were made known: by a worker that will hear of them in a moment. One of an earlier
-            -- release would do it over and over until what it does counts.
+            -- A step that finished under old rules after the change came from a worker that has not
+            -- reloaded yet, so delay it. A worker of an earlier release would otherwise repeat the
+            -- step until its result counts.
             SELECT CASE WHEN late THEN 'waiting' ELSE excluded.state END,
                    CASE WHEN late AND s.rules IS NULL THEN t.ruled_at + interval '2 minutes'
                         WHEN late THEN now() + interval '10 seconds' END
@@ -43,9 +48,12 @@ LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
                        THEN s.evidence - ARRAY['probed', 'reason', 'by', 'at'] END
 $$;
 
--- Ends those of these requests, all of them locked, that are done at every target of the workflow. If none of the targets had anything of
--- the person, a person looks, or it ends as that. If none was read, nobody can say so. A copy isn't an answer before somebody has fetched
--- it. All are held if the rules leave something out that nobody has accepted.
+-- Advances those of the given requests that are done at every target. The caller must have locked
+-- them.
+--
+-- If no target had a match, the request goes to review or closes as nobody-found. That does not
+-- apply if no target was searched. An access request becomes ready, and stays open until its export
+-- is delivered. While an unaccepted omission exists, all of these requests are held instead.
 CREATE OR REPLACE FUNCTION ledger.end_whole(touched uuid[]) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -63,8 +71,9 @@ BEGIN
            array_agg(x.request) FILTER (WHERE current <@ x.targets AND NOT x.found)
     INTO late, somebody, exported, nobody
     FROM (SELECT s.request, coalesce(array_agg(l.target) FILTER (WHERE ledger.stands(s, t)), '{}') AS targets,
-                 -- Evidence that doesn't say it is of an earlier release, or an answer was lost: there may have been
-                 -- something. Of a retired target nobody knows, unless an erasure there was answered: the others decide.
+                 -- Evidence without `found` is from an earlier release or follows a lost response,
+                 -- so there may have been data. A retired step counts only if an erasure at its
+                 -- target was confirmed. Otherwise the other steps decide.
                  bool_or(CASE WHEN s.outcome <> 'retired' THEN s.evidence -> 'found' IS DISTINCT FROM 'false'
                               ELSE s.evidence @> '{"found": true}' OR NOT s.evidence @> '{"found": false}'
                                    AND jsonb_path_exists(s.evidence, '$.erased[*] ? (!exists(@.unanswered))') END)
@@ -74,7 +83,7 @@ BEGIN
           WHERE s.request = ANY (touched)
           GROUP BY s.request HAVING bool_and(s.state = 'done')) x;
     IF late IS NOT NULL THEN
-        -- The rules reach further now, or reach elsewhere.
+        -- A target was added, or its rules changed.
         UPDATE ledger.request SET state = 'open', held = false WHERE id = ANY (late) AND held;
         PERFORM ledger.catch_up(late);
     END IF;
@@ -101,12 +110,14 @@ BEGIN
 END
 $$;
 
--- The end of requests, all of whose steps are done, or none. What identified the person goes with the row, and so does what was exported
--- for them, and what they wrote. Also somebody who was found nowhere is remembered as erased: a backup may have them.
+-- Moves requests to ledger.closed, and deletes their encrypted identifiers, exports and messages.
+-- Erasure requests without a match are also added to ledger.erased, because a backup may contain
+-- the data subject.
 --
--- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed. None is owed for a withdrawn or unreadable
--- request, one that another request replaces, or one from a government registry. `how` is the final state, or 'refused', which is stored
--- as 'withdrawn'.
+-- In a workflow with a desk, the identifiers move to ledger.contact if a final response is owed.
+-- None is owed for a withdrawn or unreadable request, one that another request replaces, or one
+-- from a government registry. `how` is the final state, or 'refused', which is stored as
+-- 'withdrawn'.
 CREATE OR REPLACE FUNCTION ledger.end_requests(ids uuid[], how text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -134,11 +145,12 @@ BEGIN
         SELECT r.names[i], substring(r.hashes FROM 32 * i - 31 FOR 32), r.id
         FROM ledger.request r CROSS JOIN LATERAL generate_series(1, cardinality(r.names)) i
         WHERE r.id = ANY (ids) AND r.kind = 'deletion'
-          -- Two values of one identifier, which stand together, may have the same hash.
+          -- Skip duplicates: two values of one identifier, which are adjacent, may have the same
+          -- hash.
           AND (i = 1 OR r.names[i] <> r.names[i - 1]
                OR position(substring(r.hashes FROM 32 * i - 31 FOR 32) IN substring(r.hashes FOR 32 * i - 32)) = 0);
     END IF;
-    -- First the steps: who keeps a piece at this moment holds one.
+    -- Delete the steps first, because a worker that is storing a chunk holds a lock on its step.
     DELETE FROM ledger.step WHERE request = ANY (ids);
     DELETE FROM ledger.piece WHERE request = ANY (ids);
     DELETE FROM ledger.message WHERE request = ANY (ids);

@@ -1,16 +1,21 @@
--- What yearly reports and auditors ask for. Nobody who asked is in it.
+-- Yearly statistics and the request register, for statutory reports and auditors. The results
+-- contain no personal data of data subjects.
 
--- What came of requests that have ended, as yearly reports count it: of these; or, if none are given, of all that were received then.
--- `answer` is one of
---   whole, part  it was carried out; in part, if a law keeps something, or the workflow knowingly does: `grounds` says why
---   nothing      no target had anything of the person
---   refused      for this `reason`; `grounds` has the section of the law, if one was named
---   withdrawn    the person took it back
---   lapsed       its key was lost, or nobody fetched the copy: the person has no answer
---   again        the person was filed anew, and that request has the answer
---   open         the final response is pending. Once the contact address has expired, the outcome counts instead, with null `days`
--- `late` refers to the earliest deadline of the request's laws. For a late request under several laws, `answered` (the hour of the
--- response, or the current hour without one) and `extended` let the caller decide under which of them it is late.
+-- Classifies closed requests as yearly reports count them: the `wanted` requests or, if that is
+-- null, all that were received in the given range. `answer` is one of:
+--   whole      complied with in full
+--   part       a law or an accepted omission retains some data; `grounds` has the reasons
+--   nothing    no target had a match
+--   refused    refused for `reason`; `grounds` has the section of the law, if one was cited
+--   withdrawn  withdrawn by the data subject
+--   lapsed     closed without a response: the key was lost, or the export was not downloaded
+--   again      resubmitted; the new request has the outcome
+--   open       the final response is pending. Once the contact address has expired, the
+--              outcome counts instead, with null `days`
+--
+-- `late` refers to the earliest deadline of the request's laws. For a late request under several
+-- laws, `answered` (the hour of the response, or the current hour without one) and `extended` let
+-- the caller decide under which of them it is late.
 CREATE OR REPLACE FUNCTION ledger.tallied(wanted uuid[], begins timestamptz, ends timestamptz)
 RETURNS TABLE (id uuid, received timestamptz, kind text, regimes text[], answer text, reason text, grounds text[], days integer, late boolean,
                answered timestamptz, extended boolean)
@@ -45,12 +50,13 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET jit = off AS $$
             UNION ALL
             SELECT * FROM ledger.closed q WHERE wanted IS NULL AND q.received_at >= begins AND q.received_at < ends) x
         CROSS JOIN LATERAL (SELECT CASE WHEN x.response_required THEN x.responded_at ELSE x.closed_at END) a (answered_at)
-        -- Each answer is found once, however often it is used.
+        -- OFFSET 0 makes `answer` be computed once per row, however often it is referenced.
         OFFSET 0) c
 $$;
 
--- How many requests of a year there are, by law and by all that ledger.tallied tells apart; `open`: without an answer yet. Each law has
--- a year of its own, and one without a name stands for all requests. What is deleted counts as it did before.
+-- Counts a year's requests by law and by the attributes of ledger.tallied. `open` means that there
+-- is no response yet. Each law has its own date range, and the empty law stands for all requests.
+-- Purged requests are counted from ledger.tally.
 CREATE OR REPLACE FUNCTION desk.figures(laws text[], begins timestamptz[], ends timestamptz[]) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH
@@ -81,7 +87,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         GROUP BY 1, 2, 3, 4, 5, 6, 7, 8) x
 $$;
 
--- Requests as a register has them, in the order of their ids.
+-- Formats requests as register entries, in ID order.
 CREATE OR REPLACE FUNCTION ledger.registered(wanted uuid[]) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -103,8 +109,9 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         FROM ledger.tallied(wanted, NULL, NULL) t JOIN ledger.closed c ON c.id = t.id) x
 $$;
 
--- The register of those requests that were received then, after the given id, from so many that are looked at; `next`: where it goes on.
--- A request keeps its id when it ends, so it is there once, however long somebody takes to read on.
+-- Scans up to `most` requests after the ID `after`, and returns the register entries of those
+-- received in the range. `next` is the cursor for the next page. A request keeps its ID when it
+-- closes, so it appears exactly once however slowly the pages are read.
 CREATE OR REPLACE FUNCTION desk.register(begins timestamptz, ends timestamptz, after uuid, most integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -119,7 +126,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         'entries', ledger.registered(ARRAY(SELECT l.id FROM looked_at l WHERE l.received_at >= begins AND l.received_at < ends))))
 $$;
 
--- So many of these requests at random: the same ones for the same number.
+-- Returns a pseudorandom sample of the requests received in the range. The same seed selects the
+-- same requests.
 CREATE OR REPLACE FUNCTION desk.sample(begins timestamptz, ends timestamptz, seed bigint, most integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     SELECT ledger.registered(ARRAY(

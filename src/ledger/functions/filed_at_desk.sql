@@ -1,7 +1,8 @@
--- Requests that staff submit, at the desk or through the gateway.
+-- Submission of requests by staff, at the desk or through the gateway.
 
--- Like gateway.take_in, and writes an audit entry in the name of `who` for each new request. `who` may approve only the requests in
--- `self_approvable`: those await approval at the submitter's choice, not under the two-person rule.
+-- Like gateway.take_in, and writes an audit entry in the name of `who` for each new request. `who`
+-- may approve only the requests in `self_approvable`: those await approval at the submitter's
+-- choice, not under the two-person rule.
 CREATE OR REPLACE FUNCTION gateway.take_in_audited(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -24,7 +25,8 @@ BEGIN
 END
 $$;
 
--- The same for the desk, where a request awaits approval only under the two-person rule.
+-- Like gateway.take_in_audited, for the desk, where a request awaits approval only under the
+-- two-person rule.
 CREATE OR REPLACE FUNCTION desk.take_in(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],

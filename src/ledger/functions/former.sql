@@ -1,13 +1,14 @@
--- What only programs of earlier releases call: they go on while this schema is there, and refuse words that they don't know. Each function
--- says for which versions of the schema these programs were made. It can go once `compatible_since` is above them.
+-- Compatibility functions for clients of earlier releases, which keep running against this schema
+-- and reject values that they do not know. Each comment names the schema versions of those clients.
+-- A function can be removed once `compatible_since` exceeds them.
 
--- For versions 13 to 22, which reject a count of an unknown kind of work: the to-do list. Now desk.tasks.
+-- For versions 13 to 22, which reject counts of unknown task kinds. Replaced by desk.tasks.
 CREATE OR REPLACE FUNCTION desk.to_do(wanted text[], after_time timestamptz, after_id uuid, most integer, enough integer) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT desk.tasks(wanted, after_time, after_id, most, enough) #- '{counts,acknowledge}' #- '{counts,respond}'
 $$;
 
--- For versions 7 to 14: takes requests in without what people wrote. Now gateway.take_in.
+-- For versions 7 to 14: submits requests without messages. Replaced by gateway.take_in.
 CREATE OR REPLACE FUNCTION gateway.accept(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -19,7 +20,7 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         idempotencies, contents, epochs, wrapped_keys, sealeds, names, hashes, reviews, NULL, targets, target_regions)
 $$;
 
--- For versions up to 6: takes requests in without saying whether a person looks at them. Now gateway.take_in.
+-- For versions up to 6: submits requests without the review flag. Replaced by gateway.take_in.
 CREATE OR REPLACE FUNCTION gateway.file(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -32,7 +33,8 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
         array_fill(NULL::boolean, ARRAY[cardinality(ids)]), NULL, targets, target_regions)
 $$;
 
--- For versions up to 6: a request. Now gateway.view. They know no outcome `retired`: of such a step they see the evidence.
+-- For versions up to 6: returns a request. They do not know the outcome `retired`, and get only the
+-- evidence of such steps. Replaced by gateway.view.
 CREATE OR REPLACE FUNCTION gateway.read(wanted uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT v || jsonb_build_object('state', ledger.former_state(v ->> 'state'),
@@ -40,7 +42,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM gateway.show(wanted) v WHERE v IS NOT NULL
 $$;
 
--- For versions 7 and 8: a request. Now gateway.view. They know no outcome `exported`.
+-- For versions 7 and 8: returns a request without the outcome `exported`, which they do not know.
+-- Replaced by gateway.view.
 CREATE OR REPLACE FUNCTION gateway.show(wanted uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT v || jsonb_build_object('state', ledger.state_before(v ->> 'state'),
@@ -48,25 +51,25 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM gateway.view(wanted) v WHERE v IS NOT NULL
 $$;
 
--- For versions 7 and 8: a person has looked, and there is nobody to be found. Now gateway.act.
+-- For versions 7 and 8: closes a reviewed request without a match. Replaced by gateway.act.
 CREATE OR REPLACE FUNCTION gateway.close(wanted uuid, who text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.act(wanted, who, '{"act": "close"}')
 $$;
 
--- For versions 9 to 14: the same, and what came of it. Now gateway.act.
+-- For versions 9 to 14: closes a request with an outcome. Replaced by gateway.act.
 CREATE OR REPLACE FUNCTION gateway.conclude(wanted uuid, who text, outcome text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.act(wanted, who, jsonb_build_object('act', 'close', 'details', jsonb_build_object('outcome', outcome)))
 $$;
 
--- For versions 7 to 14: the person was filed anew. Now gateway.act.
+-- For versions 7 to 14: retires steps after a resubmission. Replaced by gateway.act.
 CREATE OR REPLACE FUNCTION gateway.supersede(wanted uuid, who text) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.act(wanted, who, '{"act": "supersede"}')
 $$;
 
--- For versions up to 14, which don't say who it was: these four. Now gateway.act.
+-- The next four are for versions up to 14, which do not send the user. Replaced by gateway.act.
 CREATE OR REPLACE FUNCTION gateway.approve(wanted uuid) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.act(wanted, NULL, '{"act": "approve"}')
@@ -84,8 +87,10 @@ LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.act(wanted, NULL, jsonb_build_object('act', 'extend', 'details', jsonb_build_object('to', extended, 'reason', reason)))
 $$;
 
--- For versions up to 6: what became of steps. Now worker.conclude. These workers look at no rules: what they finish shows that they are
--- there. If one fails and says nothing of erasures, an answer may have been lost.
+-- For versions up to 6: records step results. Replaced by worker.conclude.
+--
+-- These workers run no coverage scans, so their results serve as their heartbeat. A failure without
+-- erasure evidence is treated as a possibly lost response.
 CREATE OR REPLACE FUNCTION worker.finish(
     requests uuid[], lanes integer[], leases uuid[], hows text[], seconds double precision[], reasons text[],
     outcomes text[], untils timestamptz[], sections text[], evidences jsonb[])
@@ -103,13 +108,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
         array_fill(NULL::text, ARRAY[cardinality(requests)]))
 $$;
 
--- For versions 7 to 11: what a worker finds in a target's rules, without saying which these are. Now worker.survey.
+-- For versions 7 to 11: stores a worker's findings without a rules digest. Replaced by
+-- worker.survey.
 CREATE OR REPLACE FUNCTION worker.report(wanted text, region text, seen jsonb) RETURNS void
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT worker.survey(wanted, region, NULL, seen)
 $$;
 
--- For versions up to 6: how many requests and steps there are. Now observer.census. What is in review is open to them.
+-- For versions up to 6: counts requests and steps, with requests in review counted as open.
+-- Replaced by observer.census.
 CREATE OR REPLACE FUNCTION observer.counts() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT (t - 'ended' - 'findings') || jsonb_build_object('requests', (
@@ -123,7 +130,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM observer.tally() t
 $$;
 
--- For versions 7 and 8: the same, and what workers found in the rules. Now observer.census.
+-- For versions 7 and 8: counts requests and steps, and lists findings. Replaced by observer.census.
 CREATE OR REPLACE FUNCTION observer.tally() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT (c - 'others') || jsonb_build_object(
@@ -140,20 +147,21 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM observer.census() c
 $$;
 
--- What a state is called for programs up to 6, after ledger.state_before.
+-- Maps a result of ledger.state_before to a state that versions up to 6 know.
 CREATE OR REPLACE FUNCTION ledger.former_state(state text) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE state WHEN 'in-review' THEN 'open' WHEN 'nobody-found' THEN 'closed' WHEN 'unreadable' THEN 'withdrawn'
                       ELSE state END
 $$;
 
--- What a state is called for programs up to 8.
+-- Maps a state to one that versions up to 8 know.
 CREATE OR REPLACE FUNCTION ledger.state_before(state text) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE state WHEN 'ready' THEN 'open' WHEN 'expired' THEN 'unreadable' ELSE state END
 $$;
 
--- A list of steps without outcomes of this name, for programs that don't know it: they see the evidence.
+-- Removes outcomes of this name from a list of steps, for clients that do not know it. The evidence
+-- is kept.
 CREATE OR REPLACE FUNCTION ledger.without_outcome(steps jsonb, name text) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(CASE WHEN s.one -> 'outcome' ->> 'outcome' = name THEN s.one - 'outcome' ELSE s.one END

@@ -1,13 +1,15 @@
--- What a gateway may do.
+-- The gateway's functions: submitting, reading and acting on requests, and reading exports.
 
--- Takes requests in, each with a step for every target, unless a person carries it out. All or none. For each of the arrays' entries, by
--- number from 1:
---   new       it is in the ledger
---   same      it was there already: the same id or idempotency key, with the same content
---   conflict  the same id or idempotency key, with another content: nothing was done
--- and the id that it has. Regimes, names and regions are lists with commas; `hashes` has 32 bytes for each name, and behind them 16 for each, by
--- which the person is found (gateways of earlier releases don't send these); `reviews` says whether a person looks at a request under
--- which nobody is found; `messages` are what some of them wrote.
+-- Submits a batch of requests atomically. Each gets a step for every target, unless it is executed
+-- manually. Returns for each array element its 1-based position, the request's ID and one of:
+--   new       the request was stored
+--   same      a request with the same ID or idempotency key and the same content exists
+--   conflict  the ID or idempotency key exists with different content; nothing was stored
+--
+-- Regimes, names and regions are comma-separated lists. `hashes` has a 32-byte hash for each name,
+-- followed by a 16-byte search hash for each (which gateways of earlier releases omit). `reviews`
+-- tells whether a request without a match goes to review. `messages` holds the data subjects'
+-- encrypted messages, if any.
 CREATE OR REPLACE FUNCTION gateway.take_in(
     ids uuid[], kinds text[], regimes text[], channels text[], approvals boolean[], received timestamptz[],
     acknowledge timestamptz[], answer timestamptz[], subjects bytea[], idempotencies bytea[], contents bytea[],
@@ -28,7 +30,7 @@ BEGIN
     END IF;
     lanes := ledger.lanes(targets, target_regions);
 
-    -- In one order, so that two that file the same don't wait for each other in a circle.
+    -- Insert in a fixed order to avoid deadlocks between concurrent duplicate submissions.
     WITH inserted AS (
         INSERT INTO ledger.request (id, kind, regimes, channel, state, received_at, acknowledge_by, answer_by, subject,
                                     idempotency, content, epoch, wrapped_key, sealed, names, hashes, reviewed)
@@ -46,8 +48,8 @@ BEGIN
         RETURNING id)
     SELECT coalesce(array_agg(id), '{}') INTO fresh FROM inserted;
 
-    -- Those that are ended lie in another table. To be looked for only now, with a new view of the data: whoever
-    -- was moving one there had committed before the insert above could succeed.
+    -- Closed requests are in another table. Check it only now, with a new snapshot: a transaction
+    -- that was moving a duplicate there must have committed before the insert above could succeed.
     SELECT array_agg(r.id) INTO again FROM ledger.request r
     WHERE r.id = ANY (fresh)
       AND (EXISTS (SELECT FROM ledger.closed c WHERE c.id = r.id)
@@ -99,14 +101,15 @@ BEGIN
 END
 $$;
 
--- Somebody does something with a request: see ledger.act.
+-- Applies a user action to a request. See ledger.act.
 CREATE OR REPLACE FUNCTION gateway.act(wanted uuid, who text, deed jsonb) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT ledger.act(wanted, who, deed)
 $$;
 
--- Ends what waits for a target that the workflow doesn't have any more, by a person's word; so many requests at a time. How
--- many; -1: the workflow has the target, or nobody has said yet which it has.
+-- Retires the steps of up to `most` requests that wait for a removed target, on behalf of `who`.
+-- Returns the number of requests, or -1 if the workflow still has the target or no worker has
+-- published the target list yet.
 CREATE OR REPLACE FUNCTION gateway.retire(wanted text, reason text, who text, most integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -136,7 +139,8 @@ BEGIN
 END
 $$;
 
--- A request as others see it, with its proof once it has ended; NULL: there is none. Nothing in it identifies the person.
+-- Returns a request with its steps and evidence, or null if it does not exist. The result does not
+-- identify the data subject.
 CREATE OR REPLACE FUNCTION gateway.view(wanted uuid) RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -157,8 +161,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM ledger.closed c WHERE c.id = wanted
 $$;
 
--- Requests that are not ended, by deadline, after the given one; of the states given, due before the given time. A step which was erased
--- and settles isn't one that fails.
+-- Lists open requests in the given states that are due before `due_before`, in deadline order after
+-- the cursor. A settling step does not count as failing.
 CREATE OR REPLACE FUNCTION gateway.list_open(
     states text[], due_before timestamptz, after_time timestamptz, after_id uuid, most integer)
 RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, received_at timestamptz,
@@ -181,7 +185,7 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     ORDER BY r.deadline, r.id
 $$;
 
--- Ended requests, in the order in which they ended, after the given one.
+-- Lists closed requests in one state, in closing order after the cursor.
 CREATE OR REPLACE FUNCTION gateway.list_ended(wanted text, after_time timestamptz, after_id uuid, most integer)
 RETURNS TABLE (id uuid, kind text, regimes text[], channel text, state text, received_at timestamptz,
                acknowledge_by timestamptz, deadline timestamptz, extended boolean, closed_at timestamptz,
@@ -195,8 +199,8 @@ SET enable_seqscan = off SET enable_bitmapscan = off AS $$
     ORDER BY c.closed_at, c.id LIMIT most
 $$;
 
--- What is needed to open an archive that is ready: the request's key, and for each target how many pieces there are. None that has waited
--- too long, whenever a worker comes by to delete it.
+-- Returns what is needed to read a finished export: the wrapped request key, and each target's
+-- chunk count. Returns nothing for an expired export, even if no worker has deleted it yet.
 CREATE OR REPLACE FUNCTION gateway.archive(wanted uuid) RETURNS TABLE (epoch date, wrapped_key bytea, ready_at timestamptz, parts jsonb)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT r.epoch, r.wrapped_key, r.ready_at,
@@ -208,7 +212,7 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     FROM ledger.request r WHERE r.id = wanted AND r.state = 'ready' AND ledger.fetch_by(r) >= now()
 $$;
 
--- Pieces of an archive that is ready, from this one on.
+-- Returns up to `most` chunks of a finished export, starting at `first`.
 CREATE OR REPLACE FUNCTION gateway.pieces(wanted uuid, part integer, first integer, most integer) RETURNS TABLE (number integer, sealed bytea)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT p.number, p.sealed FROM ledger.piece p

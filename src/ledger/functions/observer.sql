@@ -1,11 +1,12 @@
--- What an observer may do: count what is not ended. Never who.
+-- The observer's functions: counts of open requests and steps, without any personal data.
 --
--- Counted when it is asked for, along indexes that hold only what is not ended. Counters kept up to date by every filing and finishing
--- would be rows that all of them wait for, through the quorum's acknowledgement.
+-- Counts are computed on demand from indexes that cover only open requests. Maintained counters
+-- would be hot rows that every submission and step result locks until the quorum acknowledges its
+-- commit.
 
--- How many requests and steps there are, by state and target; how many requests ended within a day; why steps fail, and what workers found
--- in the rules. A target that fails for everybody counts for each of its steps. What isn't a deletion is told apart, too; exports are steps
--- of their own.
+-- Counts requests and steps by state and target, and the requests that closed within a day. Also
+-- returns failure reasons and the workers' findings. If a whole target fails, all of its pending
+-- steps count as failing. Requests other than erasures, and export steps, are counted separately.
 CREATE OR REPLACE FUNCTION observer.census() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     WITH RECURSIVE
@@ -41,13 +42,13 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
                count(*) FILTER (WHERE s.state <> 'done' AND s.deadline < now()) AS overdue,
                min(s.deadline) FILTER (WHERE s.state <> 'done') AS nearest,
                min(s.received_at) FILTER (WHERE s.state <> 'done') AS oldest,
-               -- One of them, as an example.
+               -- One failure, as an example.
                max(ARRAY[s.last_failure, s.detail])
                    FILTER (WHERE s.state <> 'done' AND s.failures > 0 AND NOT s.settling AND s.detail IS NOT NULL) AS example
         FROM ledger.step s GROUP BY s.lane)
     SELECT jsonb_build_object(
         'at', now(),
-        -- Whether anything here rests on the workflow's keys.
+        -- True if no stored data depends on the workflow's keys.
         'empty', NOT EXISTS (SELECT FROM ledger.request) AND NOT EXISTS (SELECT FROM ledger.closed)
             AND NOT EXISTS (SELECT FROM ledger.erased),
         'requests', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
@@ -73,14 +74,16 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
                                                ORDER BY f.target, f.region)
             FROM ledger.finding f CROSS JOIN LATERAL jsonb_array_elements(f.findings) AS x (one)
             WHERE NOT ledger.is_retired(f.target)), '[]'),
-        -- An expired contact does not count, so its key is destroyed even if no worker runs to delete the row.
+        -- An expired contact does not count, so its key is destroyed even if no worker runs to
+        -- delete the row.
         'epochs', coalesce((SELECT jsonb_agg(e.epoch ORDER BY e.epoch)
             FROM (SELECT epoch FROM epochs UNION SELECT k.epoch FROM contact_epochs k
                   WHERE (SELECT c.expires_at FROM ledger.contact c WHERE c.epoch = k.epoch ORDER BY c.expires_at DESC LIMIT 1) > now()) e
             WHERE e.epoch IS NOT NULL), '[]'))
 $$;
 
--- How many requests ended within a day, by how: along the index, however many ended before.
+-- Counts the requests that closed within a day, by state. Uses the index, so the cost does not
+-- depend on the number of older requests.
 CREATE OR REPLACE FUNCTION ledger.ended_today() RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = off SET enable_bitmapscan = off AS $$
     SELECT coalesce(jsonb_agg(jsonb_build_object('state', e.state, 'count', e.n)), '[]')
@@ -89,8 +92,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET enable_seqscan = o
           GROUP BY c.state) e
 $$;
 
--- To be read beside observer.census, of which it replaces the findings: these say which of them somebody has accepted. And how many
--- requests are held for the others.
+-- Supplements observer.census. Its findings, which include acceptances, replace those of the
+-- census. Also counts the requests that are held by unaccepted omissions.
 CREATE OR REPLACE FUNCTION observer.omissions() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_build_object(
@@ -105,26 +108,29 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
             WHERE NOT ledger.is_retired(f.target)), '[]'))
 $$;
 
--- At which targets requests are carried out before they end: whoever adds one has to know since when.
+-- Returns the targets at which a request must be done before it closes, so that a caller can tell
+-- when a new target has taken effect.
 CREATE OR REPLACE FUNCTION observer.targets() RETURNS text[]
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(array_agg(t.name ORDER BY t.name), '{}') FROM ledger.target t
 $$;
 
--- Everything that workers may do, by target and deadline. Steps that wait for a person, and those of targets that the workflow
--- doesn't have any more, are none of it. Exports are a lane of their own: one takes as long as thousands of erasures. Of a million steps
--- each is looked at once, so no function of ours is called for one; and to compile the statement takes three times as long as to run it.
+-- Returns the autoscaler's input: the backlog by target and deadline. Excludes steps that wait for
+-- a user, and those of removed targets. Exports have their own queue, because one export takes as
+-- long as thousands of erasures.
+--
+-- The query may scan a million steps, so it reads each only once and calls no ledger function per
+-- step. JIT is off because compiling takes three times as long as executing.
 CREATE OR REPLACE FUNCTION observer.demand() RETURNS jsonb
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET jit = off AS $$
     WITH
-    -- Deadlines are counted together that are over, that come within a minute, and then those whose times left differ by a
-    -- twentieth at most.
+    -- Deadline buckets: overdue, due within a minute, and then buckets that each grow by 5%.
     borders AS MATERIALIZED (
         SELECT now() || array_agg(now() + make_interval(secs => 60 * power(1.05::double precision, n)) ORDER BY n) AS at
         FROM generate_series(0, 280) n),
-    -- Which targets there are only workers say. What was filed since the last of them did so counts whatever the target: it may have
-    -- come to the workflow since, and nobody else would tell. Numbers of requests begin with the time of their filing, in
-    -- milliseconds, by the clock of a gateway.
+    -- Only workers publish the target list. Requests submitted since the last publication count for
+    -- any target, because the target may be new and would otherwise never get a worker. A request
+    -- ID starts with its submission time in milliseconds, by a gateway's clock.
     retired AS MATERIALIZED (
         SELECT coalesce(array_agg(l.id), '{}') AS lanes,
                (SELECT rpad(lpad(to_hex((extract(epoch FROM r.said_at - interval '1 minute') * 1000)::bigint), 12, '0'), 32, '0')::uuid
@@ -145,8 +151,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         WHERE s.state IN ('ready', 'leased', 'waiting') AND s.request >= (
             SELECT rpad(lpad(to_hex((extract(epoch FROM now() - interval '1 minute') * 1000)::bigint), 12, '0'), 32, '0')::uuid)
         GROUP BY 1),
-    -- A target that moved has steps of its former regions, too; the workers of the present ones do them. More workers don't help
-    -- a target that fails; they do help one that none has been at.
+    -- A target that has moved still has steps under its former regions, which the workers in its
+    -- current regions process. More workers do not help a failing target, but they do help one that
+    -- no worker has checked, so only the former counts as held up.
     lanes AS MATERIALIZED (
         SELECT l.id, l.target || CASE WHEN l.id < 0 THEN '/exports' ELSE '' END AS target, coalesce(t.regions, l.regions) AS regions,
                coalesce(l.troubled_until > now(), false) AS held_up
@@ -170,11 +177,11 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
         GROUP BY 1, 2)
     SELECT jsonb_build_object(
         'at', extract(epoch FROM now()),
-        -- A ledger that was made anew is another one.
+        -- Identifies the ledger. A recreated ledger gets a different value.
         'ledger', (SELECT d.oid::text FROM pg_database d WHERE d.datname = current_database())
             || '-' || (SELECT extract(epoch FROM min(v.applied_at))::bigint FROM ledger.schema_version v),
         'timeline', ledger.timeline(),
-        -- Counted apart from the list: an answer that lacks a part of it is known by that.
+        -- Counted independently of the list, so that the caller can detect an incomplete list.
         'steps', (SELECT coalesce(sum(c.steps), 0) FROM counted c JOIN lanes l ON l.id = c.lane),
         'lanes', coalesce((SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'target', w.target, 'regions', to_jsonb(w.regions), 'due', coalesce(d.list, '[]'), 'leased', w.leased,
@@ -185,8 +192,9 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
             WHERE d.steps > 0 OR p.fresh > 0
                 AND EXISTS (SELECT FROM ledger.target t WHERE t.name = split_part(w.target, '/', 1))), '[]'),
         'busy', coalesce((SELECT jsonb_agg(DISTINCT h.worker) FROM held h), '[]'),
-        -- Places for the workers' sessions: all but those that others have and those kept for superusers. Of other roles'
-        -- sessions the owner sees no more than whose they are and in which database. A database may have a limit of its own.
+        -- The connection slots available to workers: all except those that other roles use and
+        -- those reserved for superusers, subject to the database's own limit. For other roles'
+        -- sessions, the owner can see only the role and the database.
         'room', (SELECT greatest(0, least(
                 current_setting('max_connections')::integer
                     - current_setting('superuser_reserved_connections')::integer - count(*),
@@ -196,7 +204,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET j
                 AND a.usename IS DISTINCT FROM regexp_replace(session_user, '-(observer|gateway)$', '-worker')))
 $$;
 
--- What is left after so many seconds of what was known, if half of it is forgotten in `half`.
+-- Returns the exponential decay factor for the time elapsed since `since`, with a half-life of
+-- `half` seconds.
 CREATE OR REPLACE FUNCTION ledger.faded(since timestamptz, half double precision) RETURNS double precision
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT exp(-ln(2) * least(greatest(extract(epoch FROM now() - since), 0) / half, 60))

@@ -1,14 +1,15 @@
--- What the definitions of tables name: a column's default, and a trigger. These are made before the migrations, so they may use a table
--- only in a body of plpgsql, which PostgreSQL reads when it runs.
+-- Functions that table definitions reference, in a column default and a trigger. They are created
+-- before the migrations run, so they may use tables only in PL/pgSQL bodies, which PostgreSQL
+-- resolves at run time.
 
--- The timeline that this server writes: each failover begins another. Claims don't wait for the quorum, so the new primary may
--- not know of them.
+-- Returns the server's current timeline ID, which changes with every failover. Claims do not wait
+-- for the quorum, so a new primary may not know of claims from an earlier timeline.
 CREATE OR REPLACE FUNCTION ledger.timeline() RETURNS integer
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT ('x' || substring(pg_walfile_name(pg_current_wal_insert_lsn()) FOR 8))::bit(32)::integer
 $$;
 
--- What the rules leave out is listed anew whenever workers find something else.
+-- Rebuilds ledger.omission whenever the workers' findings change.
 CREATE OR REPLACE FUNCTION ledger.findings_changed() RETURNS trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -1,17 +1,18 @@
--- What a workflow's rules leave out, and whether somebody has accepted it.
+-- Tracks omissions (data that a workflow's rules do not cover) and their acceptance.
 
--- The name by which an omission is accepted. Workers of earlier releases give none: then it is what they say.
+-- Returns the name by which an omission is accepted. Workers of earlier releases report no name, so
+-- the finding's text is used instead.
 CREATE OR REPLACE FUNCTION ledger.name_of(finding jsonb) RETURNS text
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT left(coalesce(finding ->> 'about', finding ->> 'detail'), 500)
 $$;
 
--- Makes ledger.omission from what workers have found and what is accepted.
+-- Rebuilds ledger.omission from the workers' findings and the acceptances.
 CREATE OR REPLACE FUNCTION ledger.list_omissions() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE changed boolean;
 BEGIN
-    -- One at a time: each must see what the others have found.
+    -- Serialize rebuilds, so that each sees the findings of the others.
     LOCK TABLE ledger.omission IN SHARE ROW EXCLUSIVE MODE;
     WITH left_out AS (
         SELECT DISTINCT ON (f.target, x.name) f.target, x.name, x.one ->> 'detail' AS detail,
@@ -20,7 +21,8 @@ BEGIN
         FROM ledger.finding f
         LEFT JOIN ledger.target t ON t.name = f.target
         CROSS JOIN LATERAL (SELECT one, ledger.name_of(one) AS name FROM jsonb_array_elements(f.findings) AS j (one)) x
-        -- An acceptance can quote the finding's name, its current text, or the text that earlier releases gave it.
+        -- An acceptance can quote the finding's name, its current text, or the text that earlier
+        -- releases gave it.
         LEFT JOIN ledger.acceptance a ON a.target = f.target
             AND a.omission IN (x.name, left(x.one ->> 'detail', 500), x.one ->> 'legacyDetail')
         WHERE x.one ->> 'weight' = 'leaves-out' AND NOT ledger.is_retired(f.target)
@@ -39,9 +41,10 @@ BEGIN
 END
 $$;
 
--- Whether erasures at a target must wait, because they would remove the only link to rows that the rules omit. If so, reports that as the
--- reason why the target's steps are held up. The wait extends to two minutes after a change of the rules, since a worker may use the
--- former rules for that long.
+-- Returns whether erasures at a target must wait, because they would remove the only link to rows
+-- that the rules omit. If so, reports that as the reason why the target's steps are held up. The
+-- wait extends to two minutes after a change of the rules, since a worker may use the former rules
+-- for that long.
 CREATE OR REPLACE FUNCTION ledger.block_erasures(wanted text) RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE why text;
@@ -70,14 +73,15 @@ BEGIN
 END
 $$;
 
--- Steps as ledger.step_view has them, and with what the rules leave out where they are done, and why that is accepted.
+-- Takes steps as formatted by ledger.step_view, and adds the target's omissions and their
+-- acceptances to each finished step.
 CREATE OR REPLACE FUNCTION ledger.with_omissions(steps jsonb) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT coalesce(jsonb_agg(s.one || CASE WHEN s.one ->> 'state' = 'done' AND o.listed IS NOT NULL
                                             THEN jsonb_build_object('omissions', o.listed) ELSE '{}' END ORDER BY s.n), '[]')
     FROM jsonb_array_elements(steps) WITH ORDINALITY AS s (one, n)
     CROSS JOIN LATERAL (
-        -- What is accepted is named in every record, and needs no advice.
+        -- An accepted omission is listed in every request, but without the advice on fixing it.
         SELECT jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
             'about', o.name, 'accepted', o.accepted, 'detail', CASE WHEN o.accepted IS NULL THEN o.detail END)) ORDER BY o.name)
         FROM ledger.omission o WHERE o.target = s.one ->> 'target') AS o (listed)

@@ -1,14 +1,18 @@
--- The record as a chain. Entries get their numbers and hashes afterwards: if whoever acts had to wait for the hash before, people could act only
--- one after another, each through the quorum's wait. A hash protects nothing before it is signed, so that is soon enough.
+-- The audit log's hash chain.
+--
+-- Entries get their sequence numbers and hashes after they are written. If each action had to wait
+-- for the previous hash, all actions would be serialized, each including its wait for the quorum.
+-- The delay is harmless, because a hash protects nothing until it is signed.
 
--- A time, as hashes have it.
+-- Formats a timestamp in the canonical form that is hashed.
 CREATE OR REPLACE FUNCTION ledger.exactly(moment timestamptz) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT to_char(moment AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.US"Z"')
 $$;
 
--- Puts what was written since at the end of the chain, up to ten thousand entries. Whatever can be seen is certain, and what was done to one
--- request is seen in its order. So nobody need wait for transactions that are still open, of which an application may have one for hours.
+-- Appends up to 10,000 new entries to the chain. Visible entries are committed, and the entries of
+-- one request become visible in order. There is therefore no need to wait for open transactions,
+-- which an application may hold for hours.
 CREATE OR REPLACE FUNCTION ledger.link() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -18,7 +22,7 @@ BEGIN
     IF NOT EXISTS (SELECT FROM ledger.record r WHERE r.number IS NULL) THEN
         RETURN;
     END IF;
-    -- One at a time. Who acts doesn't wait for this.
+    -- Only one transaction extends the chain at a time. Actions do not take this lock.
     PERFORM pg_advisory_xact_lock(hashtext('ledger.link'));
     SELECT r.* INTO head FROM ledger.record r WHERE r.number IS NOT NULL ORDER BY r.number DESC LIMIT 1;
     head.number := coalesce(head.number, 0);
@@ -34,7 +38,8 @@ BEGIN
 END
 $$;
 
--- The chain's end, for the operator to sign; and what the ledger has where it signed last. Nothing of what an entry says.
+-- Returns the head of the chain for the operator to sign, and the hash and signature of the entry
+-- that it signed last. Never returns an entry's content.
 CREATE OR REPLACE FUNCTION observer.head(signed bigint) RETURNS jsonb
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE newest jsonb;
@@ -43,7 +48,7 @@ BEGIN
     SELECT jsonb_build_object('number', r.number, 'hash', encode(r.hash, 'hex')) INTO newest
     FROM ledger.record r WHERE r.number IS NOT NULL ORDER BY r.number DESC LIMIT 1;
     IF (newest ->> 'number')::bigint <> signed THEN
-        -- No failover must undo what is signed, whoever put it into the chain.
+        -- A failover must not lose what the operator signs, even if another transaction chained it.
         PERFORM ledger.durably();
     END IF;
     RETURN jsonb_strip_nulls(jsonb_build_object('newest', newest, 'signed', (
@@ -51,7 +56,8 @@ BEGIN
 END
 $$;
 
--- Keeps a signature with the entry that was the newest when it was made. Only the operator's: gateways may count, too.
+-- Stores a signature with the entry that was the head when it was signed. Only the operator's role
+-- may do so, although gateways can also call the observer's functions.
 CREATE OR REPLACE FUNCTION observer.sign(signed bigint, made jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -60,7 +66,8 @@ BEGIN
 END
 $$;
 
--- Entries of the chain after this number, as an auditor gets them.
+-- Returns up to `most` chained entries after the sequence number `after`, in the format for
+-- auditors.
 CREATE OR REPLACE FUNCTION ledger.told(after bigint, most integer) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN

@@ -1,13 +1,14 @@
 -- Letters to the data subject, and the contact address that is kept for the final response.
 
--- How long a contact address is kept after closing: 30 days, in hours so that the session's time zone has no effect.
+-- Returns how long a contact address is kept after closing: 30 days, in hours so that the session's
+-- time zone has no effect.
 CREATE OR REPLACE FUNCTION ledger.contact_retention() RETURNS interval
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT interval '720 hours'
 $$;
 
--- Records that a letter was sent. A receipt acknowledges an open request. A refusal or an answer is the final response to a closed
--- request, and deletes its contact address.
+-- Records that a letter was sent. A receipt acknowledges an open request. A refusal or an answer is
+-- the final response to a closed request, and deletes its contact address.
 CREATE OR REPLACE FUNCTION ledger.record_letter(wanted uuid, letter text) RETURNS text
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -24,14 +25,16 @@ BEGIN
 END
 $$;
 
--- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as desk.act.
+-- Like gateway.act, in a workflow with a desk. Enables response tracking for the same reason as
+-- desk.act.
 CREATE OR REPLACE FUNCTION gateway.act_tracked(wanted uuid, who text, deed jsonb) RETURNS text
 LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
     INSERT INTO ledger.response_tracking DEFAULT VALUES ON CONFLICT DO NOTHING;
     SELECT ledger.act(wanted, who, deed)
 $$;
 
--- Sets whether the workflow has a desk. Ignored if the ledger knows a later revision of the workflow.
+-- Sets whether the workflow has a desk. Ignored if the ledger knows a later revision of the
+-- workflow.
 CREATE OR REPLACE FUNCTION worker.track_responses(revision bigint, has_desk boolean) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -45,8 +48,9 @@ BEGIN
 END
 $$;
 
--- Deletes expired contacts, and returns those that are due for re-encryption together with the ledger's date. A returned contact is not
--- due again for ten minutes, so workers do not duplicate work and an unreadable contact does not block the others.
+-- Deletes expired contacts, and returns those that are due for re-encryption together with the
+-- ledger's date. A returned contact is not due again for ten minutes, so workers do not duplicate
+-- work and an unreadable contact does not block the others.
 CREATE OR REPLACE FUNCTION worker.claim_contacts(most integer)
 RETURNS TABLE (request uuid, epoch date, wrapped_key bytea, sealed bytea, today date)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -63,7 +67,8 @@ BEGIN
 END
 $$;
 
--- Stores re-encrypted contacts. Waits for the quorum, because the operator destroys the previous day's key once no row refers to it.
+-- Stores re-encrypted contacts. Waits for the quorum, because the operator destroys the previous
+-- day's key once no row refers to it.
 CREATE OR REPLACE FUNCTION worker.replace_contacts(requests uuid[], epochs date[], wrapped_keys bytea[], sealeds bytea[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -71,7 +76,8 @@ BEGIN
     PERFORM ledger.durably();
     UPDATE ledger.contact c
     SET epoch = g.epoch, wrapped_key = g.wrapped_key, sealed = g.sealed, encrypted_at = now(),
-        -- A worker that lacks today's key uses yesterday's. The claim's delay then prevents a busy loop.
+        -- A worker that lacks today's key uses yesterday's. The claim's delay then prevents a busy
+        -- loop.
         rotate_at = least(greatest((g.epoch + 1)::timestamp AT TIME ZONE 'UTC', c.rotate_at), c.expires_at)
     FROM unnest(requests, epochs, wrapped_keys, sealeds) AS g (request, epoch, wrapped_key, sealed)
     WHERE c.request = g.request;

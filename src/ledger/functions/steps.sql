@@ -1,7 +1,8 @@
--- Steps and their lanes: which worker gets one, what is known of its erasures, and how others see it.
+-- Steps and their work queues (ledger.lane): claiming steps, tracking unverified erasures, and
+-- formatting steps for clients.
 
--- The lanes of erasures at targets with their regions (lists with commas), made if they aren't there, with a lane for exports beside each.
--- In their order.
+-- Returns the erasure queue IDs for these targets and their comma-separated regions, in order.
+-- Creates missing queues, each together with its export queue.
 CREATE OR REPLACE FUNCTION ledger.lanes(targets text[], target_regions text[]) RETURNS integer[]
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE lanes integer[];
@@ -25,12 +26,16 @@ BEGIN
 END
 $$;
 
--- Claims steps for worker.claim and worker.claim_export: up to so many of a target for a worker in a region, the earliest deadline first.
--- Each call draws a new lease, and only with it does a result count. A target that moved to other regions takes its steps along.
+-- Implements worker.claim and worker.claim_export: claims up to `most` steps of a target for a
+-- worker in a region, earliest deadline first. Each call generates a new lease token, and a result
+-- counts only with that token. If a target moves to other regions, its steps move with it.
 --
--- The commit doesn't wait for the quorum. So a failover may forget a claim, and the new primary may give the same step to another worker;
--- but under another lease, drawn at random, so the first one's result isn't taken. A number that counts up would be the same for both.
--- Whoever claims a step at which a worker died, or of which a claim may be forgotten, is told that something may have been erased already.
+-- The commit does not wait for the quorum. A failover may therefore lose a claim, and the new
+-- primary may give the step to another worker. That worker gets a different random token, so the
+-- first worker's result is ignored. A counter would give both the same value.
+--
+-- If a worker died on a step, or a claim may have been lost, the next claim reports that data may
+-- already have been erased.
 CREATE OR REPLACE FUNCTION ledger.claim(wanted text, region text, exports boolean, who text, most integer, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
@@ -56,8 +61,9 @@ BEGIN
         END IF;
     END IF;
 
-    -- What is due again goes back among the ready ones first, so that it takes its place by deadline. A lease that
-    -- ran out counts as a failure: a step at which workers die must become visible. No more at once than takes a moment.
+    -- First make due steps ready again, so that they are claimed in deadline order. An expired
+    -- lease counts as a failure, so that a step that crashes workers becomes visible. The limit
+    -- keeps the statement short.
     SELECT array_agg(d.ctid) INTO picked
     FROM unnest(lanes) AS l (id) CROSS JOIN LATERAL (
         SELECT s.ctid FROM ledger.step s
@@ -75,7 +81,7 @@ BEGIN
         WHERE s.ctid = ANY (picked);
     END IF;
 
-    -- Locked first and changed by a second statement, which goes straight to the rows.
+    -- Lock the rows first. A second statement then updates them directly by ctid.
     SELECT array_agg(p.ctid) INTO picked
     FROM (SELECT x.ctid FROM unnest(lanes) AS l (id) CROSS JOIN LATERAL (
               SELECT s.ctid, s.deadline, s.received_at, s.request FROM ledger.step s
@@ -96,24 +102,28 @@ BEGIN
         RETURNING s.*)
     SELECT c.request, c.lane, c.lease, c.due_at, r.kind, c.received_at, r.filed_at, c.deadline, c.attempts, c.failures,
            c.settling, c.erasure, r.epoch, r.wrapped_key, r.sealed
-    -- Should a request ever have a step in a lane of another kind, nobody gets it.
+    -- As a safeguard, never return a step whose queue does not match its request's kind.
     FROM claimed c JOIN ledger.request r ON r.id = c.request AND r.kind = CASE WHEN exports THEN 'access' ELSE 'deletion' END
     ORDER BY c.deadline, c.received_at, c.request;
 END
 $$;
 
--- What is known of a step's erasures after somebody may have erased more, unheard.
+-- Updates a step's erasure evidence after an attempt that may have erased data without reporting
+-- it.
 CREATE OR REPLACE FUNCTION ledger.doubted(erasure jsonb) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN erasure IS NULL THEN '{"erased": [{"unanswered": true}]}'
-                -- Nothing had been found so far; now nobody knows.
+                -- No data had been found so far, but now that is unknown.
                 WHEN erasure -> 'found' = 'false' THEN erasure - 'found'
                 ELSE erasure END
 $$;
 
--- What is known of a step's erasures that isn't in a worker's hands: schemas before version 7 kept no lost answers, and a failover may
--- have forgotten a claim. `fearful`: also that of a step which nobody is known to have claimed; `here`: the timeline. Of an export
--- nothing is in doubt: who does it again exports everything again.
+-- Returns the erasure evidence of a step that is not leased, marked as uncertain if an attempt may
+-- be unrecorded: schemas before version 7 did not record lost responses, and a failover may have
+-- lost a claim.
+--
+-- `here` is the current timeline. With `fearful`, this also applies to a step without any recorded
+-- claim. Exports have no such evidence, because a retry exports everything again.
 CREATE OR REPLACE FUNCTION ledger.known(s ledger.step, here integer, fearful boolean) RETURNS jsonb
 LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE WHEN s.lane < 0 THEN NULL
@@ -121,7 +131,8 @@ LANGUAGE sql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
                 ELSE ledger.doubted(s.erasure) END
 $$;
 
--- Ends steps by a person's word, with what was erased there before, or may have been. All of their requests are locked.
+-- Retires steps on behalf of a user, keeping the evidence of actual or possible earlier erasures.
+-- The caller must have locked the requests.
 CREATE OR REPLACE FUNCTION ledger.retire(wanted uuid[], lanes integer[], reason text, who text) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -134,14 +145,15 @@ SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off S
     WHERE s.request = ANY (wanted) AND s.lane = ANY (lanes) AND s.state <> 'done'
 $$;
 
--- Whether the workflow doesn't have a target any more. As long as nobody has said which it has, none is.
+-- Returns whether a target was removed from the workflow. Always false until a worker has published
+-- the target list.
 CREATE OR REPLACE FUNCTION ledger.is_retired(wanted text) RETURNS boolean
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT EXISTS (SELECT FROM ledger.target) AND NOT EXISTS (SELECT FROM ledger.target t WHERE t.name = wanted)
 $$;
 
--- What holds up every step of a target: it fails for everybody, or no worker has looked at it for minutes. They do so every
--- minute. NULL: nothing.
+-- Returns what blocks all steps of a target, or null: either the whole target fails, or no worker
+-- has checked it for five minutes. Workers check every minute.
 CREATE OR REPLACE FUNCTION ledger.held_up(l ledger.lane) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT CASE
@@ -154,7 +166,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         END
 $$;
 
--- A step as others see it: with what holds it up if that is its target, and why it failed, in words.
+-- Formats a step for clients, including its last failure and any failure of its whole target.
 CREATE OR REPLACE FUNCTION ledger.step_view(s ledger.step) RETURNS jsonb
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     SELECT jsonb_strip_nulls(jsonb_build_object(
@@ -172,7 +184,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
         'outcome', CASE WHEN s.outcome IS NOT NULL THEN
             jsonb_build_object('outcome', s.outcome, 'until', s.until, 'section', s.section) END,
         'finished_at', s.finished_at))
-        -- As it was given, with whatever is null in it.
+        -- Add the evidence unchanged, including any nulls in it.
         || CASE WHEN s.evidence IS NULL THEN '{}' ELSE jsonb_build_object('evidence', s.evidence) END
     FROM ledger.lane l WHERE l.id = s.lane
 $$;

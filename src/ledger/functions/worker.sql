@@ -1,6 +1,7 @@
--- What a worker may do.
+-- The worker's functions: claiming and finishing steps, publishing the workflow's configuration,
+-- and maintenance.
 
--- Claims erasures, and nothing else: see ledger.claim.
+-- Claims erasure steps only. See ledger.claim.
 CREATE OR REPLACE FUNCTION worker.claim(wanted text, region text, who text, most integer, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
@@ -11,7 +12,7 @@ BEGIN
 END
 $$;
 
--- Claims the export of one person.
+-- Claims one export step.
 CREATE OR REPLACE FUNCTION worker.claim_export(wanted text, region text, who text, seconds double precision)
 RETURNS TABLE (request uuid, lane integer, lease uuid, until timestamptz, kind text, received_at timestamptz,
                filed_at timestamptz, deadline timestamptz, attempts integer, failures integer, settling boolean,
@@ -22,7 +23,7 @@ BEGIN
 END
 $$;
 
--- Keeps leases for so many seconds from now. True: still held.
+-- Extends leases to `seconds` from now. Returns for each lease whether it is still held.
 CREATE OR REPLACE FUNCTION worker.renew(requests uuid[], lanes integer[], leases uuid[], seconds double precision)
 RETURNS boolean[]
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
@@ -40,13 +41,15 @@ BEGIN
 END
 $$;
 
--- What became of claimed steps; by how:
---   done     ended, with outcome and evidence, and by which rules
---   settle   erased and seen absent; to be looked at once more after so many seconds, with what was said so far as evidence
---   retry    failed, and why, in words; again after so many seconds, from the beginning
---   release  given back untouched
--- True: it counts. False: the lease is another's by now, and nothing was changed. Evidence is kept for the next claim however this one
--- ended. A request whose last step is done ends in the same transaction.
+-- Records the results of claimed steps. Each element of `hows` is one of:
+--   done     finished, with an outcome, evidence and the rules digest
+--   settle   erased and verified; probe again after `seconds`, with the evidence so far
+--   retry    failed, with a reason and detail; restart after `seconds`
+--   release  returned unprocessed
+--
+-- Returns for each result whether it was accepted. False means that the lease was lost and nothing
+-- changed. The evidence of an unfinished step is always kept for the next claim. A request whose
+-- last step is done closes in the same transaction.
 CREATE OR REPLACE FUNCTION worker.conclude(
     requests uuid[], lanes integer[], leases uuid[], hows text[], seconds double precision[], reasons text[],
     details text[], outcomes text[], untils timestamptz[], sections text[], evidences jsonb[], digests text[])
@@ -58,8 +61,9 @@ DECLARE
     touched uuid[];
 BEGIN
     PERFORM ledger.durably();
-    -- One at a time per request, or two workers that finish its last two steps would each see the other's undone,
-    -- and nobody would close it. In one order, so that they don't wait for each other in a circle.
+    -- Serialize per request. Otherwise two workers that finish its last two steps would each see
+    -- the other step as unfinished, and neither would close it. Lock in ID order to avoid
+    -- deadlocks.
     PERFORM FROM ledger.request WHERE id = ANY (requests) ORDER BY id FOR UPDATE;
 
     WITH ended AS (
@@ -83,7 +87,8 @@ BEGIN
         FROM unnest(requests, lanes, leases, hows, seconds, reasons, details, outcomes, untils, sections, evidences, digests)
              WITH ORDINALITY
              AS g (request, lane, lease, how, seconds, reason, detail, outcome, until, section, evidence, rules, n)
-        -- Who has a lease is leased. Said, it would let the index of what is leased seem a way to find these.
+        -- A matching lease implies state = 'leased'. Adding that condition would let the planner
+        -- choose the index of leased steps.
         WHERE s.request = g.request AND s.lane = g.lane AND s.lease = g.lease
         RETURNING g.n, s.request, g.how)
     SELECT array_agg(n), array_agg(DISTINCT request) FILTER (WHERE how = 'done') INTO counted, touched FROM ended;
@@ -95,16 +100,20 @@ BEGIN
 END
 $$;
 
--- Keeps the next piece of an export, for who holds its step. The first one replaces whatever an earlier claim left. Says
---   kept  it is there, also if it was there already since its answer was lost
---   lost  the step is another's by now, or there was a failover: the export must begin anew
---   full  the request has a gibibyte already
--- Pieces don't wait for the quorum, so after a failover those of an earlier attempt may be back, and this one's gone.
+-- Stores the next chunk of an export for the holder of the step's lease. Chunk 0 replaces all
+-- chunks from earlier claims. Returns one of:
+--   kept  the chunk is stored, possibly by an earlier call whose response was lost
+--   lost  the lease was lost, or there was a failover; the export must restart
+--   full  the request's export has reached 1 GiB
+--
+-- Chunks do not wait for the quorum, so a failover may lose this attempt's chunks and bring back
+-- those of an earlier attempt.
 CREATE OR REPLACE FUNCTION worker.keep(wanted uuid, part integer, held uuid, nth integer, piece bytea) RETURNS text
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE last integer;
 BEGIN
-    -- The step's end comes later in the same log, and waits for the quorum.
+    -- The step's completion follows in the same WAL and waits for the quorum, which covers the
+    -- chunks.
     PERFORM set_config('synchronous_commit', 'off', true);
     PERFORM FROM ledger.step s WHERE s.request = wanted AND s.lane = part AND s.lease = held
         AND s.timeline = ledger.timeline() FOR UPDATE;
@@ -127,12 +136,13 @@ BEGIN
 END
 $$;
 
--- The export of a person has ended, with so many pieces. False: the step is another's by now, or not all of them are here.
+-- Marks an export step with `pieces` chunks as done. Returns false if the lease was lost or chunks
+-- are missing.
 CREATE OR REPLACE FUNCTION worker.deliver(wanted uuid, part integer, held uuid, pieces integer, evidence jsonb, digest text) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     PERFORM ledger.durably();
-    -- As in worker.conclude: one at a time per request.
+    -- Serialize per request, as in worker.conclude.
     PERFORM FROM ledger.request WHERE id = wanted FOR UPDATE;
     UPDATE ledger.step s
     SET state = 'done', outcome = 'exported', lease = NULL, worker = NULL, due_at = NULL, evidence = deliver.evidence,
@@ -147,9 +157,12 @@ BEGIN
 END
 $$;
 
--- Which targets the workflow has, in which regions, and a digest of their rules; of an older state than the last one it changes
--- nothing, unless nobody has said that one for minutes: the API server was restored from a backup, and counts from there. Of the
--- same state the regions may have changed, with the store that a target is.
+-- Publishes the workflow's targets with their regions and rules digests.
+--
+-- A revision older than the stored one is ignored, unless the stored one has not been published for
+-- five minutes. That happens when the API server is restored from a backup and revisions continue
+-- from there. Regions can change within one revision, because they follow the store that a target
+-- refers to.
 CREATE OR REPLACE FUNCTION worker.adopt(revision bigint, names text[], target_regions text[], digests text[]) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -162,7 +175,8 @@ BEGIN
         RETURN;
     END IF;
     DELETE FROM ledger.target WHERE name <> ALL (names);
-    -- No step is touched, however many there are: each request is looked at when it would end.
+    -- No step is updated here, because there may be many. Each request is checked when it is about
+    -- to close.
     INSERT INTO ledger.target AS o (name, regions, lane, rules, ruled_at)
     SELECT t.name, string_to_array(t.regions, ','), t.lane, t.rules, now()
     FROM unnest(names, target_regions, ledger.lanes(names, target_regions), digests) AS t (name, regions, lane, rules)
@@ -175,8 +189,8 @@ BEGIN
 END
 $$;
 
--- What somebody has accepted that the rules leave out, as of this revision of the workflow; of another one it changes nothing. Each has a
--- `target`, an `omission`, and why.
+-- Publishes the workflow's accepted omissions. Ignored unless `revision` is the stored revision.
+-- Each element has a `target`, an `omission` and the justification.
 CREATE OR REPLACE FUNCTION worker.accept(revision bigint, accepted jsonb) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -203,9 +217,11 @@ BEGIN
 END
 $$;
 
--- What a worker finds when it looks at a target's rules, which are these; null: it doesn't know any revision of the workflow. False: the
--- workflow's are others, so that this says nothing of them. While rules fail, not everything can be looked at: what they were found to
--- leave out before still counts.
+-- Stores the findings of a worker's coverage scan of a target. `digest` identifies the scanned
+-- rules, and is null if the worker knows no revision of the workflow. Returns false if the workflow
+-- has different rules.
+--
+-- A scan with a blocking finding may be incomplete, so the omissions from earlier scans are kept.
 CREATE OR REPLACE FUNCTION worker.survey(wanted text, region text, digest text, seen jsonb) RETURNS boolean
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 #variable_conflict use_column
@@ -228,8 +244,9 @@ BEGIN
 END
 $$;
 
--- What a worker of a region finds wrong with a target as a whole, for so many seconds; no reason: it works. Also of steps that the target
--- had before it moved to other regions.
+-- Reports a failure of a whole target, as observed from a region, for the next `seconds`. A null
+-- `reason` clears it. Also applies to steps that were created before the target moved to other
+-- regions.
 CREATE OR REPLACE FUNCTION worker.tell(wanted text, region text, reason text, words text, seconds double precision) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
@@ -243,7 +260,8 @@ BEGIN
 END
 $$;
 
--- What has failed at a target is tried at once: its cause may be mended. How many; to be called again while there are any.
+-- Makes up to `most` failed steps of a target due immediately, because the cause may have been
+-- fixed. Returns their number. Call it again until that is 0.
 CREATE OR REPLACE FUNCTION worker.hurry(wanted text, most integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -258,8 +276,9 @@ BEGIN
 END
 $$;
 
--- Lets requests go on that were held, once the rules leave nothing out that nobody has accepted: they end, or are carried out again where
--- the rules are others now. How many; to be called again while there are any.
+-- Resumes up to `most` held requests once no unaccepted omission remains. They close, or are
+-- executed again at targets whose rules have changed. Returns their number. Call it again until
+-- that is 0.
 CREATE OR REPLACE FUNCTION worker.resume(most integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE freed uuid[];
@@ -279,8 +298,9 @@ BEGIN
 END
 $$;
 
--- Ends requests that were filed before a person went on without lost keys, and can't be read any more: those of the day whose key
--- was lost; no day: all. So many at a time. What is held needs no key to end.
+-- Closes up to `most` requests that are unreadable because their key was lost: those submitted
+-- before the loss was accepted (`before`) under the key of `day`, or under any key if `day` is
+-- null. Held erasures are skipped, because they need no key to close.
 CREATE OR REPLACE FUNCTION worker.give_up(day date, before timestamptz, most integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE unreadable uuid[];
@@ -289,7 +309,8 @@ BEGIN
     -- The response stays pending without its contact address.
     UPDATE ledger.contact c SET epoch = NULL, wrapped_key = NULL, sealed = NULL, rotate_at = c.expires_at
     WHERE c.epoch = coalesce(day, c.epoch) AND c.encrypted_at < before;
-    -- By the day of their key, which has an index: what was filed since may be much. A gateway's clock may be a day off.
+    -- Filter by the indexed epoch, because many requests may have been submitted since. A gateway's
+    -- clock may be off by a day.
     SELECT array_agg(x.id) INTO unreadable FROM (
         SELECT r.id FROM ledger.request r
         WHERE r.epoch BETWEEN coalesce(day, '-infinity') AND coalesce(day, (before AT TIME ZONE 'UTC')::date + 1)
@@ -303,7 +324,7 @@ BEGIN
 END
 $$;
 
--- Ends requests whose archive nobody has fetched in time, so many at a time.
+-- Closes up to `most` requests whose export was not downloaded in time.
 CREATE OR REPLACE FUNCTION worker.expire(most integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE expired uuid[];
@@ -320,9 +341,9 @@ BEGIN
 END
 $$;
 
--- Removes records of requests that ended more than so many months ago, a few at a time; says how many. What people did is forgotten as late, if
--- its request isn't open any more: of such an entry its place in the chain stays. The list of who was erased stays, and so do the numbers for
--- yearly reports.
+-- Deletes a batch of requests that closed more than `months` months ago, and returns their number.
+-- Audit entries of the same age lose their content unless their request is still open, but keep
+-- their place in the chain. ledger.erased and the counts for yearly reports are kept.
 CREATE OR REPLACE FUNCTION worker.forget(months integer, most integer) RETURNS integer
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET enable_seqscan = off SET enable_bitmapscan = off SET enable_hashjoin = off SET enable_mergejoin = off AS $$
@@ -358,8 +379,9 @@ BEGIN
 END
 $$;
 
--- What a worker's batches took since it said so last. What was known before counts for less and less: half of it after ten
--- minutes, and of how many were fresh after 42 seconds, with which a steady stream adds up to what comes in a minute.
+-- Adds a worker's batch timings since its last report. Earlier timings decay with a half-life of
+-- ten minutes. `fresh` decays with a half-life of 42 seconds, so that a steady stream sums to one
+-- minute's worth.
 CREATE OR REPLACE FUNCTION worker.pace(wanted text, region text, spent double precision, weight double precision, longest double precision,
                             fresh double precision) RETURNS void
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$

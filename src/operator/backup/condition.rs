@@ -55,7 +55,12 @@ pub fn backed_up_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
     let backup_status = backup_status.unwrap_or_default();
     if let Some(reason) = &backup_status.reason {
         let message = backup_status.message.unwrap_or_default();
-        return Some(ConditionDraft::new(kind, false, static_reason(reason), message));
+        return Some(ConditionDraft::new(
+            kind,
+            false,
+            static_reason(reason),
+            message,
+        ));
     }
     let Some(earliest) = &backup_status.earliest else {
         let message = "the operator has not checked the backup bucket yet";
@@ -66,7 +71,11 @@ pub fn backed_up_condition(store: &PrivacyDataStore) -> Option<ConditionDraft> {
         format_time(earliest)
     );
     // The spans are sorted newest first.
-    if let Some(span) = backup_status.spans.iter().find(|span| span.to.0 < earliest.0) {
+    if let Some(span) = backup_status
+        .spans
+        .iter()
+        .find(|span| span.to.0 < earliest.0)
+    {
         message = format!("{message}; {}", describe_earlier_span(store, span));
     }
     if let Some(note) = backup_status.message {
@@ -123,9 +132,9 @@ pub fn add_backup_conditions(store: &PrivacyDataStore, drafts: &mut Vec<Conditio
         let existing = drafts.iter_mut().find(|v| v.kind == restore_condition.kind);
         // Replace only the generic startup reasons. A problem that prevents pod creation takes
         // precedence.
-        if let Some(existing) = existing
-            .filter(|existing| existing.reason == reasons::STARTING || existing.reason == reasons::NO_PRIMARY)
-        {
+        if let Some(existing) = existing.filter(|existing| {
+            existing.reason == reasons::STARTING || existing.reason == reasons::NO_PRIMARY
+        }) {
             *existing = restore_condition;
         }
     }
@@ -166,7 +175,10 @@ mod tests {
         let with_note =
             json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "message": "mind this" } });
         let (is_backed_up, _, message) = condition(&backup, &with_note).unwrap();
-        assert!(is_backed_up == Some(true) && message.ends_with("since 2026-11-08T02:10:00Z; mind this"));
+        assert!(
+            is_backed_up == Some(true)
+                && message.ends_with("since 2026-11-08T02:10:00Z; mind this")
+        );
         let with_earlier_spans = json!({ "backup": { "earliest": "2026-11-08T02:10:00Z", "spans": [
             { "from": "2026-11-08T02:10:00Z", "to": "2026-11-09T02:10:00Z" }, { "from": "2026-11-02T00:00:00Z", "to": "2026-11-07T00:00:00Z" },
             { "from": "2026-11-01T00:00:00Z", "to": "2026-11-01T01:00:00Z" },
@@ -179,7 +191,8 @@ mod tests {
                 " (from a previous store with the same name)",
             ),
         ] {
-            recreated.metadata.creation_timestamp = Some(serde_json::from_value(json!(created_at)).unwrap());
+            recreated.metadata.creation_timestamp =
+                Some(serde_json::from_value(json!(created_at)).unwrap());
             let message = backed_up_condition(&recreated).unwrap().message;
             let expected = format!(
                 "since 2026-11-08T02:10:00Z; recovery is also possible within an earlier time range{origin}: \

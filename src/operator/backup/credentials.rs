@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn missing_value_error_names_the_referencing_field() {
-        let secret_ref = |name: &str, key: &str| json!({ "secretKeyRef": { "name": name, "key": key } });
+        let secret_ref =
+            |name: &str, key: &str| json!({ "secretKeyRef": { "name": name, "key": key } });
         let s3 = json!({
             "bucket": "records", "accessKeyIdFrom": secret_ref("s3", "id"), "secretAccessKeyFrom": secret_ref("s3", "secret"), "caFrom": secret_ref("ca", "pem"),
         });

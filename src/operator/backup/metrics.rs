@@ -83,7 +83,9 @@ fn sample_store(store: &PrivacyDataStore, now: Timestamp) -> Option<BackupSample
             store: store.name_any(),
         },
         // While a restore is pending, the reason describes the restore. No backup is at risk yet.
-        reason: status.reason.filter(|_| restore_conditions(store).is_none()),
+        reason: status
+            .reason
+            .filter(|_| restore_conditions(store).is_none()),
         age_seconds: newest.map(|at| now.duration_since(at).as_secs().max(0)),
         restore_test,
     })
@@ -95,7 +97,11 @@ impl Collector for BackupMetrics {
             return Ok(());
         };
         let now = Timestamp::now();
-        let samples: Vec<BackupSample> = stores.state().iter().filter_map(|s| sample_store(s, now)).collect();
+        let samples: Vec<BackupSample> = stores
+            .state()
+            .iter()
+            .filter_map(|s| sample_store(s, now))
+            .collect();
         encode(&samples, &mut encoder)
     }
 }
@@ -121,14 +127,16 @@ fn encode(samples: &[BackupSample], encoder: &mut DescriptorEncoder<'_>) -> fmt:
             .iter()
             .filter_map(|sample| Some((sample.labels.clone(), sample.restore_test?)))
     };
-    let failed = restore_tests().map(|(store_labels, (failed, _))| (store_labels, i64::from(failed)));
+    let failed =
+        restore_tests().map(|(store_labels, (failed, _))| (store_labels, i64::from(failed)));
     write_gauges(
         encoder,
         "drill_failed",
         "1 if the last restore test failed",
         failed,
     )?;
-    let overdue = restore_tests().map(|(store_labels, (_, overdue))| (store_labels, i64::from(overdue)));
+    let overdue =
+        restore_tests().map(|(store_labels, (_, overdue))| (store_labels, i64::from(overdue)));
     let help = "1 if a restore test is overdue by more than a day";
     write_gauges(encoder, "drill_overdue", help, overdue)
 }
@@ -163,8 +171,14 @@ mod tests {
         };
         let last = tested("2026-11-15T05:10:00Z", true);
         // The 22nd is a Sunday.
-        assert_eq!(failed_and_overdue(&last, "2026-11-23T04:00:00Z"), (false, false));
-        assert_eq!(failed_and_overdue(&last, "2026-11-23T06:00:00Z"), (false, true));
+        assert_eq!(
+            failed_and_overdue(&last, "2026-11-23T04:00:00Z"),
+            (false, false)
+        );
+        assert_eq!(
+            failed_and_overdue(&last, "2026-11-23T06:00:00Z"),
+            (false, true)
+        );
         assert_eq!(
             failed_and_overdue(
                 &tested("2026-11-22T05:10:00Z", false),
@@ -174,7 +188,10 @@ mod tests {
         );
         // The first backup completed after the scheduled time.
         let new = json!({ "earliest": "2026-11-22T06:00:00Z" });
-        assert_eq!(failed_and_overdue(&new, "2026-11-23T06:00:00Z"), (false, false));
+        assert_eq!(
+            failed_and_overdue(&new, "2026-11-23T06:00:00Z"),
+            (false, false)
+        );
     }
 
     #[test]
@@ -202,8 +219,9 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let cache = SharedStoreCache::default();
         assert!(cache.set(reader).is_ok());
-        let metrics =
-            crate::metrics::Metrics::with_collectors([Box::new(BackupMetrics(cache)) as Box<dyn Collector>]);
+        let metrics = crate::metrics::Metrics::with_collectors([
+            Box::new(BackupMetrics(cache)) as Box<dyn Collector>
+        ]);
         let text = metrics.render(Timestamp::now());
         let expected = r#"domicile_backup_trouble{namespace="n",store="s",reason="LogGap"} 1"#;
         assert!(text.contains(expected), "{text}");
@@ -218,7 +236,9 @@ mod tests {
         assert!(names.iter().all(|name| doc.contains(name)), "{names:?}");
         let rules = include_str!("../../../charts/domicile/files/alerts/backups.yaml");
         let tokens = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let used: Vec<&str> = tokens.filter(|token| token.starts_with("domicile_")).collect();
+        let used: Vec<&str> = tokens
+            .filter(|token| token.starts_with("domicile_"))
+            .collect();
         assert!(
             used.len() >= 4 && used.iter().all(|token| names.contains(token)),
             "{used:?}"

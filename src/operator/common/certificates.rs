@@ -50,7 +50,13 @@ impl CertificateInfo {
     /// Until all instances are known to trust `signer` (`trusted`), a certificate from another CA
     /// is kept for as long as possible.
     #[must_use]
-    pub fn needs_renewal(&self, now: Timestamp, signer: &str, trusted: bool, names: &[String]) -> bool {
+    pub fn needs_renewal(
+        &self,
+        now: Timestamp,
+        signer: &str,
+        trusted: bool,
+        names: &[String],
+    ) -> bool {
         let same_signer = self.signer.as_deref() == Some(signer);
         // `not_before` is in the future if the clock was set back after issuance. No peer would
         // accept the certificate.
@@ -235,7 +241,8 @@ pub fn prune_ca_bundle(bundle: &str, now: Timestamp) -> String {
             && parsed.validity().not_after.timestamp() > now.as_second()
             && by_id.len() < ca_ids::MAX_CAS - 2
         {
-            by_id.entry(id)
+            by_id
+                .entry(id)
                 .or_insert_with(|| pem::encode_config(&pem, config));
         }
     }
@@ -297,8 +304,7 @@ pub fn issue_certificate(
     names: &[String],
     now: Timestamp,
 ) -> anyhow::Result<CertKeyPair> {
-    let issuer =
-        Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key)?)?;
+    let issuer = Issuer::from_ca_cert_pem(&ca.certificate, KeyPair::from_pem(&ca.key)?)?;
     let key = KeyPair::generate()?;
     let mut params = certificate_params(common_name, names, now, LEAF_VALIDITY)?;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -462,7 +468,11 @@ mod tests {
         let ca = generate_ca("consumers", "records", now).unwrap();
         let other = generate_ca("consumers", "records", now).unwrap();
         assert!(parse(&ca.certificate, &ca.key, "").is_some());
-        assert_eq!(parse(&ca.certificate, &other.key, ""), None, "mismatched key");
+        assert_eq!(
+            parse(&ca.certificate, &other.key, ""),
+            None,
+            "mismatched key"
+        );
         assert_eq!(parse(&ca.certificate, "", ""), None, "no key");
         let broken = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
         assert_eq!(parse(broken, &ca.key, ""), None);

@@ -206,7 +206,10 @@ impl ReconcileTrigger {
 
     /// Like [`Self::stream`], but yields at most one item per `min_interval`. Every trigger
     /// postpones a debounced reconcile that has not started, so frequent triggers would starve it.
-    pub fn throttled(&self, min_interval: Duration) -> impl Stream<Item = ()> + Send + Sync + use<> {
+    pub fn throttled(
+        &self,
+        min_interval: Duration,
+    ) -> impl Stream<Item = ()> + Send + Sync + use<> {
         let first = tokio::time::Instant::now();
         futures::stream::unfold(
             (self.sender.subscribe(), first),

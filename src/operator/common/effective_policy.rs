@@ -100,10 +100,11 @@ impl PolicyUsage<'_> {
                 exceeds_namespace_policy: None,
             });
         };
-        let exceeds_namespace_policy = (!policy_permissions.is_subset_of(&namespace_limit)).then(|| Problem {
-            reason: reasons::BEYOND_CEILING,
-            message: exceeds_limit_message(name, namespace_limit.policy_name(), self.namespace),
-        });
+        let exceeds_namespace_policy =
+            (!policy_permissions.is_subset_of(&namespace_limit)).then(|| Problem {
+                reason: reasons::BEYOND_CEILING,
+                message: exceeds_limit_message(name, namespace_limit.policy_name(), self.namespace),
+            });
         Ok(EffectivePolicy {
             permissions: policy_permissions.clone().limited_by(namespace_limit),
             policy_permissions,

@@ -142,7 +142,9 @@ impl EnvelopeConfigMap {
             self.api.get_opt(&self.name),
         )
         .await?;
-        let Some(config_map) = config_map else { return Ok(None) };
+        let Some(config_map) = config_map else {
+            return Ok(None);
+        };
         if config_map.labels().get(self.owner_label.0) != Some(&self.owner_label.1) {
             let name = self.name.clone();
             return Err(ForeignConfigMapError { name, owner }.into());

@@ -11,7 +11,9 @@ use domicile_api::conditions::{self, reasons};
 pub fn readiness_event(old: &[Condition], new: &[Condition]) -> Option<Event> {
     let ready = |list: &[Condition]| list.iter().find(|c| c.type_ == conditions::READY).cloned();
     let current = ready(new)?;
-    if ready(old).is_some_and(|previous| previous.status == current.status && previous.reason == current.reason) {
+    if ready(old).is_some_and(|previous| {
+        previous.status == current.status && previous.reason == current.reason
+    }) {
         return None;
     }
     let is_violation =

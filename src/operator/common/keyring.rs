@@ -137,7 +137,11 @@ async fn create_key_secret(secrets: &Api<Secret>) -> anyhow::Result<Secret> {
 
 /// Adds missing public keys to the ConfigMap. Keys are never removed, because their signatures must
 /// remain verifiable.
-async fn publish_public_keys(client: &Client, namespace: &str, keyring: &Keyring) -> anyhow::Result<()> {
+async fn publish_public_keys(
+    client: &Client,
+    namespace: &str,
+    keyring: &Keyring,
+) -> anyhow::Result<()> {
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let name = names::ATTESTATION_KEYS;
     let existing = call_api(

@@ -57,7 +57,8 @@ pub fn is_outdated(desired: &DynamicObject, actual: &DynamicObject) -> bool {
         .labels()
         .iter()
         .all(|(k, v)| actual.labels().get(k) == Some(v));
-    desired.annotations().get(HASH_ANNOTATION) != actual.annotations().get(HASH_ANNOTATION) || !labels_match
+    desired.annotations().get(HASH_ANNOTATION) != actual.annotations().get(HASH_ANNOTATION)
+        || !labels_match
 }
 
 /// Returns whether the live object is outdated, or a field that the operator sets was edited.
@@ -78,7 +79,8 @@ fn is_superset(actual: &Value, desired: &Value) -> bool {
             })
         }),
         (Value::Array(actual), Value::Array(desired)) => {
-            actual.len() == desired.len() && actual.iter().zip(desired).all(|(f, w)| is_superset(f, w))
+            actual.len() == desired.len()
+                && actual.iter().zip(desired).all(|(f, w)| is_superset(f, w))
         }
         _ => actual == desired,
     }
@@ -87,9 +89,11 @@ fn is_superset(actual: &Value, desired: &Value) -> bool {
 /// Like [`is_superset`], for a map of quantities.
 fn quantities_match(actual: &Value, desired: &Value) -> bool {
     let desired = desired.as_object().into_iter().flatten();
-    desired
-        .into_iter()
-        .all(|(key, desired)| actual.get(key).is_some_and(|f| quantity_matches(f, desired)))
+    desired.into_iter().all(|(key, desired)| {
+        actual
+            .get(key)
+            .is_some_and(|f| quantity_matches(f, desired))
+    })
 }
 
 fn quantity_matches(actual: &Value, desired: &Value) -> bool {

@@ -38,7 +38,8 @@ pub struct SecretWriteResult {
 /// Returns Domicile's own annotations and labels of a Secret. Other controllers may add theirs.
 fn managed_metadata(secret: &Secret) -> Vec<(&String, &String)> {
     let entries = secret.annotations().iter().chain(secret.labels());
-    entries.filter(|(key, _)| key.contains(labels::MANAGED_BY_VALUE))
+    entries
+        .filter(|(key, _)| key.contains(labels::MANAGED_BY_VALUE))
         .collect()
 }
 
@@ -276,7 +277,8 @@ impl<'a> OwnedObjects<'a> {
         object_labels: &BTreeMap<String, String>,
         owners: &[OwnerReference],
     ) -> anyhow::Result<()> {
-        let labeled = object_labels.get(self.owner_label).map(String::as_str) == self.meta.name.as_deref()
+        let labeled = object_labels.get(self.owner_label).map(String::as_str)
+            == self.meta.name.as_deref()
             && object_labels
                 .get(labels::MANAGED_BY)
                 .is_some_and(|v| v == labels::MANAGED_BY_VALUE);
@@ -336,7 +338,9 @@ impl<'a> OwnedObjects<'a> {
     /// one or is already terminating. A pod that was already deleted or replaced is not an error.
     pub async fn fence(&self, name: &str, uid: &str) -> anyhow::Result<()> {
         let pods = self.api(&ApiResource::erase::<Pod>(&()));
-        delete_with_grace(&pods, name, uid, Some(FENCE_GRACE_SECONDS)).await.map(drop)
+        delete_with_grace(&pods, name, uid, Some(FENCE_GRACE_SECONDS))
+            .await
+            .map(drop)
     }
 
     /// Force-deletes the pod with this UID, as if its node had failed. Returns whether the pod
@@ -370,8 +374,14 @@ impl<'a> OwnedObjects<'a> {
                     .await?;
             }
             Some(existing) => {
-                self.check_ownership("Secret", &name, existing.labels(), existing.owner_references())?;
-                changed = existing.data != desired.data || managed_metadata(existing) != managed_metadata(&desired);
+                self.check_ownership(
+                    "Secret",
+                    &name,
+                    existing.labels(),
+                    existing.owner_references(),
+                )?;
+                changed = existing.data != desired.data
+                    || managed_metadata(existing) != managed_metadata(&desired);
                 if changed {
                     desired.metadata.resource_version = existing.resource_version();
                     let (api, params) = (self.secrets(), PostParams::default());

@@ -44,7 +44,8 @@ pub fn unschedulable_reason(pod: &Pod) -> Option<&str> {
 #[must_use]
 pub fn container_error(status: &PodStatus) -> Option<String> {
     let init_statuses = status.init_container_statuses.iter().flatten();
-    init_statuses.chain(status.container_statuses.iter().flatten())
+    init_statuses
+        .chain(status.container_statuses.iter().flatten())
         .find_map(diagnose_container)
 }
 
@@ -61,7 +62,9 @@ fn diagnose_container(container: &ContainerStatus) -> Option<String> {
     match waiting.reason.as_deref()? {
         // These two alternate every few seconds, and the second ends with the message of the first.
         "ErrImagePull" | "ImagePullBackOff" => {
-            let (_, cause) = message.rsplit_once("ErrImagePull: ").unwrap_or(("", message));
+            let (_, cause) = message
+                .rsplit_once("ErrImagePull: ")
+                .unwrap_or(("", message));
             let cause = if cause.starts_with("Back-off") || cause.is_empty() {
                 String::new()
             } else {
@@ -74,25 +77,38 @@ fn diagnose_container(container: &ContainerStatus) -> Option<String> {
             Some(match last.and_then(|s| s.terminated.as_ref()) {
                 Some(terminated) => describe_termination(name, terminated),
                 None if reason == "RunContainerError" && !message.is_empty() => {
-                    format!("failed to start container {name}: {}", truncate_start(message))
+                    format!(
+                        "failed to start container {name}: {}",
+                        truncate_start(message)
+                    )
                 }
                 None => format!("container {name} is waiting: {reason}"),
             })
         }
         reason @ ("CreateContainerConfigError" | "CreateContainerError" | "InvalidImageName") => {
             let cause = if message.is_empty() { reason } else { message };
-            Some(format!("failed to create container {name}: {}", truncate_start(cause)))
+            Some(format!(
+                "failed to create container {name}: {}",
+                truncate_start(cause)
+            ))
         }
         _ => None,
     }
 }
 
 fn describe_termination(name: &str, terminated: &ContainerStateTerminated) -> String {
-    let message = terminated.message.as_deref().map(str::trim).unwrap_or_default();
+    let message = terminated
+        .message
+        .as_deref()
+        .map(str::trim)
+        .unwrap_or_default();
     let reason = terminated.reason.as_deref().unwrap_or_default();
     match reason {
         "StartError" | "ContainerCannotRun" if !message.is_empty() => {
-            format!("failed to start container {name}: {}", truncate_start(message))
+            format!(
+                "failed to start container {name}: {}",
+                truncate_start(message)
+            )
         }
         "OOMKilled" => {
             format!("container {name} ran out of memory (OOMKilled): raise resources.limits.memory")
@@ -103,7 +119,10 @@ fn describe_termination(name: &str, terminated: &ContainerStateTerminated) -> St
             } else {
                 format!(": {}", truncate_start(message))
             };
-            format!("container {name} exited with code {}{cause}", terminated.exit_code)
+            format!(
+                "container {name} exited with code {}{cause}",
+                terminated.exit_code
+            )
         }
     }
 }

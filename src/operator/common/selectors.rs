@@ -7,7 +7,11 @@ use domicile_rules::residency::violations::{NodeAffinityTerms, Requirement};
 
 #[must_use]
 pub fn to_affinity(selector: &NodeSelector) -> NodeAffinityTerms {
-    selector.node_selector_terms.iter().map(term_requirements).collect()
+    selector
+        .node_selector_terms
+        .iter()
+        .map(term_requirements)
+        .collect()
 }
 
 fn term_requirements(term: &NodeSelectorTerm) -> Vec<Requirement> {

@@ -70,7 +70,8 @@ impl RunCleanup {
         // There is no need to wait for a store that is being deleted: its volumes are deleted or no
         // longer served.
         let is_terminating = |s: &PrivacyDataStore| s.metadata.deletion_timestamp.is_some();
-        let wait_for_database = wait_for_database && store.as_ref().is_some_and(|s| !is_terminating(s));
+        let wait_for_database =
+            wait_for_database && store.as_ref().is_some_and(|s| !is_terminating(s));
         let mut remaining = Vec::new();
         if let (Some(store), Some(run)) = (&store, run) {
             let state = database_state(store, run);
@@ -119,13 +120,18 @@ impl RunCleanup {
             ApiResource::erase::<RightsWorkflow>(&()),
         ] {
             let api = owned.api(&resource);
-            let objects =
-                call_api("list the resources of the drill", api.list_metadata(&selector)).await?;
+            let objects = call_api(
+                "list the resources of the drill",
+                api.list_metadata(&selector),
+            )
+            .await?;
             for object in objects {
                 let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
                 if object.metadata.deletion_timestamp.is_none() {
                     owned.delete(&resource, &name, &uid).await?;
-                } else if resource.kind == "Pod" && self.started_at.elapsed() >= POD_TERMINATION_TIMEOUT {
+                } else if resource.kind == "Pod"
+                    && self.started_at.elapsed() >= POD_TERMINATION_TIMEOUT
+                {
                     owned.kill(&name, &uid).await?;
                 }
                 remaining.push(format!("{} {name}", resource.kind));

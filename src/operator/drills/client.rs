@@ -5,7 +5,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use domicile_api::drill_progress::{TIME_SERIES, Progress, Second};
+use domicile_api::drill_progress::{Progress, Second, TIME_SERIES};
 use domicile_api::names::HTTP_PORT;
 use domicile_drill::controller::DrillClientHandle;
 use jiff::SignedDuration;
@@ -46,7 +46,10 @@ impl ClientReport {
 
 /// Sends heartbeats that keep the client running until this future is dropped, and publishes each
 /// response to `reports`.
-pub async fn send_heartbeats(client: &DrillClientHandle, reports: &watch::Sender<Option<ClientReport>>) {
+pub async fn send_heartbeats(
+    client: &DrillClientHandle,
+    reports: &watch::Sender<Option<ClientReport>>,
+) {
     let mut ticker = interval(POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -64,7 +67,12 @@ pub async fn send_heartbeats(client: &DrillClientHandle, reports: &watch::Sender
 /// Fetches the client's per-second samples. Returns an empty list on failure.
 pub async fn fetch_time_series(address: IpAddr) -> Vec<Second> {
     let socket_address = SocketAddr::new(address, HTTP_PORT);
-    match timeout(Duration::from_secs(5), get_json(socket_address, TIME_SERIES, MAX_TIME_SERIES_BYTES)).await {
+    match timeout(
+        Duration::from_secs(5),
+        get_json(socket_address, TIME_SERIES, MAX_TIME_SERIES_BYTES),
+    )
+    .await
+    {
         Ok(Ok(samples)) => samples,
         Ok(Err(error)) => {
             tracing::warn!(

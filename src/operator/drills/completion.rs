@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use domicile_api::conditions::event_reasons;
 use domicile_api::drill_progress::{ClientPhase, Second};
-use domicile_api::drill_record::{InstanceLocation, DrillRecord};
+use domicile_api::drill_record::{DrillRecord, InstanceLocation};
 use domicile_api::failover_drill::{DrillMeasured, DrillPhase, DrillVerdict, RequestsMeasured};
 use domicile_api::{FailoverDrill, PrivacyDataStore, labels};
 use domicile_rules::drill::{DrillOutcome, RunEnd, next_due, verdict};
@@ -17,11 +17,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::{Api, Resource, ResourceExt};
 use tokio::time::{Instant, sleep};
 
+use super::cleanup::RunCleanup;
 use super::client::fetch_time_series;
 use super::next_action::start_window;
-use super::cleanup::RunCleanup;
 use super::reports;
-use super::run::{RETRY_INTERVAL, RETRY_TIMEOUT, DrillRun};
+use super::run::{DrillRun, RETRY_INTERVAL, RETRY_TIMEOUT};
 use crate::common::context::{call_api, format_error};
 use crate::common::owned_objects::{OwnedObjects, is_conflict, is_not_found};
 
@@ -98,7 +98,9 @@ impl EndedRun {
             let (owned, verdict) = (run.owned(), record.verdict);
             let warning = !matches!(verdict, DrillVerdict::Passed | DrillVerdict::Skipped);
             let note = format!("{verdict:?}: {message}");
-            owned.emit_event(event_reasons::DRILL_ENDED, warning, &note).await;
+            owned
+                .emit_event(event_reasons::DRILL_ENDED, warning, &note)
+                .await;
         }
         remove_finalizer(&run).await;
     }
@@ -241,11 +243,19 @@ fn samples_around_fault(
     let Some(since) = since.filter(|_| !samples.is_empty()) else {
         return (None, Vec::new());
     };
-    let window_start = injected_at.map_or(0, |at| at.0.duration_since(since.0).as_secs() - SECONDS_BEFORE_FAULT);
-    let skipped = usize::try_from(window_start).unwrap_or(0).min(samples.len());
+    let window_start = injected_at.map_or(0, |at| {
+        at.0.duration_since(since.0).as_secs() - SECONDS_BEFORE_FAULT
+    });
+    let skipped = usize::try_from(window_start)
+        .unwrap_or(0)
+        .min(samples.len());
     let offset = SignedDuration::from_secs(i64::try_from(skipped).unwrap_or(0));
     let from = since.0.saturating_add(offset).unwrap_or(since.0);
-    let window = samples.into_iter().skip(skipped).take(MAX_REPORT_SAMPLES).collect();
+    let window = samples
+        .into_iter()
+        .skip(skipped)
+        .take(MAX_REPORT_SAMPLES)
+        .collect();
     (Some(MicroTime(from)), window)
 }
 
@@ -275,7 +285,12 @@ async fn save_report_with_retry(run: &mut DrillRun, record: &DrillRecord) -> Opt
             ),
         )
         .await;
-        sleep(if late { REPORT_RETRY_INTERVAL } else { RETRY_INTERVAL }).await;
+        sleep(if late {
+            REPORT_RETRY_INTERVAL
+        } else {
+            RETRY_INTERVAL
+        })
+        .await;
     }
 }
 
@@ -312,7 +327,13 @@ async fn write_final_status(run: &mut DrillRun, record: &DrillRecord, message: S
 fn next_run_time(drill: &FailoverDrill, ended_at: Timestamp) -> Option<MicroTime> {
     let spec = &drill.spec;
     let schedule = spec.schedule.as_ref().filter(|_| !spec.suspend)?;
-    let next = next_due(schedule, &spec.except, ended_at, start_window(drill), ended_at);
+    let next = next_due(
+        schedule,
+        &spec.except,
+        ended_at,
+        start_window(drill),
+        ended_at,
+    );
     next.ok().map(MicroTime)
 }
 
@@ -376,7 +397,8 @@ mod tests {
             };
             (0..count).map(second).collect()
         };
-        let (from, window) = samples_around_fault(Some(at(1000)), Some(&at(1100)), time_series(1000));
+        let (from, window) =
+            samples_around_fault(Some(at(1000)), Some(&at(1100)), time_series(1000));
         assert_eq!(
             (from, window.len(), window[0].acknowledged),
             (Some(at(1040)), MAX_REPORT_SAMPLES, 40)
@@ -385,6 +407,9 @@ mod tests {
         assert_eq!((from, window.len()), (Some(at(1000)), 30));
         let (from, window) = samples_around_fault(Some(at(1000)), None, time_series(5));
         assert_eq!((from, window.len()), (Some(at(1000)), 5));
-        assert_eq!(samples_around_fault(None, None, time_series(5)), (None, Vec::new()));
+        assert_eq!(
+            samples_around_fault(None, None, time_series(5)),
+            (None, Vec::new())
+        );
     }
 }

@@ -9,7 +9,9 @@ use domicile_api::conditions::event_reasons;
 use domicile_api::failover_drill::{DrillFault, DrillPhase, FaultKind};
 use domicile_api::stand_still::StandStill;
 use domicile_api::{PrivacyDataStore, labels};
-use domicile_rules::drill::{RunEnd, StartContext, forecast, start_blockers, affected_instances, end_after_start_timeout};
+use domicile_rules::drill::{
+    RunEnd, StartContext, affected_instances, end_after_start_timeout, forecast, start_blockers,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -18,7 +20,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::cleanup::{self, PatchTarget};
-use super::run::{RETRY_INTERVAL, RETRY_TIMEOUT, DrillRun};
+use super::run::{DrillRun, RETRY_INTERVAL, RETRY_TIMEOUT};
 use crate::common::context::{self, call_api};
 use crate::common::owned_objects::OwnedObjects;
 use crate::store::{primary, switchover_target};
@@ -48,7 +50,11 @@ impl DrillRun {
         if !blockers.is_empty() {
             let blocked_since = *self.blocked_since.get_or_insert_with(Instant::now);
             if blocked_since.elapsed() >= RETRY_TIMEOUT {
-                return Err(end_after_start_timeout(&store, &self.drill().spec.fault, blockers));
+                return Err(end_after_start_timeout(
+                    &store,
+                    &self.drill().spec.fault,
+                    blockers,
+                ));
             }
             let message = format!(
                 "the load is steady, but fault injection is on hold: {}",
@@ -86,11 +92,15 @@ impl DrillRun {
                 self.switchover_term = store.status.as_ref().and_then(|s| s.term);
                 self.request_switchover(&store, &candidate).await
             }
-            FaultAction::Freeze(instances, duration) => self.freeze_instances(&store, instances, duration).await,
+            FaultAction::Freeze(instances, duration) => {
+                self.freeze_instances(&store, instances, duration).await
+            }
         };
         match injected {
             Ok(true) => {}
-            Ok(false) => return Err(self.abort_injection("the primary pod had already been deleted")),
+            Ok(false) => {
+                return Err(self.abort_injection("the primary pod had already been deleted"));
+            }
             Err(error) => return Err(RunEnd::MeasurementFailed(context::format_error(&error))),
         }
         tracing::info!(instance = victim, fault = ?kind, "injected fault");
@@ -99,7 +109,9 @@ impl DrillRun {
             "FailoverDrill {} injected fault {kind:?} on primary {victim}",
             self.drill().name_any()
         );
-        owned.emit_event(event_reasons::DRILL_BREAKS, false, &note).await;
+        owned
+            .emit_event(event_reasons::DRILL_BREAKS, false, &note)
+            .await;
         Ok(())
     }
 
@@ -139,7 +151,8 @@ impl DrillRun {
         victim: &str,
     ) -> Result<FaultAction, RunEnd> {
         if let Some(duration) = fault.duration() {
-            let targets = affected_instances(store, fault, victim).map_err(|cause| self.abort_injection(&cause))?;
+            let targets = affected_instances(store, fault, victim)
+                .map_err(|cause| self.abort_injection(&cause))?;
             return Ok(FaultAction::Freeze(targets, duration));
         }
         if fault.kind == FaultKind::HandOver {
@@ -158,12 +171,18 @@ impl DrillRun {
                 && pod.metadata.deletion_timestamp.is_none()
         };
         let uid = pod.filter(is_live_instance).and_then(|pod| pod.uid());
-        uid.map(FaultAction::KillPod)
-            .ok_or_else(|| self.abort_injection(&format!("primary {victim} has no running pod to kill")))
+        uid.map(FaultAction::KillPod).ok_or_else(|| {
+            self.abort_injection(&format!("primary {victim} has no running pod to kill"))
+        })
     }
 
     /// Force-deletes the pod, with retries. Returns whether the pod existed.
-    async fn kill_pod(&self, store: &PrivacyDataStore, pod: &str, uid: &str) -> anyhow::Result<bool> {
+    async fn kill_pod(
+        &self,
+        store: &PrivacyDataStore,
+        pod: &str,
+        uid: &str,
+    ) -> anyhow::Result<bool> {
         let owned = OwnedObjects::new(&self.drills.ctx, store, "store", labels::STORE);
         let mut attempt = 1;
         loop {
@@ -198,7 +217,14 @@ impl DrillRun {
         };
         let patch =
             json!({ "metadata": { "annotations": { labels::STAND_STILL: request.annotation() } } });
-        cleanup::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
+        cleanup::apply_to_store(
+            &self.store_api(),
+            store,
+            &run,
+            PatchTarget::Annotations,
+            patch,
+        )
+        .await?;
         Ok(true)
     }
 
@@ -212,7 +238,15 @@ impl DrillRun {
             return;
         }
         let run = self.name.clone().unwrap_or_default();
-        match cleanup::apply_to_store(&self.store_api(), &store, &run, PatchTarget::Annotations, json!({})).await {
+        match cleanup::apply_to_store(
+            &self.store_api(),
+            &store,
+            &run,
+            PatchTarget::Annotations,
+            json!({}),
+        )
+        .await
+        {
             Ok(()) => self.switchover_term = None,
             Err(error) => tracing::warn!(
                 error = context::format_error(&error),
@@ -222,10 +256,21 @@ impl DrillRun {
     }
 
     /// Requests a switchover, as `kubectl domicile promote` does.
-    async fn request_switchover(&self, store: &PrivacyDataStore, candidate: &str) -> anyhow::Result<bool> {
+    async fn request_switchover(
+        &self,
+        store: &PrivacyDataStore,
+        candidate: &str,
+    ) -> anyhow::Result<bool> {
         let run = self.name.clone().unwrap_or_default();
         let patch = json!({ "metadata": { "annotations": { labels::PROMOTE: candidate } } });
-        cleanup::apply_to_store(&self.store_api(), store, &run, PatchTarget::Annotations, patch).await?;
+        cleanup::apply_to_store(
+            &self.store_api(),
+            store,
+            &run,
+            PatchTarget::Annotations,
+            patch,
+        )
+        .await?;
         Ok(true)
     }
 }

@@ -98,7 +98,13 @@ fn is_overdue(drill: &FailoverDrill, now: Timestamp) -> Option<bool> {
     };
     let cutoff = now.checked_sub(OVERDUE_AFTER).unwrap_or(now);
     Some(
-        match next_due(schedule, &drill.spec.except, since, UNLIMITED_START_WINDOW, cutoff) {
+        match next_due(
+            schedule,
+            &drill.spec.except,
+            since,
+            UNLIMITED_START_WINDOW,
+            cutoff,
+        ) {
             Ok(due) => due <= cutoff,
             // An invalid schedule never starts a run. The drill's status reports the error.
             Err(_) => since <= cutoff,
@@ -120,7 +126,9 @@ impl Collector for DrillMetrics {
 }
 
 fn encode(samples: &[DrillSample], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let running = samples.iter().map(|l| (l.labels.clone(), i64::from(l.running)));
+    let running = samples
+        .iter()
+        .map(|l| (l.labels.clone(), i64::from(l.running)));
     let help = "1 while a failover drill is running, including its preparation and cleanup";
     write_gauges(encoder, "failover_drill_running", help, running)?;
     let verdicts = samples.iter().filter_map(|sample| {
@@ -135,7 +143,9 @@ fn encode(samples: &[DrillSample], encoder: &mut DescriptorEncoder<'_>) -> fmt::
     });
     let help = "Verdict of the latest run of the failover drill, in the verdict label; the value is always 1";
     write_gauges(encoder, "failover_drill_verdict", help, verdicts)?;
-    let ages = samples.iter().filter_map(|l| Some((l.labels.clone(), l.age_seconds?)));
+    let ages = samples
+        .iter()
+        .filter_map(|l| Some((l.labels.clone(), l.age_seconds?)));
     let help = "Seconds since the latest run of the failover drill ended";
     write_gauges(encoder, "failover_drill_age_seconds", help, ages)?;
     let overdue = samples
@@ -189,7 +199,11 @@ mod tests {
         let now = "2027-11-02T04:00:00Z".parse().unwrap();
         let suspended = json!({ "schedule": "0 3 1 * *", "suspend": true });
         for spec in [json!({}), suspended] {
-            assert_eq!(sample_drill(&drill(&spec, &json!({})), now).overdue, None, "{spec}");
+            assert_eq!(
+                sample_drill(&drill(&spec, &json!({})), now).overdue,
+                None,
+                "{spec}"
+            );
         }
     }
 
@@ -222,8 +236,9 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(DeserializeGuard(Ok(drill))));
         let cache = SharedDrillCache::default();
         assert!(cache.set(reader).is_ok());
-        let metrics =
-            crate::metrics::Metrics::with_collectors([Box::new(DrillMetrics(cache)) as Box<dyn Collector>]);
+        let metrics = crate::metrics::Metrics::with_collectors([
+            Box::new(DrillMetrics(cache)) as Box<dyn Collector>
+        ]);
         let text = metrics.render(Timestamp::now());
         let expected = r#"domicile_failover_drill_verdict{namespace="n",store="s",drill="monthly",verdict="Stopped"} 1"#;
         assert!(text.contains(expected), "{text}");
@@ -236,7 +251,9 @@ mod tests {
         assert!(names.iter().all(|name| doc.contains(name)), "{names:?}");
         let rules = include_str!("../../../charts/domicile/files/alerts/drills.yaml");
         let tokens = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let used: Vec<&str> = tokens.filter(|token| token.starts_with("domicile_")).collect();
+        let used: Vec<&str> = tokens
+            .filter(|token| token.starts_with("domicile_"))
+            .collect();
         assert!(
             used.len() == 2 && used.iter().all(|token| names.contains(token)),
             "{used:?}"

@@ -111,7 +111,10 @@ mod tests {
         assert_eq!(action_for(&none, &none, &none), DrillAction::Due(at(NOW)));
         let since = "2026-12-01T02:50:00Z";
         let waiting = json!({ "phase": "Waiting", "next": since });
-        assert_eq!(action_for(&none, &none, &waiting), DrillAction::Due(at(since)));
+        assert_eq!(
+            action_for(&none, &none, &waiting),
+            DrillAction::Due(at(since))
+        );
         let ended = json!({ "phase": "Ended", "verdict": "Passed" });
         assert_eq!(action_for(&none, &none, &ended), DrillAction::Idle(None));
     }
@@ -122,12 +125,23 @@ mod tests {
         let with_finalizer = json!({ "finalizers": [labels::FAILOVER_DRILL_FINALIZER] });
         for phase in ["Preparing", "Loading", "Broken", "Checking", "Removing"] {
             let status = json!({ "phase": phase });
-            assert_eq!(action_for(&with_finalizer, &none, &status), DrillAction::CleanUp, "{phase}");
+            assert_eq!(
+                action_for(&with_finalizer, &none, &status),
+                DrillAction::CleanUp,
+                "{phase}"
+            );
             let suspended = json!({ "suspend": true });
-            assert_eq!(action_for(&with_finalizer, &suspended, &status), DrillAction::CleanUp, "{phase}");
+            assert_eq!(
+                action_for(&with_finalizer, &suspended, &status),
+                DrillAction::CleanUp,
+                "{phase}"
+            );
         }
         let ended = json!({ "phase": "Ended" });
-        assert_eq!(action_for(&with_finalizer, &none, &ended), DrillAction::CleanUp);
+        assert_eq!(
+            action_for(&with_finalizer, &none, &ended),
+            DrillAction::CleanUp
+        );
         let mut deleted = json!({ "deletionTimestamp": NOW });
         assert_eq!(action_for(&deleted, &none, &none), DrillAction::Idle(None));
         deleted["finalizers"] = json!([labels::FAILOVER_DRILL_FINALIZER]);
@@ -138,32 +152,50 @@ mod tests {
     fn suspended_drill_keeps_its_verdict_and_does_not_start() {
         let none = json!({});
         let suspended = json!({ "suspend": true, "schedule": "0 3 1 * *" });
-        assert!(matches!(action_for(&none, &suspended, &none), DrillAction::Blocked(_)));
+        assert!(matches!(
+            action_for(&none, &suspended, &none),
+            DrillAction::Blocked(_)
+        ));
         let ended = json!({ "phase": "Ended", "verdict": "Passed" });
-        assert_eq!(action_for(&none, &suspended, &ended), DrillAction::Idle(None));
+        assert_eq!(
+            action_for(&none, &suspended, &ended),
+            DrillAction::Idle(None)
+        );
     }
 
     #[test]
     fn next_run_follows_last_run_and_schedule_edits() {
         let none = json!({});
         let monthly = json!({ "schedule": "0 3 1 * *" });
-        assert_eq!(action_for(&none, &monthly, &none), DrillAction::Due(at(NOW)));
+        assert_eq!(
+            action_for(&none, &monthly, &none),
+            DrillAction::Due(at(NOW))
+        );
         let ended = json!({ "phase": "Ended", "endedAt": "2026-12-01T03:00:00Z" });
         let next = DrillAction::Idle(Some(at("2027-01-01T03:00:00Z")));
         assert_eq!(action_for(&none, &monthly, &ended), next);
         let waiting = json!({
             "phase": "Waiting", "next": NOW, "observedGeneration": 1, "endedAt": "2026-12-01T03:00:00Z",
         });
-        assert_eq!(action_for(&none, &monthly, &waiting), DrillAction::Due(at(NOW)));
+        assert_eq!(
+            action_for(&none, &monthly, &waiting),
+            DrillAction::Due(at(NOW))
+        );
         let changed = json!({ "generation": 2 });
         let other = json!({ "schedule": "0 2 1 * *" });
         let later = DrillAction::Idle(Some(at("2027-01-01T02:00:00Z")));
-        assert_eq!(action_for(&changed, &monthly, &waiting), DrillAction::Due(at(NOW)));
+        assert_eq!(
+            action_for(&changed, &monthly, &waiting),
+            DrillAction::Due(at(NOW))
+        );
         assert_eq!(action_for(&changed, &other, &waiting), later);
         // Clearing `suspend` an hour after a run was due must not inject a fault.
         let suspended = json!({ "phase": "Waiting", "observedGeneration": 1 });
         assert_eq!(action_for(&changed, &other, &suspended), later);
         let invalid = json!({ "schedule": "tomorrow" });
-        assert!(matches!(action_for(&none, &invalid, &none), DrillAction::Blocked(_)));
+        assert!(matches!(
+            action_for(&none, &invalid, &none),
+            DrillAction::Blocked(_)
+        ));
     }
 }

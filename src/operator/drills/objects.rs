@@ -55,7 +55,10 @@ pub fn metadata(drill: &FailoverDrill, run: &str) -> Value {
 /// These are the Regions in which the policy permits a gateway, which likewise stores no personal
 /// data. If there are none, the Regions of the primary, and then of the standbys, are used.
 #[must_use]
-pub fn client_regions(permissions: &ResidencyPermissions, all_regions: &[Arc<Region>]) -> Vec<String> {
+pub fn client_regions(
+    permissions: &ResidencyPermissions,
+    all_regions: &[Arc<Region>],
+) -> Vec<String> {
     let permitted = |data: Data| -> Vec<String> {
         let exists = |region: &&str| all_regions.iter().any(|r| r.name_any() == **region);
         let existing = permissions.regions(data).filter(exists);
@@ -63,7 +66,9 @@ pub fn client_regions(permissions: &ResidencyPermissions, all_regions: &[Arc<Reg
     };
     let kinds = [Data::Gateway, Data::Primary, Data::Standby];
     let mut existing = kinds.into_iter().map(permitted);
-    existing.find(|regions| !regions.is_empty()).unwrap_or_default()
+    existing
+        .find(|regions| !regions.is_empty())
+        .unwrap_or_default()
 }
 
 /// The inputs for building the client pod.
@@ -137,7 +142,9 @@ impl ClientPod<'_> {
     /// Requires a permitted Region, and avoids the primary's zone and node, so that their failure
     /// does not affect the client.
     fn affinity(&self) -> Value {
-        let region_terms = |region: &String| NodeRequirements::for_region(self.all_regions, region).selector_terms(region, &[]);
+        let region_terms = |region: &String| {
+            NodeRequirements::for_region(self.all_regions, region).selector_terms(region, &[])
+        };
         let terms: Vec<Value> = self.regions.iter().flat_map(region_terms).collect();
         let mut nodes = json!({
             "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms },

@@ -22,16 +22,16 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::client::POLL_INTERVAL;
-use super::objects::{ClientPod, metadata, network_policy, client_regions};
 use super::cleanup::{self, PatchTarget};
-use super::run::{RETRY_INTERVAL, STARTUP_TIMEOUT, RETRY_TIMEOUT, DrillRun};
+use super::client::POLL_INTERVAL;
+use super::objects::{ClientPod, client_regions, metadata, network_policy};
+use super::run::{DrillRun, RETRY_INTERVAL, RETRY_TIMEOUT, STARTUP_TIMEOUT};
 use super::status;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api, format_error};
+use crate::common::effective_policy::PolicyUsage;
 use crate::common::owned_objects::OwnedObjects;
 use crate::common::pods::{container_error, unschedulable_reason};
-use crate::common::effective_policy::PolicyUsage;
 
 /// A separate field manager for the finalizer, so that applying the status does not drop it.
 const FINALIZER_MANAGER: &str = "domicile-operator-finalizer";
@@ -61,7 +61,8 @@ impl DrillRun {
         })
         .await?;
         tracing::info!(run, "preparing drill run");
-        self.retry(|| issue_run_certificate(&ctx, &drill, &store, &run)).await?;
+        self.retry(|| issue_run_certificate(&ctx, &drill, &store, &run))
+            .await?;
         if ctx.settings.create_network_policies {
             let policy = network_policy(&drill, &run);
             let resource = ApiResource::erase::<NetworkPolicy>(&());
@@ -147,7 +148,10 @@ impl DrillRun {
     /// has one.
     ///
     /// Fails if the pod has terminated or was deleted, or if `deadline` has passed.
-    pub(super) async fn poll_client_pod(&mut self, deadline: Instant) -> Result<Option<IpAddr>, RunEnd> {
+    pub(super) async fn poll_client_pod(
+        &mut self,
+        deadline: Instant,
+    ) -> Result<Option<IpAddr>, RunEnd> {
         let namespace = self.drill().namespace().unwrap_or_default();
         let run = self.name.clone().unwrap_or_default();
         let pods: Api<Pod> = Api::namespaced(self.drills.ctx.client.clone(), &namespace);
@@ -193,7 +197,8 @@ impl DrillRun {
 fn pod_problem(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let container_problem = container_error(status);
-    let unscheduled = unschedulable_reason(pod).map(|cause| format!("the pod cannot be scheduled: {cause}"));
+    let unscheduled =
+        unschedulable_reason(pod).map(|cause| format!("the pod cannot be scheduled: {cause}"));
     container_problem
         .or(unscheduled)
         .or_else(|| status.message.clone())
@@ -218,7 +223,13 @@ async fn issue_run_certificate(
         ca_secret.with_context(|| format!("the store's CA Secret {name} does not exist"))?;
     let ca = certificates::read_cert_key_pair(&ca_secret, certificates::keys::ACTIVE)?;
     let names = [run.to_owned()];
-    let pair = certificates::issue_certificate(CertificateUsage::ServerAndClient, &ca, run, &names, Timestamp::now())?;
+    let pair = certificates::issue_certificate(
+        CertificateUsage::ServerAndClient,
+        &ca,
+        run,
+        &names,
+        Timestamp::now(),
+    )?;
     let content = [
         ("ca.crt", certificates::ca_bundle(&ca_secret)),
         ("tls.crt", pair.certificate),
@@ -266,7 +277,10 @@ fn without_port(host: &str) -> String {
 }
 
 /// Returns what the store's residency policy permits within the namespace's policy.
-async fn effective_permissions(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<ResidencyPermissions> {
+async fn effective_permissions(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+) -> anyhow::Result<ResidencyPermissions> {
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<Namespace> = Api::all(ctx.client.clone());
     let namespace_object = call_api("get the namespace", api.get(&namespace)).await?;
@@ -283,6 +297,7 @@ async fn effective_permissions(ctx: &Context, store: &PrivacyDataStore) -> anyho
         regions: &ctx.regions.state(),
     }
     .resolve();
-    effective.map(|effective| effective.permissions)
+    effective
+        .map(|effective| effective.permissions)
         .map_err(|problem| anyhow::anyhow!(problem.message))
 }

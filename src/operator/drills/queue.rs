@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use domicile_api::failover_drill::{DrillPhase, FaultKind};
 use domicile_api::{FailoverDrill, labels};
-use domicile_rules::drill::{RunEnd, StartContext, start_blockers, end_after_start_timeout};
+use domicile_rules::drill::{RunEnd, StartContext, end_after_start_timeout, start_blockers};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -20,9 +20,9 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::DrillController;
+use super::cleanup;
 use super::client::POLL_INTERVAL;
 use super::next_action::{DrillAction, next_action, start_window};
-use super::cleanup;
 use super::status::DrillStatusWriter;
 use crate::common::context::{call_api, format_error};
 
@@ -124,7 +124,9 @@ impl DrillController {
                     decision.poll_delay = decision.poll_delay.min(until.unwrap_or(MAX_POLL_DELAY));
                     self.set_idle_status(drill, at).await
                 }
-                DrillAction::Blocked(message) => self.set_waiting_status(drill, None, message).await,
+                DrillAction::Blocked(message) => {
+                    self.set_waiting_status(drill, None, message).await
+                }
             };
             if let Err(error) = updated {
                 tracing::warn!(
@@ -143,7 +145,10 @@ impl DrillController {
         due.sort_by_key(|(since, drill)| (*since, drill.namespace(), drill.name_any()));
         for (since, drill) in due {
             let slot_free = active.run.is_none() && decision.next.is_none();
-            decision.next = match self.evaluate_due_drill(queue, since, drill, slot_free, now).await {
+            decision.next = match self
+                .evaluate_due_drill(queue, since, drill, slot_free, now)
+                .await
+            {
                 Ok(next) => next.or(decision.next),
                 Err(error) => {
                     tracing::warn!(
@@ -211,7 +216,8 @@ impl DrillController {
             let forced_end = Some(forced_end);
             return Ok(Some(SelectedDrill { drill, forced_end }));
         }
-        self.set_waiting_status(drill, Some(since), blockers.join("; ")).await?;
+        self.set_waiting_status(drill, Some(since), blockers.join("; "))
+            .await?;
         Ok(None)
     }
 
@@ -248,8 +254,12 @@ impl DrillController {
         let activity = match cached.filter(|(at, _)| at.elapsed() < ACTIVITY_CACHE_TTL) {
             Some((_, activity)) => activity.clone(),
             None => {
-                let activity = self.list_conflicting_activity(&namespace, name, None).await?;
-                queue.activity_cache.insert(uid, (Instant::now(), activity.clone()));
+                let activity = self
+                    .list_conflicting_activity(&namespace, name, None)
+                    .await?;
+                queue
+                    .activity_cache
+                    .insert(uid, (Instant::now(), activity.clone()));
                 activity
             }
         };
@@ -270,7 +280,8 @@ impl DrillController {
         let pods = Api::<Pod>::all(client.clone());
         let pods = call_api("list drill pods", pods.list_metadata(&drill_selector)).await?;
         let secrets = Api::<Secret>::all(client.clone());
-        let secrets = call_api("list drill Secrets", secrets.list_metadata(&drill_selector)).await?;
+        let secrets =
+            call_api("list drill Secrets", secrets.list_metadata(&drill_selector)).await?;
         let pods = pods.iter().map(ResourceExt::name_any);
         let secrets = secrets.iter().map(ResourceExt::name_any);
         let mut leftover_runs: Vec<String> = pods.chain(secrets).collect();
@@ -287,7 +298,11 @@ impl DrillController {
     }
 
     /// Records the next scheduled time of a drill that is not due.
-    async fn set_idle_status(&self, drill: Arc<FailoverDrill>, at: Option<Timestamp>) -> anyhow::Result<()> {
+    async fn set_idle_status(
+        &self,
+        drill: Arc<FailoverDrill>,
+        at: Option<Timestamp>,
+    ) -> anyhow::Result<()> {
         let status = drill.status.as_ref();
         let recorded = status.and_then(|s| s.next.as_ref()).map(|at| at.0);
         // The observed generation determines which missed runs are caught up after a later edit.

@@ -9,7 +9,9 @@ use anyhow::Context as _;
 use kube::{Api, ResourceExt as _};
 
 use crate::common::context::Context;
-use crate::common::envelopes::{EnvelopeConfigMap, StoredEnvelopes, ForeignConfigMapError, entry_key, is_concurrent_write};
+use crate::common::envelopes::{
+    EnvelopeConfigMap, ForeignConfigMapError, StoredEnvelopes, entry_key, is_concurrent_write,
+};
 use crate::common::keyring::{self, Keyring};
 use crate::common::owned_objects;
 use domicile_api::drill_record::DrillRecord;
@@ -26,7 +28,11 @@ use domicile_rules::residency::attestation::signing::Envelope;
 ///
 /// Errors are worded for the drill's status, and [`is_refused`] identifies those that need user
 /// action. In a terminating namespace the record is discarded without an error.
-pub async fn save_report(ctx: &Context, drill: &FailoverDrill, record: DrillRecord) -> anyhow::Result<()> {
+pub async fn save_report(
+    ctx: &Context,
+    drill: &FailoverDrill,
+    record: DrillRecord,
+) -> anyhow::Result<()> {
     match ReportChain::new(ctx, drill).save(ctx, &record).await {
         Err(error) if is_namespace_terminating(&error) => Ok(()),
         result => result.context("failed to save the drill report"),
@@ -65,7 +71,9 @@ impl ReportChain {
     async fn save(&self, ctx: &Context, record: &DrillRecord) -> anyhow::Result<()> {
         let keyring = keyring::load_or_create(&ctx.client, &ctx.namespace).await?;
         match self.append(&keyring, record.clone()).await {
-            Err(error) if is_concurrent_write(&error) => self.append(&keyring, record.clone()).await,
+            Err(error) if is_concurrent_write(&error) => {
+                self.append(&keyring, record.clone()).await
+            }
             result => result,
         }
     }

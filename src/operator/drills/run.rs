@@ -12,7 +12,9 @@ use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillPhase, FailoverDrillStatus};
 use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_drill::controller::DrillClientHandle;
-use domicile_rules::drill::{InjectedFault, RunSnapshot, RunEnd, is_failover_complete, abort_reason};
+use domicile_rules::drill::{
+    InjectedFault, RunEnd, RunSnapshot, abort_reason, is_failover_complete,
+};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::{Api, ResourceExt};
@@ -20,13 +22,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::client::{ClientReport, POLL_INTERVAL, send_heartbeats};
-use super::next_action::{DrillAction, next_action};
 use super::completion::EndedRun;
+use super::next_action::{DrillAction, next_action};
 use super::queue::SelectedDrill;
 use super::status::DrillStatusWriter;
 use super::{DrillController, completion};
 use crate::common::context::{call_api, format_error};
-use crate::common::owned_objects::{NameConflictError, is_forbidden, is_admission_denied};
+use crate::common::owned_objects::{NameConflictError, is_admission_denied, is_forbidden};
 
 /// How long a failing API request or a blocked step is retried.
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -104,7 +106,10 @@ pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) ->
             run.due_at = since;
             match forced_end {
                 Some(end) => end,
-                None => Box::pin(run.execute()).await.err().unwrap_or(RunEnd::Completed),
+                None => Box::pin(run.execute())
+                    .await
+                    .err()
+                    .unwrap_or(RunEnd::Completed),
             }
         }
         DrillAction::CleanUp => {
@@ -217,7 +222,9 @@ impl DrillRun {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let is_permanent = is_admission_denied(&error) || is_forbidden(&error) || error.is::<NameConflictError>();
+            let is_permanent = is_admission_denied(&error)
+                || is_forbidden(&error)
+                || error.is::<NameConflictError>();
             if is_permanent || Instant::now() >= deadline {
                 return Err(RunEnd::MeasurementFailed(format_error(&error)));
             }
@@ -251,7 +258,10 @@ impl DrillRun {
 
     /// Waits for the load to become steady, injects the fault, and waits for the failover to
     /// complete.
-    async fn run_under_load(&mut self, progress_rx: &watch::Receiver<Option<ClientReport>>) -> Result<(), RunEnd> {
+    async fn run_under_load(
+        &mut self,
+        progress_rx: &watch::Receiver<Option<ClientReport>>,
+    ) -> Result<(), RunEnd> {
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         while progress_rx.borrow().is_none() {
             self.ensure_not_canceled()?;
@@ -338,7 +348,8 @@ impl DrillRun {
             }
             self.ensure_not_canceled()?;
             let message = "checking that every acknowledged commit is in the database";
-            self.report_progress(DrillPhase::Checking, message.to_owned()).await;
+            self.report_progress(DrillPhase::Checking, message.to_owned())
+                .await;
             sleep(POLL_INTERVAL).await;
         }
         Err(RunEnd::MeasurementFailed(format!(

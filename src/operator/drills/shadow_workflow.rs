@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::POLL_INTERVAL;
 use super::objects::metadata;
-use super::run::{STARTUP_TIMEOUT, DrillRun};
+use super::run::{DrillRun, STARTUP_TIMEOUT};
 use crate::common::context::call_api;
 use crate::common::owned_objects::OwnedObjects;
 
@@ -32,7 +32,10 @@ const TARGET_NAME: &str = "people";
 const IDENTIFIER_NAME: &str = "number";
 
 /// Builds the manifest of the shadow workflow for `workflow`, with the metadata of a drill run.
-pub fn build_shadow_workflow(workflow: &RightsWorkflow, metadata: &Value) -> serde_json::Result<Value> {
+pub fn build_shadow_workflow(
+    workflow: &RightsWorkflow,
+    metadata: &Value,
+) -> serde_json::Result<Value> {
     // Synthetic requests need no web console.
     let spec = RightsWorkflowSpec {
         desk: None,
@@ -122,7 +125,10 @@ impl DrillRun {
 
     /// Creates the shadow workflow and waits up to [`STARTUP_TIMEOUT`] until it accepts requests
     /// and has workers.
-    pub(super) async fn create_shadow_workflow(&mut self, original: &RightsWorkflow) -> Result<(), RunEnd> {
+    pub(super) async fn create_shadow_workflow(
+        &mut self,
+        original: &RightsWorkflow,
+    ) -> Result<(), RunEnd> {
         let (ctx, drill) = (self.drills.ctx.clone(), self.drill().clone());
         let run = self.name.clone().unwrap_or_default();
         let manifest = build_shadow_workflow(original, &metadata(&drill, &run)).map_err(|_| {
@@ -163,7 +169,10 @@ impl DrillRun {
 
 /// Returns the remaining pods and Secrets of a run's shadow workflow, which are deleted along with
 /// it. Force-deletes terminating pods, because their work is no longer needed.
-pub async fn reap_remaining_objects(owned: &OwnedObjects<'_>, run: &str) -> anyhow::Result<Vec<String>> {
+pub async fn reap_remaining_objects(
+    owned: &OwnedObjects<'_>,
+    run: &str,
+) -> anyhow::Result<Vec<String>> {
     let selector = format!(
         "{}={},{}={run}",
         labels::MANAGED_BY,

@@ -58,7 +58,8 @@ impl DrillStatusWriter {
             .map(|message| text::truncate(&message, MAX_MESSAGE_LEN).to_owned());
         let drafts = ended_condition(&status).into_iter().collect::<Vec<_>>();
         let generation = self.drill.metadata.generation;
-        status.conditions = conditions::merge(&status.conditions, &drafts, generation, Timestamp::now());
+        status.conditions =
+            conditions::merge(&status.conditions, &drafts, generation, Timestamp::now());
         if status == self.last_written {
             return Ok(());
         }

@@ -8,9 +8,9 @@
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::remote_clusters;
 use super::observe::ObservedState;
 use super::primary::Leader;
+use super::remote_clusters;
 use super::step::Step;
 use super::validate::ValidatedSpec;
 use domicile_api::conditions::event_reasons;
@@ -47,7 +47,12 @@ enum RequestOutcome {
     WithEvent(&'static str, String),
 }
 
-fn finish_request(annotation: &'static str, value: &str, outcome: Option<RequestOutcome>, steps: &mut Vec<Step>) {
+fn finish_request(
+    annotation: &'static str,
+    value: &str,
+    outcome: Option<RequestOutcome>,
+    steps: &mut Vec<Step>,
+) {
     let Some(outcome) = outcome else { return };
     // Emit the event first: a duplicate event is better than a lost one.
     if let RequestOutcome::WithEvent(reason, note) = outcome {

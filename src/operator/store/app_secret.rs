@@ -89,14 +89,20 @@ impl UnusablePassword {
     /// `referenced` is the password from the Secret that the store's spec references, if any.
     /// `existing` is the application Secret.
     #[must_use]
-    pub fn detect(referenced: Option<&Result<String, String>>, existing: Option<&Secret>) -> Option<Self> {
+    pub fn detect(
+        referenced: Option<&Result<String, String>>,
+        existing: Option<&Secret>,
+    ) -> Option<Self> {
         let current = existing.map_or(Ok(None), |s| read_password(s, PASSWORD_KEY));
         let (message, has_fallback) = match (referenced, current) {
             (Some(Ok(_)), _) | (None, Ok(_)) => return None,
             (Some(Err(message)), current) => (message.clone(), current.is_ok_and(|p| p.is_some())),
             (None, Err(message)) => (message, false),
         };
-        Some(Self { message, has_fallback })
+        Some(Self {
+            message,
+            has_fallback,
+        })
     }
 }
 
@@ -220,7 +226,9 @@ impl AppSecret {
             ),
             (
                 "database-url",
-                format!("postgresql://{user}:{encoded_password}@{service}:{port}/{database}?{tls_options}"),
+                format!(
+                    "postgresql://{user}:{encoded_password}@{service}:{port}/{database}?{tls_options}"
+                ),
             ),
             (
                 "jdbc-uri",
@@ -295,7 +303,9 @@ mod tests {
         );
         assert_eq!(data["password"], "S3cure/p@ss#1");
         let single_host = app_secret(&["s-1.ns.svc"]).data("pw", "CA");
-        assert!(single_host["uri"].contains("/app?target_session_attrs=read-write&connect_timeout"));
+        assert!(
+            single_host["uri"].contains("/app?target_session_attrs=read-write&connect_timeout")
+        );
         assert_eq!(data.len(), REQUIRED_KEYS.len());
     }
 
@@ -315,9 +325,18 @@ mod tests {
         let data = renamed.data.as_mut().unwrap();
         data.insert("username".into(), ByteString(b"other".to_vec()));
         assert!(!is_consistent(&renamed, None));
-        assert_eq!(read_password(&secret_with_password(b"pw\r\n"), PASSWORD_KEY), Ok(Some("pw".into())));
-        assert_eq!(read_password(&secret_with_password(b"\n"), PASSWORD_KEY), Ok(None));
-        assert_eq!(read_password(&secret_with_password(b"pw"), "none"), Ok(None));
+        assert_eq!(
+            read_password(&secret_with_password(b"pw\r\n"), PASSWORD_KEY),
+            Ok(Some("pw".into()))
+        );
+        assert_eq!(
+            read_password(&secret_with_password(b"\n"), PASSWORD_KEY),
+            Ok(None)
+        );
+        assert_eq!(
+            read_password(&secret_with_password(b"pw"), "none"),
+            Ok(None)
+        );
     }
 
     #[test]
@@ -337,8 +356,14 @@ mod tests {
             let unusable = UnusablePassword::detect(Some(&missing), existing.as_ref()).unwrap();
             assert_eq!(unusable.has_fallback, has_fallback);
         }
-        assert_eq!(UnusablePassword::detect(None, Some(&secret_with_password(b"pw"))), None);
-        assert_eq!(UnusablePassword::detect(Some(&Ok("new".into())), None), None);
+        assert_eq!(
+            UnusablePassword::detect(None, Some(&secret_with_password(b"pw"))),
+            None
+        );
+        assert_eq!(
+            UnusablePassword::detect(Some(&Ok("new".into())), None),
+            None
+        );
     }
 
     proptest! {

@@ -15,13 +15,14 @@ use serde_json::{Value, json};
 
 use std::collections::BTreeMap;
 
+use super::controller_state::StoreControllerState;
 use super::failover_events::FailoverEvent;
 use super::step::{ObjectKind, Step};
-use super::controller_state::StoreControllerState;
 use super::tolerated_violations::ViolationMark;
 use crate::common::context::{Context, call_api, format_error};
 use crate::common::owned_objects::{
-    EVENT_ACTION, OwnedObjects, EVENT_REPORTER, is_already_exists, is_conflict, is_invalid, is_not_found, truncate_note,
+    EVENT_ACTION, EVENT_REPORTER, OwnedObjects, is_already_exists, is_conflict, is_invalid,
+    is_not_found, truncate_note,
 };
 use domicile_api::conditions::{event_reasons, reasons};
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -67,7 +68,10 @@ pub async fn apply(
                 // is created.
                 let pod_rejected =
                     creates_pod && (error.reason == reasons::REFUSED || is_invalid(&error.source));
-                if !(has_previous_secret || pod_rejected || step.is_client_access_only(&executor.name)) {
+                if !(has_previous_secret
+                    || pod_rejected
+                    || step.is_client_access_only(&executor.name))
+                {
                     return Err(error);
                 }
                 deferred_error.get_or_insert(error);
@@ -110,9 +114,11 @@ impl StepExecutor<'_> {
                 resource_version: version,
                 zone,
             } => self.set_pvc_zone(name, uid, version, zone).await,
-            Step::DeleteUnboundPvc { name, uid, resource_version: version } => {
-                self.delete_unbound_pvc(name, uid, version).await
-            }
+            Step::DeleteUnboundPvc {
+                name,
+                uid,
+                resource_version: version,
+            } => self.delete_unbound_pvc(name, uid, version).await,
             Step::ExpandPvc { name, uid, size } => {
                 self.expand_pvc(name, uid, size).await;
                 Ok(())
@@ -140,8 +146,12 @@ impl StepExecutor<'_> {
                 self.annotate_primary_pvc(name, uid, *term).await
             }
             Step::AnnotateViolation { name, uid, mark } => {
-                self.annotate_pvc(name, uid, &BTreeMap::from(ViolationMark::annotations(*mark)))
-                    .await
+                self.annotate_pvc(
+                    name,
+                    uid,
+                    &BTreeMap::from(ViolationMark::annotations(*mark)),
+                )
+                .await
             }
             Step::MakePvcPermanent { name, uid } => {
                 self.annotate_pvc(name, uid, &BTreeMap::from([(labels::SPARE, None)]))
@@ -310,7 +320,10 @@ impl StepExecutor<'_> {
         )
         .await;
         if let Err(error) = result {
-            let note = format!("failed to expand PVC {name} to {size}: {}", format_error(&error));
+            let note = format!(
+                "failed to expand PVC {name} to {size}: {}",
+                format_error(&error)
+            );
             tracing::warn!(store = %self.name, namespace = %self.namespace, error = note, "failed to expand a PVC");
             self.owned
                 .emit_event(reasons::VOLUME_CANNOT_GROW, true, &note)

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use super::child_kinds::ChildKind;
 use super::node_affinity::{NodeRequirements, pod_affinity};
 use crate::common::manifests::{
-    container_security, to_hashed_object, pod_security, port_rule, resources, set_scheduling,
+    container_security, pod_security, port_rule, resources, set_scheduling, to_hashed_object,
 };
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
@@ -191,7 +191,8 @@ pub fn children(
             },
         })));
     }
-    objects.into_iter()
+    objects
+        .into_iter()
         .map(|(kind, value)| (kind, to_hashed_object(&kind.resource(), value)))
         .collect()
 }
@@ -230,7 +231,11 @@ fn disruption_budget(
         (total, "IfHealthyBudget", explanation.to_owned())
     } else {
         let explanation = "one instance at a time is evicted, while all others are ready";
-        ((total - 1).max(0), "IfHealthyBudget", explanation.to_owned())
+        (
+            (total - 1).max(0),
+            "IfHealthyBudget",
+            explanation.to_owned(),
+        )
     };
     let mut metadata = metadata(store, &store.name_any(), &[]);
     metadata["annotations"] = json!({ labels::EXPLANATION: explanation });
@@ -248,7 +253,11 @@ fn disruption_budget(
 /// The PVC has no owner reference, so it outlives the store. If the deletion policy requires it,
 /// the operator deletes the PVC by name and UID.
 #[must_use]
-pub fn pvc(store: &PrivacyDataStore, placement: &SlotAssignment, primary_term: Option<i64>) -> Value {
+pub fn pvc(
+    store: &PrivacyDataStore,
+    placement: &SlotAssignment,
+    primary_term: Option<i64>,
+) -> Value {
     let instance = names::instance(&store.name_any(), placement.slot);
     let mut metadata = metadata(
         store,
@@ -280,7 +289,11 @@ pub fn pvc(store: &PrivacyDataStore, placement: &SlotAssignment, primary_term: O
 
 /// Returns the hash of the pod template. A running pod with another hash is outdated.
 #[must_use]
-pub fn pod_hash(store: &PrivacyDataStore, placement: &SlotAssignment, settings: &Settings) -> String {
+pub fn pod_hash(
+    store: &PrivacyDataStore,
+    placement: &SlotAssignment,
+    settings: &Settings,
+) -> String {
     hash(&pod_spec(
         store,
         placement,
@@ -414,7 +427,8 @@ fn pod_spec(
 #[must_use]
 pub fn needs_witness_bucket(store: &PrivacyDataStore) -> bool {
     let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
-    store.spec.witness.is_some() || configuration.is_some_and(AgreedConfiguration::has_witness_in_bucket)
+    store.spec.witness.is_some()
+        || configuration.is_some_and(AgreedConfiguration::has_witness_in_bucket)
 }
 
 /// Sets the image pull Secrets, tolerations and priority class in the spec of one of the store's

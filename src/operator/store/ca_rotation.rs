@@ -21,7 +21,7 @@ use super::instances::Instance;
 use super::lifecycle::{instance_status, is_pod_finished};
 use super::observe::ObservedState;
 use super::step::Step;
-use crate::common::certificates::{CaSet, CaInfo};
+use crate::common::certificates::{CaInfo, CaSet};
 use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::{PrivacyDataStore, labels, names};
@@ -79,7 +79,11 @@ pub fn plan_rotation(
         if let Some(value) = request {
             let message = "CA rotation is not supported yet for a store that shares its CA between Kubernetes clusters \
                  (spec.sharedSecretRef)";
-            steps.push(event_step(event_reasons::ROTATION_REFUSED, true, message.to_owned()));
+            steps.push(event_step(
+                event_reasons::ROTATION_REFUSED,
+                true,
+                message.to_owned(),
+            ));
             steps.push(Step::RemoveAnnotation {
                 name: labels::ROTATE_AUTHORITY,
                 value: value.clone(),
@@ -90,10 +94,19 @@ pub fn plan_rotation(
     let requested = request.map(|value| parse_grace_period(value));
     if let (Some(value), Some(requested)) = (request, &requested) {
         if let Err(message) = requested {
-            steps.push(event_step(event_reasons::ROTATION_REFUSED, true, message.clone()));
+            steps.push(event_step(
+                event_reasons::ROTATION_REFUSED,
+                true,
+                message.clone(),
+            ));
         }
         // Remove the annotation once the rotation has started or the request is rejected.
-        if requested.is_err() || matches!(stage, RotationStage::Announced(..) | RotationStage::Signing(_)) {
+        if requested.is_err()
+            || matches!(
+                stage,
+                RotationStage::Announced(..) | RotationStage::Signing(_)
+            )
+        {
             steps.push(Step::RemoveAnnotation {
                 name: labels::ROTATE_AUTHORITY,
                 value: value.clone(),
@@ -152,13 +165,19 @@ pub fn plan_rotation(
             steps.push(event_step(event_reasons::AUTHORITY_RETIRED, false, note));
             None
         }
-        RotationStage::Announced(..) | RotationStage::Signing(_) | RotationStage::Retiring(_) => None,
+        RotationStage::Announced(..) | RotationStage::Signing(_) | RotationStage::Retiring(_) => {
+            None
+        }
     }
 }
 
 /// Returns the `Certified` condition.
 #[must_use]
-pub fn certified_condition(observed: &ObservedState, instances: &[Instance<'_>], now: Timestamp) -> ConditionDraft {
+pub fn certified_condition(
+    observed: &ObservedState,
+    instances: &[Instance<'_>],
+    now: Timestamp,
+) -> ConditionDraft {
     let kind = conditions::CERTIFIED;
     let Some(cas) = &observed.cas else {
         let message = "the CA of the store is being created";
@@ -229,13 +248,14 @@ fn current_stage<'a>(
     let mut pending = BTreeSet::new();
     // Only running pods must report. A pod that is created later reads the current Secret, so
     // checking the Secret is enough.
-    let mut check_secrets = |is_current: &dyn Fn(&crate::common::certificates::CertificateInfo) -> bool| {
-        for i in instances {
-            if !observed.certificates.get(&i.name).is_some_and(is_current) {
-                pending.insert(i.name.clone());
+    let mut check_secrets =
+        |is_current: &dyn Fn(&crate::common::certificates::CertificateInfo) -> bool| {
+            for i in instances {
+                if !observed.certificates.get(&i.name).is_some_and(is_current) {
+                    pending.insert(i.name.clone());
+                }
             }
-        }
-    };
+        };
     if let Some(next) = &cas.next {
         check_secrets(&|f| f.bundle_fingerprint == cas.bundle_fingerprint);
         pending.extend(lagging_instances(observed, |e| e.trusts.contains(&next.id)));
@@ -243,7 +263,8 @@ fn current_stage<'a>(
     }
     let active = Some(cas.active.id.as_str());
     if cas.old.is_empty() {
-        let trusts_only_active = |e: &InstanceStatus| e.trusts.iter().all(|id| Some(id.as_str()) == active);
+        let trusts_only_active =
+            |e: &InstanceStatus| e.trusts.iter().all(|id| Some(id.as_str()) == active);
         let mut lagging = lagging_instances(observed, trusts_only_active);
         // An instance without a status entry does not block the rotation.
         lagging.retain(|name| instance_status(observed, name).is_some());
@@ -254,12 +275,17 @@ fn current_stage<'a>(
         };
     }
     check_secrets(&|f| f.signer.as_deref() == active);
-    pending.extend(lagging_instances(observed, |e| e.signed_by.as_deref() == active));
+    pending.extend(lagging_instances(observed, |e| {
+        e.signed_by.as_deref() == active
+    }));
     RotationStage::Signing(pending)
 }
 
 /// Returns the running instances whose status entry is missing or does not satisfy `is_current`.
-fn lagging_instances(observed: &ObservedState, is_current: impl Fn(&InstanceStatus) -> bool) -> BTreeSet<String> {
+fn lagging_instances(
+    observed: &ObservedState,
+    is_current: impl Fn(&InstanceStatus) -> bool,
+) -> BTreeSet<String> {
     observed
         .pods
         .iter()
@@ -282,7 +308,9 @@ pub fn parse_grace_period(value: &str) -> Result<SignedDuration, String> {
         ))
     };
     match value.trim().parse::<SignedDuration>() {
-        Ok(grace_period) if grace_period.is_negative() => invalid("the duration must not be negative"),
+        Ok(grace_period) if grace_period.is_negative() => {
+            invalid("the duration must not be negative")
+        }
         Ok(grace_period) if grace_period > MAX_CLIENT_GRACE_PERIOD => {
             invalid("the duration must not exceed 30 days (720h)")
         }

@@ -53,7 +53,11 @@ impl VariantSecret {
     /// Derives the content from the application Secret. Returns `None` if the store does not enable
     /// the variant.
     #[must_use]
-    pub fn new(variant: ConnectionVariant, store: &PrivacyDataStore, app: &AppSecret) -> Option<Self> {
+    pub fn new(
+        variant: ConnectionVariant,
+        store: &PrivacyDataStore,
+        app: &AppSecret,
+    ) -> Option<Self> {
         let mut app = app.clone();
         match variant {
             ConnectionVariant::Pooler => {
@@ -111,8 +115,9 @@ impl VariantSecret {
         } = &self.app;
         let (port, encoded_password) = (names::POSTGRES_PORT, percent_encode(password));
         let tls_options = format!("sslmode=verify-full&sslrootcert={mount_path}/ca.crt");
-        let uri =
-            format!("postgresql://{username}:{encoded_password}@{service}:{port}/{database}?{tls_options}");
+        let uri = format!(
+            "postgresql://{username}:{encoded_password}@{service}:{port}/{database}?{tls_options}"
+        );
         let pairs = [
             ("username", username.clone()),
             (PASSWORD_KEY, password.to_owned()),

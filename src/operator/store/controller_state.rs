@@ -11,8 +11,8 @@ use kube::ResourceExt;
 use kube::runtime::reflector::Store;
 
 use super::attest::Attestor;
-use super::residency_violations;
 use super::plan::StopMode;
+use super::residency_violations;
 use super::stop_limiter::StopLimiter;
 use crate::common::context::Context;
 use domicile_api::PrivacyDataStore;
@@ -62,8 +62,16 @@ impl StoreControllerState {
     /// Returns whether a serving store may be stopped now for a residency violation. If so, the
     /// stop counts against the rate limit.
     #[must_use]
-    pub fn try_acquire_stop_permit(&self, store: &PrivacyDataStore, mode: StopMode, now: Timestamp) -> bool {
-        let mut limiter = self.stop_limiter.lock().unwrap_or_else(PoisonError::into_inner);
+    pub fn try_acquire_stop_permit(
+        &self,
+        store: &PrivacyDataStore,
+        mode: StopMode,
+        now: Timestamp,
+    ) -> bool {
+        let mut limiter = self
+            .stop_limiter
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let stores = self.cache.state();
         // Also count the stores that a previous operator process stopped.
         for other in &stores {

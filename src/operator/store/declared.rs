@@ -4,10 +4,10 @@
 //! The result is based on the primary's report and also feeds into the `Ready` condition. It never
 //! causes a pod replacement or delays other steps.
 
-use super::remote_clusters;
 use super::lifecycle::instance_status;
 use super::observe::ObservedState;
 use super::primary::Leader;
+use super::remote_clusters;
 use super::role_secrets;
 use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -34,13 +34,22 @@ pub fn has_declarations(store: &PrivacyDataStore) -> bool {
 /// `update_pending` is whether the primary has yet to pick up the image or parameters in the spec,
 /// which may resolve its errors.
 #[must_use]
-pub fn find_unapplied(observed: &ObservedState, leader: Leader<'_>, update_pending: bool) -> Option<UnappliedDeclarations> {
+pub fn find_unapplied(
+    observed: &ObservedState,
+    leader: Leader<'_>,
+    update_pending: bool,
+) -> Option<UnappliedDeclarations> {
     let store = &observed.store;
     let desired = declared_fingerprint(&store.spec)?;
     let primary_status = instance_status(observed, leader.name);
     let mut errors = role_secrets::password_errors(observed);
     let has_secret_errors = !errors.is_empty();
-    errors.extend(primary_status.iter().flat_map(|e| &e.declared_troubles).cloned());
+    errors.extend(
+        primary_status
+            .iter()
+            .flat_map(|e| &e.declared_troubles)
+            .cloned(),
+    );
     let remote_primary = remote_clusters::remote_status(store, leader.name);
     let applied = primary_status.and_then(|e| e.declared.as_ref());
     let applied = applied.or_else(|| remote_primary?.declared.as_ref());
@@ -81,7 +90,11 @@ fn was_complete(store: &PrivacyDataStore) -> bool {
 
 /// Returns the `Declared` condition, or `None` if the store has no declarations.
 #[must_use]
-pub fn declared_condition(observed: &ObservedState, leader: Leader<'_>, update_pending: bool) -> Option<ConditionDraft> {
+pub fn declared_condition(
+    observed: &ObservedState,
+    leader: Leader<'_>,
+    update_pending: bool,
+) -> Option<ConditionDraft> {
     let store = &observed.store;
     if !has_declarations(store) {
         return None;

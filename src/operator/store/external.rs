@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::build::{metadata, store_labels};
 use super::child_kinds::ChildKind;
+use super::connection_variants::ConnectionVariant;
 use super::instances::Instance;
 use super::observe::ObservedState;
-use super::connection_variants::ConnectionVariant;
 use super::step::Step;
 use crate::common::manifests::to_hashed_object;
 use domicile_api::privacy_data_store::{Cluster, ExternalService, ExternalServiceKind};
@@ -34,7 +34,10 @@ pub fn hostname(store: &PrivacyDataStore, instance: &str) -> Option<String> {
 
 /// Builds an external Service for each instance, if the store requests them.
 #[must_use]
-pub fn services(store: &PrivacyDataStore, placed: &[SlotAssignment]) -> Vec<(ChildKind, DynamicObject)> {
+pub fn services(
+    store: &PrivacyDataStore,
+    placed: &[SlotAssignment],
+) -> Vec<(ChildKind, DynamicObject)> {
     let requested = store.spec.cluster();
     let requested = requested.and_then(|cluster| Some((cluster, cluster.service.as_ref()?)));
     let Some((cluster, service)) = requested else {
@@ -120,24 +123,37 @@ pub fn clear_removed_source_ranges(desired: &mut DynamicObject, existing: &Dynam
 }
 
 /// Plans the deletion of external Services that are no longer desired.
-pub fn delete_obsolete_services(observed: &ObservedState, desired: &[(ChildKind, DynamicObject)], steps: &mut Vec<Step>) {
+pub fn delete_obsolete_services(
+    observed: &ObservedState,
+    desired: &[(ChildKind, DynamicObject)],
+    steps: &mut Vec<Step>,
+) {
     let is_obsolete = |(kind, name): &(ChildKind, String)| {
         *kind == ChildKind::Service
             && name.ends_with(names::EXTERNAL)
-            && desired.iter().all(|(_, desired)| desired.name_any() != *name)
+            && desired
+                .iter()
+                .all(|(_, desired)| desired.name_any() != *name)
     };
     let obsolete = observed.children.iter();
-    let obsolete =
-        obsolete.filter(|(key, existing)| is_obsolete(key) && existing.metadata.deletion_timestamp.is_none());
+    let obsolete = obsolete.filter(|(key, existing)| {
+        is_obsolete(key) && existing.metadata.deletion_timestamp.is_none()
+    });
     steps.extend(obsolete.map(|((kind, _), existing)| Step::delete_child(*kind, existing)));
 }
 
 /// Returns the reason why external clients cannot reach every instance, if there is one.
 #[must_use]
-pub fn find_access_issue(observed: &ObservedState, instances: &[Instance<'_>]) -> Option<ExternalAccessIssue> {
+pub fn find_access_issue(
+    observed: &ObservedState,
+    instances: &[Instance<'_>],
+) -> Option<ExternalAccessIssue> {
     let cluster = observed.store.spec.cluster()?;
     cluster.address.as_ref()?;
-    if !observed.variant_secret_hashes.contains_key(&ConnectionVariant::External) {
+    if !observed
+        .variant_secret_hashes
+        .contains_key(&ConnectionVariant::External)
+    {
         let name = ConnectionVariant::External.secret_name(&observed.store.name_any());
         return Some(ExternalAccessIssue {
             message: format!(
@@ -155,7 +171,8 @@ pub fn find_access_issue(observed: &ObservedState, instances: &[Instance<'_>]) -
                 let addresses = &existing.data["status"]["loadBalancer"]["ingress"];
                 !uses_load_balancer || addresses.as_array().is_some_and(|items| !items.is_empty())
             });
-            let created_at = existing.and_then(|existing| existing.metadata.creation_timestamp.as_ref());
+            let created_at =
+                existing.and_then(|existing| existing.metadata.creation_timestamp.as_ref());
             (!has_address).then(|| (name, created_at.map(|at| at.0)))
         })
         .collect();
@@ -166,7 +183,10 @@ pub fn find_access_issue(observed: &ObservedState, instances: &[Instance<'_>]) -
             "waiting for a load balancer address for {}: see `kubectl describe service {first}` for the cause",
             items.join(", ")
         ),
-        since: waiting.iter().filter_map(|(_, created_at)| *created_at).min(),
+        since: waiting
+            .iter()
+            .filter_map(|(_, created_at)| *created_at)
+            .min(),
     })
 }
 

@@ -148,7 +148,11 @@ mod tests {
         assert!(event.warning);
         assert_eq!(pending_event(&completed, Some(5), at_second(2)), None);
         assert!(pending_event(&completed, Some(4), at_second(2)).is_some());
-        assert_eq!(pending_event(&completed, None, at_second(3600)), None, "the failover is too old");
+        assert_eq!(
+            pending_event(&completed, None, at_second(3600)),
+            None,
+            "the failover is too old"
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::observe::ObservedState;
-use super::validate::{ValidatedSpec, Problem};
+use super::validate::{Problem, ValidatedSpec};
 use domicile_api::conditions::reasons;
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};

@@ -61,7 +61,9 @@ fn find_refused_image(observed: &ObservedState) -> Option<RefusedImage> {
     let failed = status.instances.iter().filter(|e| {
         e.role == Some(InstanceRole::Failed) && pod_image(observed, &e.name) == Some(desired)
     });
-    let other_major = failed.filter_map(self::major_version).find(|m| *m != major)?;
+    let other_major = failed
+        .filter_map(self::major_version)
+        .find(|m| *m != major)?;
     refusal(image, other_major)
 }
 

@@ -13,7 +13,7 @@ use super::residency_violations::ResidencyViolations;
 use super::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::Cluster;
 use domicile_api::{labels, names};
-use domicile_rules::placement::{self, ExistingInstance, SlotAssignment, NodeLocation};
+use domicile_rules::placement::{self, ExistingInstance, NodeLocation, SlotAssignment};
 use domicile_rules::residency::{NodeFacts, locate_node};
 
 /// The desired placement of an instance, with its existing pod and PVC.
@@ -44,7 +44,8 @@ pub fn sites(observed: &ObservedState) -> Vec<NodeLocation> {
         })
         .map(|(_, region)| region)
         .collect();
-    regions_awaiting_label.retain(|region| !NodeRequirements::for_region(&observed.regions, region).labels_suffice);
+    regions_awaiting_label
+        .retain(|region| !NodeRequirements::for_region(&observed.regions, region).labels_suffice);
     located
         .iter()
         .map(|(node, region)| NodeLocation {
@@ -82,11 +83,7 @@ pub(super) fn compute_placement(
                 } else {
                     region.clone()
                 },
-                zone: pvc
-                    .labels()
-                    .get(labels::ZONE)
-                    .cloned()
-                    .unwrap_or_default(),
+                zone: pvc.labels().get(labels::ZONE).cloned().unwrap_or_default(),
                 has_volume: is_bound(pvc),
             })
         })
@@ -99,7 +96,13 @@ pub(super) fn compute_placement(
     };
     let primary_slot = primary.and_then(|p| names::slot(&store, p));
     let first_slot = observed.store.spec.cluster().map_or(1, Cluster::first);
-    let mut placement = placement::assign_slots_from(first_slot, &requested, &sites(observed), &existing, primary_slot);
+    let mut placement = placement::assign_slots_from(
+        first_slot,
+        &requested,
+        &sites(observed),
+        &existing,
+        primary_slot,
+    );
     keep_primary(&mut placement, &existing, primary_slot);
     if !validated.problems.is_empty() {
         placement.surplus.clear();
@@ -111,7 +114,11 @@ pub(super) fn compute_placement(
 /// Keeps the primary in the placement even if its region is no longer requested. It then stays in
 /// the application's URI, and its certificate is renewed, until a switchover or failover moves the
 /// role.
-fn keep_primary(placement: &mut placement::Placement, existing: &[ExistingInstance], primary_slot: Option<u32>) {
+fn keep_primary(
+    placement: &mut placement::Placement,
+    existing: &[ExistingInstance],
+    primary_slot: Option<u32>,
+) {
     let Some(primary) = existing.iter().find(|e| Some(e.slot) == primary_slot) else {
         return;
     };
@@ -126,7 +133,10 @@ fn keep_primary(placement: &mut placement::Placement, existing: &[ExistingInstan
     }
 }
 
-fn cap_at_existing(requested: &[placement::RegionRequest], existing: &[ExistingInstance]) -> Vec<placement::RegionRequest> {
+fn cap_at_existing(
+    requested: &[placement::RegionRequest],
+    existing: &[ExistingInstance],
+) -> Vec<placement::RegionRequest> {
     let count = |region: &str| {
         u32::try_from(existing.iter().filter(|e| e.region == region).count()).unwrap_or(0)
     };
@@ -142,15 +152,17 @@ fn cap_at_existing(requested: &[placement::RegionRequest], existing: &[ExistingI
 /// Returns whether the PVC is bound to a volume.
 #[must_use]
 pub fn is_bound(pvc: &PersistentVolumeClaim) -> bool {
-    pvc
-        .spec
+    pvc.spec
         .as_ref()
         .and_then(|s| s.volume_name.as_deref())
         .is_some_and(|v| !v.is_empty())
 }
 
 /// Matches each placed instance with its pod and PVC.
-pub(super) fn collect_instances<'a>(observed: &'a ObservedState, placed: &[SlotAssignment]) -> Vec<Instance<'a>> {
+pub(super) fn collect_instances<'a>(
+    observed: &'a ObservedState,
+    placed: &[SlotAssignment],
+) -> Vec<Instance<'a>> {
     let store = observed.store.name_any();
     placed
         .iter()

@@ -9,20 +9,20 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 
 use super::build;
-use super::remote_clusters;
 use super::external;
 use super::first_primary::is_initialized;
-use super::pending_changes::needs_replacement;
 use super::instances::{Instance, is_bound, sites};
 use super::lost_volumes::is_unscheduled;
 use super::node_affinity::NodeRequirements;
 use super::observe::ObservedState;
-use super::residency_violations::ResidencyViolations;
+use super::pending_changes::needs_replacement;
 use super::primary::Leader;
+use super::remote_clusters;
+use super::residency_violations::ResidencyViolations;
 use super::step::{ObjectKind, Step};
 use super::storage;
 use super::validate::{ValidatedSpec, instance_data_kind};
-use super::{restore_container, ca_rotation};
+use super::{ca_rotation, restore_container};
 use crate::common::certificates;
 use crate::common::pods::is_pod_ready;
 use crate::common::settings::Settings;
@@ -33,7 +33,12 @@ use domicile_api::residency_policy::Data;
 use domicile_rules::residency::locate_node;
 
 /// Plans the issuance or renewal of an instance's certificate, or an update of its CA bundle.
-pub fn ensure_certificate(observed: &ObservedState, instance: &str, now: Timestamp, steps: &mut Vec<Step>) {
+pub fn ensure_certificate(
+    observed: &ObservedState,
+    instance: &str,
+    now: Timestamp,
+    steps: &mut Vec<Step>,
+) {
     let store = &observed.store;
     let mut dns_names = certificates::dns_names(
         &store.name_any(),
@@ -48,7 +53,12 @@ pub fn ensure_certificate(observed: &ObservedState, instance: &str, now: Timesta
         // do not trust the new CA yet.
         (None, Some(_)) => {}
         (Some(a), Some(c))
-            if !c.needs_renewal(now, &a.active.id, ca_rotation::is_active_ca_trusted(observed, a), &dns_names) =>
+            if !c.needs_renewal(
+                now,
+                &a.active.id,
+                ca_rotation::is_active_ca_trusted(observed, a),
+                &dns_names,
+            ) =>
         {
             if c.bundle_fingerprint != a.bundle_fingerprint {
                 steps.push(Step::UpdateCaBundle {
@@ -78,13 +88,19 @@ pub fn is_creation_permitted(
     } else {
         instance_data_kind(total)
     };
-    validated.permissions.permits(data, &instance.placement.region)
+    validated
+        .permissions
+        .permits(data, &instance.placement.region)
 }
 
 /// Returns whether the instance is the primary of an initialized store and has no PVC. The PVC must
 /// not be recreated, because an empty volume would be mistaken for the store's data.
 #[must_use]
-pub fn is_primary_volume_lost(observed: &ObservedState, instance: &Instance<'_>, primary: &str) -> bool {
+pub fn is_primary_volume_lost(
+    observed: &ObservedState,
+    instance: &Instance<'_>,
+    primary: &str,
+) -> bool {
     instance.name == primary && instance.pvc.is_none() && is_initialized(observed)
 }
 
@@ -124,9 +140,16 @@ pub fn ensure_pvc_and_pod(
         None if instance.pvc.is_some_and(is_pvc_terminating) => {}
         None if has_stale_region_label(observed, &instance.placement.region) => {}
         None => {
-            let node_requirements = NodeRequirements::for_region(&observed.regions, &instance.placement.region);
+            let node_requirements =
+                NodeRequirements::for_region(&observed.regions, &instance.placement.region);
             let pvc_bound = instance.pvc.is_some_and(is_bound);
-            let mut pod = build::pod(store, &instance.placement, settings, pvc_bound, &node_requirements);
+            let mut pod = build::pod(
+                store,
+                &instance.placement,
+                settings,
+                pvc_bound,
+                &node_requirements,
+            );
             if let Some(disk) = disk_id_for_pod(observed, instance) {
                 build::set_disk_env(&mut pod, &disk);
             }
@@ -137,10 +160,16 @@ pub fn ensure_pvc_and_pod(
         }
         Some(pod)
             if (is_pod_finished(pod)
-                || (is_in_backoff_after_kill(pod) && !instance.pvc.is_some_and(is_pvc_terminating))
+                || (is_in_backoff_after_kill(pod)
+                    && !instance.pvc.is_some_and(is_pvc_terminating))
                 || (is_unscheduled(pod)
-                    && has_outdated_node_requirements(observed, pod, &instance.placement.region))
-                || (restore_container::is_restore_canceled(pod, store) && !is_initialized(observed)))
+                    && has_outdated_node_requirements(
+                        observed,
+                        pod,
+                        &instance.placement.region,
+                    ))
+                || (restore_container::is_restore_canceled(pod, store)
+                    && !is_initialized(observed)))
                 && pod.metadata.deletion_timestamp.is_none() =>
         {
             steps.push(delete_pod(pod));
@@ -177,7 +206,9 @@ fn disk_id_for_pod(observed: &ObservedState, instance: &Instance<'_>) -> Option<
 /// have extended.
 fn has_outdated_node_requirements(observed: &ObservedState, pod: &Pod, region: &str) -> bool {
     let recorded_hash = pod.annotations().get(labels::NODES_HASH);
-    recorded_hash.is_some_and(|recorded_hash| *recorded_hash != NodeRequirements::for_region(&observed.regions, region).hash(region))
+    recorded_hash.is_some_and(|recorded_hash| {
+        *recorded_hash != NodeRequirements::for_region(&observed.regions, region).hash(region)
+    })
 }
 
 /// Plans updates to the primary term annotation of a PVC and, while it is unbound, to its zone
@@ -199,7 +230,8 @@ fn update_pvc_metadata(
         .iter()
         .flat_map(|s| &s.instances)
         .any(|i| i.name == instance.name && i.system_identifier.is_some());
-    if instance.name == leader.name && holds_data && annotated_term.is_none_or(|m| m < leader.term) {
+    if instance.name == leader.name && holds_data && annotated_term.is_none_or(|m| m < leader.term)
+    {
         steps.push(Step::AnnotatePrimaryPvc {
             name: instance.name.clone(),
             uid: pvc.uid().unwrap_or_default(),
@@ -358,7 +390,10 @@ pub fn plan_rolling_update(
     }
 }
 
-pub(super) fn instance_status<'a>(observed: &'a ObservedState, name: &str) -> Option<&'a InstanceStatus> {
+pub(super) fn instance_status<'a>(
+    observed: &'a ObservedState,
+    name: &str,
+) -> Option<&'a InstanceStatus> {
     let status = observed.store.status.as_ref()?;
     status.instances.iter().find(|e| e.name == name)
 }

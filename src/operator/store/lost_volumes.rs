@@ -97,7 +97,8 @@ impl VolumeInfo {
             })
         };
         // An empty node list means that the nodes are unknown, not that they are gone.
-        self.missing || (!nodes.is_empty() && !self.nodes.is_empty() && !self.nodes.iter().any(node_exists))
+        self.missing
+            || (!nodes.is_empty() && !self.nodes.is_empty() && !self.nodes.iter().any(node_exists))
     }
 }
 
@@ -137,7 +138,8 @@ pub(super) fn is_unscheduled(pod: &Pod) -> bool {
 
 fn is_unscheduled_too_long(pod: &Pod, now: Timestamp) -> bool {
     let since = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
-    is_unscheduled(pod) && since.is_some_and(|since| now.duration_since(since) >= LOST_VOLUME_TIMEOUT)
+    is_unscheduled(pod)
+        && since.is_some_and(|since| now.duration_since(since) >= LOST_VOLUME_TIMEOUT)
 }
 
 /// Returns whether a bound PVC has lost its volume and its pod has been unscheduled for
@@ -175,7 +177,8 @@ pub fn replace_lost_volume(
     };
     let Some((instance, pvc, pod)) = instances.iter().find_map(|i| {
         let (pvc, pod) = (i.pvc?, i.pod?);
-        (i.name != leader.name && is_volume_lost(observed, pvc, i.pod, now)).then_some((i, pvc, pod))
+        (i.name != leader.name && is_volume_lost(observed, pvc, i.pod, now))
+            .then_some((i, pvc, pod))
     }) else {
         return;
     };
@@ -252,7 +255,10 @@ mod tests {
         let local = volume(&pinned_by("kubernetes.io/hostname"));
         assert!(local.is_lost(&[node("w2")]));
         assert!(!local.is_lost(&[node("w2"), node("w1")]));
-        assert!(!local.is_lost(&[]), "an empty node list means that the nodes are unknown");
+        assert!(
+            !local.is_lost(&[]),
+            "an empty node list means that the nodes are unknown"
+        );
         assert!(volume(&pinned_by("topology.topolvm.io/node")).is_lost(&[node("w1")]));
         assert!(!volume(&pinned_by("topology.kubernetes.io/zone")).is_lost(&[node("w2")]));
         assert!(!volume(&json!([])).is_lost(&[node("w2")]));

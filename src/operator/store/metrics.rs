@@ -100,10 +100,14 @@ impl Collector for StoreMetrics {
 }
 
 fn encode_samples(samples: &[StoreSample], encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-    let desired = samples.iter().map(|l| (l.labels.clone(), l.desired_instances));
+    let desired = samples
+        .iter()
+        .map(|l| (l.labels.clone(), l.desired_instances));
     let help = "Desired number of instances of the store";
     write_gauges(encoder, "store_instances_wanted", help, desired)?;
-    let ready = samples.iter().filter_map(|l| Some((l.labels.clone(), l.ready_instances?)));
+    let ready = samples
+        .iter()
+        .filter_map(|l| Some((l.labels.clone(), l.ready_instances?)));
     let help = "Number of ready instances of the store";
     write_gauges(encoder, "store_instances_ready", help, ready)?;
     let unavailable = samples.iter().filter_map(|sample| {
@@ -159,7 +163,10 @@ mod tests {
         let expected = |reason: &str, seconds| Some((reason.to_owned(), seconds));
         let before = "2026-11-22T11:00:00.000000Z";
         let after = "2026-11-22T12:00:50.000000Z";
-        assert_eq!(unavailability_of(&status("True", "AsSpecified", before)), None);
+        assert_eq!(
+            unavailability_of(&status("True", "AsSpecified", before)),
+            None
+        );
         assert_eq!(
             unavailability_of(&status("False", "NoPrimary", before)),
             expected("NoPrimary", 60)
@@ -175,7 +182,11 @@ mod tests {
         );
         let mut starting = status("False", "NoPrimary", before);
         starting["lastFailover"] = Value::Null;
-        assert_eq!(unavailability_of(&starting), None, "the store has never had a primary");
+        assert_eq!(
+            unavailability_of(&starting),
+            None,
+            "the store has never had a primary"
+        );
     }
 
     #[test]
@@ -185,8 +196,9 @@ mod tests {
         writer.apply_watcher_event(&Event::Apply(store(&status)));
         let store_cache = SharedStoreCache::default();
         assert!(store_cache.set(reader).is_ok());
-        let metrics =
-            crate::metrics::Metrics::with_collectors([Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>]);
+        let metrics = crate::metrics::Metrics::with_collectors([
+            Box::new(StoreMetrics(store_cache)) as Box<dyn Collector>,
+        ]);
         let text = metrics.render(Timestamp::now());
         for line in [
             r#"domicile_store_instances_wanted{namespace="n",store="s"} 3"#,
@@ -205,7 +217,9 @@ mod tests {
         let dashboard = include_str!("../../../charts/domicile/files/dashboards/stores.json");
         for text in [alerts, dashboard] {
             let tokens = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            let used: Vec<&str> = tokens.filter(|w| w.starts_with("domicile_store_")).collect();
+            let used: Vec<&str> = tokens
+                .filter(|w| w.starts_with("domicile_store_"))
+                .collect();
             assert!(
                 used.len() >= 3 && used.iter().all(|token| names.contains(token)),
                 "{used:?}"

@@ -49,11 +49,17 @@ impl NodeRequirements {
     /// expressions.
     #[must_use]
     pub fn selector_terms(&self, region: &str, extra: &[Value]) -> Vec<Value> {
-        let required = self.labels.iter().map(|(key, value)| label_equals(key, value));
+        let required = self
+            .labels
+            .iter()
+            .map(|(key, value)| label_equals(key, value));
         let excluded = self.excluded_labels.iter();
         let excluded = excluded
             .map(|(key, values)| json!({ "key": key, "operator": "NotIn", "values": values }));
-        let required: Vec<Value> = required.chain(excluded).chain(extra.iter().cloned()).collect();
+        let required: Vec<Value> = required
+            .chain(excluded)
+            .chain(extra.iter().cloned())
+            .collect();
         let term_with = |first: Value| {
             let expressions: Vec<Value> = std::iter::once(first).chain(required.clone()).collect();
             json!({ "matchExpressions": expressions })

@@ -17,16 +17,16 @@ use std::sync::Arc;
 use super::app_secret::{self, PASSWORD_KEY, UnusablePassword};
 use super::build::commits_need_all_instances;
 use super::child_kinds::ChildKind;
-use super::remote_clusters::select_local_cluster;
-use super::lost_volumes::VolumeInfo;
 use super::connection_variants::ConnectionVariant;
+use super::controller_state::StoreControllerState;
+use super::lost_volumes::VolumeInfo;
 use super::predecessor::is_owned_by_predecessor;
+use super::remote_clusters::select_local_cluster;
 use super::role_secrets::RoleSecrets;
-use super::volume_size::desired_size;
 use super::shared_secret::{self, SharedSecretInfo};
 use super::storage;
-use super::controller_state::StoreControllerState;
 use super::validate::Problem;
+use super::volume_size::desired_size;
 use super::witness_secret;
 use crate::common::certificates;
 use crate::common::context::{Context, call_api};
@@ -153,7 +153,10 @@ pub async fn observe(
     let shared_facts = match &store.spec.shared_secret_ref {
         Some(reference) => {
             let shared_secret_object = get_shared_secret(ctx, &store).await?;
-            Some(shared_secret::inspect(&reference.name, shared_secret_object.as_ref()))
+            Some(shared_secret::inspect(
+                &reference.name,
+                shared_secret_object.as_ref(),
+            ))
         }
         None => None,
     };
@@ -163,7 +166,8 @@ pub async fn observe(
             Api::namespaced_with(ctx.client.clone(), namespace, &kind.resource());
         let selector = &selector;
         async move {
-            let items = call_api("list the objects that the store owns", api.list(selector)).await?;
+            let items =
+                call_api("list the objects that the store owns", api.list(selector)).await?;
             anyhow::Ok((kind, items.items))
         }
     });
@@ -211,11 +215,17 @@ pub async fn observe(
         app_secret_hash: None,
         variant_secret_hashes: BTreeMap::new(),
         unusable_password: None,
-        roles: RoleSecrets::from_secrets(&store, &secrets.items, &referenced_role_passwords(ctx, &store).await?),
+        roles: RoleSecrets::from_secrets(
+            &store,
+            &secrets.items,
+            &referenced_role_passwords(ctx, &store).await?,
+        ),
         secret_uids: BTreeMap::new(),
         refused_image: None,
         predecessor_objects: vec![],
-        reported_failover_term: store.uid().and_then(|uid| stores.reported_failover_term(&uid)),
+        reported_failover_term: store
+            .uid()
+            .and_then(|uid| stores.reported_failover_term(&uid)),
         enforcement_limits: ctx.settings.enforcement_limits,
         stop_deferred: false,
         blocking_workflows: blocking_workflows(ctx, &store).await?,
@@ -228,7 +238,8 @@ pub async fn observe(
     observed.unusable_password = UnusablePassword::detect(password.as_ref(), app);
     let has_app_password = |s: &&Secret| {
         app.is_some_and(|app| {
-            app_secret::read_password(app, PASSWORD_KEY) == app_secret::read_password(s, PASSWORD_KEY)
+            app_secret::read_password(app, PASSWORD_KEY)
+                == app_secret::read_password(s, PASSWORD_KEY)
         })
     };
     let hash = |variant: ConnectionVariant| {
@@ -239,7 +250,10 @@ pub async fn observe(
         let hash = secret.annotations().get(super::build::HASH_ANNOTATION)?;
         Some((variant, hash.clone()))
     };
-    observed.variant_secret_hashes = ConnectionVariant::ALL.into_iter().filter_map(hash).collect();
+    observed.variant_secret_hashes = ConnectionVariant::ALL
+        .into_iter()
+        .filter_map(hash)
+        .collect();
     for secret in &secrets {
         observed.record_secret(name, secret, password.as_ref());
     }
@@ -333,7 +347,9 @@ async fn read_password(
     let secret = call_api("read the password Secret", secrets.get_opt(name)).await?;
     let origin = format!("named in {field}");
     let result = match secret.map(|s| app_secret::read_password(&s, key)) {
-        None => Err(format!("Secret {name}, {origin}, does not exist: create it")),
+        None => Err(format!(
+            "Secret {name}, {origin}, does not exist: create it"
+        )),
         Some(Ok(None)) => Err(format!(
             "Secret {name}, {origin}, has no password under the key {key}: add it, or correct the key"
         )),
@@ -345,7 +361,10 @@ async fn read_password(
 
 /// Returns the workflows whose ledger is in a store that is being deleted. Status entries for
 /// workflows that no longer exist are ignored.
-async fn blocking_workflows(ctx: &Context, store: &PrivacyDataStore) -> anyhow::Result<Vec<String>> {
+async fn blocking_workflows(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+) -> anyhow::Result<Vec<String>> {
     if store.metadata.deletion_timestamp.is_none() {
         return Ok(Vec::new());
     }
@@ -395,7 +414,10 @@ async fn get_volumes(
             Ok((pvc, info))
         }
     });
-    futures::future::join_all(requests).await.into_iter().collect()
+    futures::future::join_all(requests)
+        .await
+        .into_iter()
+        .collect()
 }
 
 /// Returns whether a StorageClass is annotated as keeping its volumes in their region.
@@ -462,7 +484,8 @@ async fn get_expandable_classes(
 /// Chooses among several default classes as the API server does: the newest, then the first by
 /// name.
 fn default_class(classes: Vec<StorageClass>) -> Option<StorageClass> {
-    classes.into_iter()
+    classes
+        .into_iter()
         .filter(|c| {
             c.annotations()
                 .get(DEFAULT_CLASS_ANNOTATION)
@@ -498,7 +521,10 @@ impl ObservedState {
             let name = object.name.as_deref().unwrap_or_default();
             is_owned_by_predecessor(object, &self.store).then(|| format!("{kind} {name}"))
         };
-        let pods = self.pods.iter().filter_map(|p| describe("pod", &p.metadata));
+        let pods = self
+            .pods
+            .iter()
+            .filter_map(|p| describe("pod", &p.metadata));
         let children = self.children.iter();
         let children =
             children.filter_map(|((kind, _), o)| describe(&format!("{kind:?}"), &o.metadata));
@@ -517,7 +543,10 @@ impl ObservedState {
         self.secret_uids
             .insert(secret_name.clone(), secret.uid().unwrap_or_default());
         if secret_name == names::app_secret(store) {
-            let hash = secret.annotations().get(super::build::HASH_ANNOTATION).cloned();
+            let hash = secret
+                .annotations()
+                .get(super::build::HASH_ANNOTATION)
+                .cloned();
             let referenced = password.and_then(|p| p.as_deref().ok());
             // If a key was removed or the password was edited, an empty hash causes a rewrite with
             // the current password.

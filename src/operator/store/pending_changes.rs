@@ -43,7 +43,11 @@ impl PendingChange {
 
 /// Returns the change that a serving instance has not applied yet, if any.
 #[must_use]
-pub fn pending_change(observed: &ObservedState, instance: &Instance<'_>, settings: &Settings) -> Option<PendingChange> {
+pub fn pending_change(
+    observed: &ObservedState,
+    instance: &Instance<'_>,
+    settings: &Settings,
+) -> Option<PendingChange> {
     let pod = instance.pod?;
     if is_outdated(observed, instance, pod, settings) {
         return Some(PendingChange::PodOutdated);
@@ -81,9 +85,18 @@ pub fn needs_replacement(
 }
 
 /// Returns whether the pod was created from another template than the current one.
-fn is_outdated(observed: &ObservedState, instance: &Instance<'_>, pod: &Pod, settings: &Settings) -> bool {
+fn is_outdated(
+    observed: &ObservedState,
+    instance: &Instance<'_>,
+    pod: &Pod,
+    settings: &Settings,
+) -> bool {
     pod.annotations().get(labels::TEMPLATE_HASH)
-        != Some(&build::pod_hash(&observed.store, &instance.placement, settings))
+        != Some(&build::pod_hash(
+            &observed.store,
+            &instance.placement,
+            settings,
+        ))
 }
 
 /// Returns whether the pod was created before the parameters last changed.
@@ -114,12 +127,14 @@ fn is_ready_for_restart(
     let Some(status) = instance_status(observed, &instance.name) else {
         return false;
     };
-    let has_current_report = status.parameters.is_some() && status.ready == Some(true) && is_pod_ready(Some(pod));
+    let has_current_report =
+        status.parameters.is_some() && status.ready == Some(true) && is_pod_ready(Some(pod));
     let mut serving = instances.iter().filter(|i| is_pod_ready(i.pod));
     status.pending_restart == Some(true)
         && (has_current_report || predates_parameters(observed, pod))
         && serving.all(|other| {
             let status = instance_status(observed, &other.name);
-            status.is_some_and(|status| status.ready == Some(true) && has_reloaded(observed, status))
+            status
+                .is_some_and(|status| status.ready == Some(true) && has_reloaded(observed, status))
         })
 }

@@ -18,18 +18,19 @@ use kube::ResourceExt;
 use super::assess::{self, AssessmentInput};
 use super::failover_events;
 use super::first_primary::{FirstPrimary, choose_first_primary, is_initialized, last_primary_pvc};
-use super::pending_changes::needs_replacement;
 use super::instances::{Instance, collect_instances, compute_placement};
 use super::lifecycle::{ensure_certificate, ensure_pvc_and_pod, plan_rolling_update};
 use super::observe::ObservedState;
-use super::residency_violations::ResidencyViolations;
+use super::pending_changes::needs_replacement;
 use super::predecessor::PredecessorLeftovers;
 use super::primary::{self, Leader};
-use super::removal::{InstanceRemovals, remove_surplus_instances, deletion_steps};
+use super::removal::{InstanceRemovals, deletion_steps, remove_surplus_instances};
+use super::residency_violations::ResidencyViolations;
 use super::step::Step;
-use super::validate::{ValidatedSpec, Problem, validate};
+use super::validate::{Problem, ValidatedSpec, validate};
 use super::{
-    annotations, remote_clusters, image, retained_volumes, lost_volumes, ca_rotation, temporary_standby, storage,
+    annotations, ca_rotation, image, lost_volumes, remote_clusters, retained_volumes, storage,
+    temporary_standby,
 };
 use crate::common::settings::Settings;
 use crate::metrics::ResidencySummary;
@@ -79,7 +80,11 @@ impl Plan {
 
     /// Returns a plan that only maintains existing certificates, which would otherwise expire while
     /// the store waits for user action.
-    fn certificates_only(observed: &ObservedState, now: Timestamp, draft: assess::StatusDraft) -> Self {
+    fn certificates_only(
+        observed: &ObservedState,
+        now: Timestamp,
+        draft: assess::StatusDraft,
+    ) -> Self {
         let mut plan = Self::status_only(draft);
         for instance in observed.certificates.keys() {
             ensure_certificate(observed, instance, now, &mut plan.steps);
@@ -128,7 +133,10 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     if let Some(leftovers) = PredecessorLeftovers::detect(observed) {
         return Plan {
             steps: leftovers.cleanup_steps(),
-            ..Plan::status_only(assess::waiting_for_predecessor(observed, &leftovers.message()))
+            ..Plan::status_only(assess::waiting_for_predecessor(
+                observed,
+                &leftovers.message(),
+            ))
         };
     }
     let with_fallback = image::with_fallback_image(observed);
@@ -193,15 +201,24 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         &mut steps,
     );
     let is_outdated = |i: &Instance<'_>| needs_replacement(observed, &instances, i, settings);
-    let slot_delay = remote_clusters::slot_requeue_delay(observed, instances.iter().any(is_outdated));
-    let departures = InstanceRemovals::compute(observed, &validated, &placement, &instances, &violations, leader);
+    let slot_delay =
+        remote_clusters::slot_requeue_delay(observed, instances.iter().any(is_outdated));
+    let departures = InstanceRemovals::compute(
+        observed,
+        &validated,
+        &placement,
+        &instances,
+        &violations,
+        leader,
+    );
     if validated.problems.is_empty() && !is_rolling_update {
         remove_surplus_instances(observed, &placement, &departures, &primary, &mut steps);
     }
     temporary_standby::make_pvcs_permanent(observed, &instances, &mut steps);
     violations.plan_erasure(observed, leader, now, &mut steps);
     annotations::resolve_requests(observed, &validated, leader, now, &mut steps);
-    if let Some(event) = failover_events::pending_event(store, observed.reported_failover_term, now) {
+    if let Some(event) = failover_events::pending_event(store, observed.reported_failover_term, now)
+    {
         steps.push(Step::EmitFailoverEvent(event));
     }
     instances.sort_by_key(|i| i.placement.slot);
@@ -223,7 +240,9 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     let certified = ca_rotation::certified_condition(observed, &instances, now);
     draft.conditions.push(certified);
     let mut provisioned = storage::provisioned_condition(observed, &instances);
-    if let Some(retained_message) = retained_volumes::retained_volumes_message(observed, &draft.retained_volumes, leader) {
+    if let Some(retained_message) =
+        retained_volumes::retained_volumes_message(observed, &draft.retained_volumes, leader)
+    {
         provisioned.message = format!("{}; {retained_message}", provisioned.message);
     }
     draft.conditions.push(provisioned);
@@ -304,7 +323,11 @@ pub(super) fn build_plan_basis(
                 };
                 (name, term, Some(record_primary))
             }
-            Ok(None) => return Err(Box::new(assess::waiting_for_node(observed, &validated, &placement))),
+            Ok(None) => {
+                return Err(Box::new(assess::waiting_for_node(
+                    observed, &validated, &placement,
+                )));
+            }
             Err(problem) => return Err(stalled(&[problem])),
         },
     };

@@ -15,7 +15,9 @@ use super::node_affinity::NodeRequirements;
 use super::observe::ObservedState;
 use super::step::Step;
 use super::validate::ValidatedSpec;
-use crate::common::manifests::{container_security, to_hashed_object, pod_security, port_rule, resources};
+use crate::common::manifests::{
+    container_security, pod_security, port_rule, resources, to_hashed_object,
+};
 use crate::common::settings::Settings;
 use domicile_api::names::{self, env, paths};
 use domicile_api::privacy_data_store::Pooler;
@@ -79,17 +81,25 @@ pub fn build_objects(
             } }),
         ));
     }
-    manifests.into_iter()
+    manifests
+        .into_iter()
         .map(|(kind, value)| (kind, to_hashed_object(&kind.resource(), value)))
         .collect()
 }
 
-fn deployment(observed: &ObservedState, validated: &ValidatedSpec, pooler: &Pooler, settings: &Settings) -> Value {
+fn deployment(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
+    pooler: &Pooler,
+    settings: &Settings,
+) -> Value {
     let store = &observed.store;
     let store_name = store.name_any();
     let regions = validated.placements.iter().map(|want| want.region.as_str());
     let node_terms: Vec<Value> = regions
-        .flat_map(|region| NodeRequirements::for_region(&observed.regions, region).selector_terms(region, &[]))
+        .flat_map(|region| {
+            NodeRequirements::for_region(&observed.regions, region).selector_terms(region, &[])
+        })
         .collect();
     let spread = |key: &str| {
         json!({
@@ -102,7 +112,8 @@ fn deployment(observed: &ObservedState, validated: &ValidatedSpec, pooler: &Pool
         labels::NODE_HOSTNAME,
     ]
     .map(spread);
-    let credentials = ["username", PASSWORD_KEY, "hosts"].map(|key| json!({ "key": key, "path": key }));
+    let credentials =
+        ["username", PASSWORD_KEY, "hosts"].map(|key| json!({ "key": key, "path": key }));
     let mut spec = json!({
         "automountServiceAccountToken": false, "enableServiceLinks": false, "terminationGracePeriodSeconds": TERMINATION_GRACE_SECS,
         "securityContext": pod_security(settings.run_as_user(names::POD_UID)),
@@ -204,7 +215,8 @@ pub fn delete_obsolete(observed: &ObservedState, steps: &mut Vec<Step>) {
     let peers = names::pooler_peers(&observed.store.name_any());
     let obsolete = observed.children.iter();
     let obsolete = obsolete.filter(|((_, child_name), existing)| {
-        (*child_name == name || *child_name == peers) && existing.metadata.deletion_timestamp.is_none()
+        (*child_name == name || *child_name == peers)
+            && existing.metadata.deletion_timestamp.is_none()
     });
     steps.extend(obsolete.map(|((kind, _), existing)| Step::delete_child(*kind, existing)));
     let certificate = names::tls_secret(&name);

@@ -51,14 +51,17 @@ impl PredecessorLeftovers {
         let statuses = observed.store.status.iter().flat_map(|s| &s.instances);
         let has_reported = |e: &&InstanceStatus| e.role.is_some() || e.system_identifier.is_some();
         let leftovers = Self {
-            objects: pvcs.chain(observed.predecessor_objects.iter().cloned()).collect(),
+            objects: pvcs
+                .chain(observed.predecessor_objects.iter().cloned())
+                .collect(),
             stale_instances: statuses
                 .filter(has_reported)
                 .filter(|e| !has_pod(&e.name))
                 .map(|e| e.name.clone())
                 .collect(),
         };
-        (!leftovers.objects.is_empty() || !leftovers.stale_instances.is_empty()).then_some(leftovers)
+        (!leftovers.objects.is_empty() || !leftovers.stale_instances.is_empty())
+            .then_some(leftovers)
     }
 
     /// Returns the steps that remove the old instances' status entries, which would make the new
@@ -66,7 +69,9 @@ impl PredecessorLeftovers {
     #[must_use]
     pub fn cleanup_steps(&self) -> Vec<Step> {
         let names = self.stale_instances.iter().cloned();
-        names.map(|name| Step::RemoveInstanceStatus { name }).collect()
+        names
+            .map(|name| Step::RemoveInstanceStatus { name })
+            .collect()
     }
 
     /// Returns a status message that lists the leftovers.

@@ -29,10 +29,9 @@ pub fn current(store: &PrivacyDataStore) -> Option<Leader<'_>> {
     // An instance that has just stepped down may report the new term before it updates its role.
     // The configuration that the new primary reports breaks the tie.
     let matches_configuration = |name: &str, term: i64| {
-        status
-            .configuration
-            .as_ref()
-            .is_some_and(|c| c.term == term && c.primary.as_deref().map(instance_name) == Some(name))
+        status.configuration.as_ref().is_some_and(|c| {
+            c.term == term && c.primary.as_deref().map(instance_name) == Some(name)
+        })
     };
     let local = status.instances.iter();
     let local = local.map(|e| (e.name.as_str(), e.role, e.term, e.ready));

@@ -68,7 +68,8 @@ pub fn ready_instances(store: &PrivacyDataStore) -> impl Iterator<Item = &Instan
 pub fn bootstrap_system_identifier(store: &PrivacyDataStore) -> Option<String> {
     let bootstrap_cluster = names::cluster_of(&store.name_any(), &remote_bootstrap_primary(store)?);
     let remote = store.status.iter().flat_map(|s| &s.elsewhere);
-    let mut candidates = remote.filter(|e| names::cluster_of(&store.name_any(), &e.name) == bootstrap_cluster);
+    let mut candidates =
+        remote.filter(|e| names::cluster_of(&store.name_any(), &e.name) == bootstrap_cluster);
     candidates.find_map(|e| e.system_identifier.clone())
 }
 
@@ -85,7 +86,11 @@ pub fn shared_secret_fingerprint(observed: &ObservedState) -> Option<&str> {
 pub fn secret_mismatch_message(observed: &ObservedState) -> Option<String> {
     let (store, local_fingerprint) = (&observed.store, shared_secret_fingerprint(observed)?);
     let remote = store.status.iter().flat_map(|s| &s.elsewhere);
-    let differs = |e: &&InstanceElsewhere| e.shared_secret.as_deref().is_some_and(|s| s != local_fingerprint);
+    let differs = |e: &&InstanceElsewhere| {
+        e.shared_secret
+            .as_deref()
+            .is_some_and(|s| s != local_fingerprint)
+    };
     let cluster_numbers: BTreeSet<_> = remote
         .filter(differs)
         .map(|e| names::cluster_of(&store.name_any(), &e.name))
@@ -149,7 +154,10 @@ pub fn workflow_conflict_message(store: &PrivacyDataStore) -> Option<String> {
 
 /// Returns the last known status of a remote instance.
 #[must_use]
-pub fn remote_status<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<&'a InstanceElsewhere> {
+pub fn remote_status<'a>(
+    store: &'a PrivacyDataStore,
+    instance: &str,
+) -> Option<&'a InstanceElsewhere> {
     let mut remote = store.status.iter().flat_map(|s| &s.elsewhere);
     remote.find(|entry| entry.name == instance)
 }
@@ -159,7 +167,8 @@ pub fn remote_status<'a>(store: &'a PrivacyDataStore, instance: &str) -> Option<
 #[must_use]
 pub fn remote_bootstrap_primary(store: &PrivacyDataStore) -> Option<String> {
     let bootstrap_cluster = store.spec.bootstrap_cluster()?;
-    let is_remote_cluster = Some(&bootstrap_cluster.name) != store.spec.cluster().map(|local| &local.name);
+    let is_remote_cluster =
+        Some(&bootstrap_cluster.name) != store.spec.cluster().map(|local| &local.name);
     is_remote_cluster.then(|| names::instance(&store.name_any(), bootstrap_cluster.first()))
 }
 
@@ -167,7 +176,8 @@ pub fn remote_bootstrap_primary(store: &PrivacyDataStore) -> Option<String> {
 #[must_use]
 pub fn replication_slots(store: &PrivacyDataStore) -> BTreeSet<String> {
     let remote = store.status.iter().flat_map(|s| &s.elsewhere);
-    remote.map(|entry| names::replication_slot(&entry.name))
+    remote
+        .map(|entry| names::replication_slot(&entry.name))
         .collect()
 }
 
@@ -183,7 +193,11 @@ pub fn hosts(store: &PrivacyDataStore) -> Vec<String> {
         let is_in_cluster = |e: &&InstanceElsewhere| {
             names::cluster_of(&name, &e.name) == Some(cluster.first() / 100)
         };
-        let remote = store.status.iter().flat_map(|s| &s.elsewhere).filter(is_in_cluster);
+        let remote = store
+            .status
+            .iter()
+            .flat_map(|s| &s.elsewhere)
+            .filter(is_in_cluster);
         let mut instance_names: Vec<String> = remote.map(|e| e.name.clone()).collect();
         if instance_names.is_empty() {
             instance_names = cluster.instances(&name).collect();

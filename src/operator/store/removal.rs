@@ -9,12 +9,12 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 
 use super::instances::Instance;
-use super::lifecycle::{delete_pod, is_pvc_terminating, instance_status};
+use super::lifecycle::{delete_pod, instance_status, is_pvc_terminating};
 use super::observe::ObservedState;
-use super::residency_violations::ResidencyViolations;
 use super::primary::{self, Leader, instance_name};
-use super::temporary_standby::is_pvc_disposable;
+use super::residency_violations::ResidencyViolations;
 use super::step::{ObjectKind, Step};
+use super::temporary_standby::is_pvc_disposable;
 use super::validate::ValidatedSpec;
 use crate::common::pods::is_pod_ready;
 use domicile_api::privacy_data_store::DeletionPolicy;
@@ -74,15 +74,22 @@ impl InstanceRemovals {
         // A primary in a region that the spec no longer lists stays until another instance can take
         // over.
         let is_misplaced_primary = |i: &&Instance<'_>| {
-            i.name == leader.name && validated.placements.iter().all(|w| w.region != i.placement.region)
+            i.name == leader.name
+                && validated
+                    .placements
+                    .iter()
+                    .all(|w| w.region != i.placement.region)
         };
         let can_take_over = |i: &Instance<'_>| {
             i.name != leader.name
-                && validated.permissions.permits(Data::Primary, &i.placement.region)
+                && validated
+                    .permissions
+                    .permits(Data::Primary, &i.placement.region)
                 && instance_status(observed, &i.name).is_some_and(|e| e.ready == Some(true))
         };
         if let Some(primary) = instances.iter().find(is_misplaced_primary)
-            && (is_marked_leaving(&primary.name) || (all_ready && instances.iter().any(can_take_over)))
+            && (is_marked_leaving(&primary.name)
+                || (all_ready && instances.iter().any(can_take_over)))
         {
             removals.leaving.insert(primary.name.clone());
         }
@@ -115,7 +122,8 @@ pub(super) fn may_be_in_quorum(observed: &ObservedState, leader: Leader<'_>, nam
 /// or become the next primary.
 pub(super) fn has_left_quorum(observed: &ObservedState, leader: Leader<'_>, name: &str) -> bool {
     let status = observed.store.status.as_ref();
-    let is_configuration_known = leader.term <= 1 || status.is_some_and(|s| s.configuration.is_some());
+    let is_configuration_known =
+        leader.term <= 1 || status.is_some_and(|s| s.configuration.is_some());
     is_configuration_known && !may_be_in_quorum(observed, leader, name)
 }
 
@@ -137,7 +145,8 @@ pub fn remove_surplus_instances(
         .map(|p| names::instance(&store, p.slot))
         .collect();
     let pod = |name: &str| observed.pods.iter().find(|p| p.name_any() == name);
-    let all_ready = placement.waiting.is_empty() && remaining.iter().all(|name| is_pod_ready(pod(name)));
+    let all_ready =
+        placement.waiting.is_empty() && remaining.iter().all(|name| is_pod_ready(pod(name)));
     if !placement.surplus.is_empty() && !all_ready {
         return;
     }
@@ -221,7 +230,9 @@ pub fn deletion_steps(observed: &ObservedState) -> Vec<Step> {
 /// adopts the retained PVCs starts from this one.
 fn annotate_last_primary_pvc(observed: &ObservedState) -> Option<Step> {
     let leader = primary::current(&observed.store)?;
-    instance_status(observed, leader.name)?.system_identifier.as_ref()?;
+    instance_status(observed, leader.name)?
+        .system_identifier
+        .as_ref()?;
     let mut pvcs = observed.pvcs.iter();
     let pvc = pvcs.find(|c| c.name_any() == leader.name && !is_pvc_terminating(c))?;
     let annotated_term = pvc.annotations().get(labels::PRIMARY_TERM);

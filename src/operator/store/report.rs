@@ -19,7 +19,11 @@ use domicile_api::{PrivacyDataStore, conditions, names};
 
 /// Builds the store controller's part of the status from `draft`.
 #[must_use]
-pub fn build_status(store: &PrivacyDataStore, draft: &StatusDraft, now: Timestamp) -> PrivacyDataStoreStatus {
+pub fn build_status(
+    store: &PrivacyDataStore,
+    draft: &StatusDraft,
+    now: Timestamp,
+) -> PrivacyDataStoreStatus {
     let mut old = store.status.clone().unwrap_or_default();
     if store.spec.backup.is_none() {
         old.conditions.retain(|c| c.type_ != conditions::BACKED_UP);

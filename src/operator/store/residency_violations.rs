@@ -21,14 +21,14 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::remote_clusters;
 use super::instances::Instance;
-use super::lifecycle::{is_pvc_terminating, instance_status};
+use super::lifecycle::{instance_status, is_pvc_terminating};
 use super::observe::ObservedState;
 use super::primary::Leader;
-use super::removal::{may_be_in_quorum, is_managed_pvc, has_left_quorum};
+use super::remote_clusters;
+use super::removal::{has_left_quorum, is_managed_pvc, may_be_in_quorum};
 use super::step::{ObjectKind, Step};
-use super::tolerated_violations::{ViolationMark, ToleratedViolations};
+use super::tolerated_violations::{ToleratedViolations, ViolationMark};
 use super::validate::ValidatedSpec;
 use crate::common::owned_objects::needs_fencing;
 use crate::common::pods::is_pod_ready;
@@ -99,7 +99,9 @@ impl ResidencyViolations {
             i.name != leader.name
                 && !self.running.contains_key(&i.name)
                 && !self.tolerated.contains(&i.name)
-                && validated.permissions.permits(Data::Primary, &i.placement.region)
+                && validated
+                    .permissions
+                    .permits(Data::Primary, &i.placement.region)
                 && instance_status(observed, &i.name).is_some_and(|e| e.ready == Some(true))
         };
         let retained = self.retained.keys().filter(|n| is_member(n));
@@ -113,7 +115,10 @@ impl ResidencyViolations {
             let region = e.region.as_deref();
             region.is_some_and(|r| validated.permissions.permits(Data::Primary, r))
         });
-        candidates.filter(|n| *n != leader.name || remote_successor || instances.iter().any(can_take_over))
+        candidates
+            .filter(|n| {
+                *n != leader.name || remote_successor || instances.iter().any(can_take_over)
+            })
             .cloned()
             .collect()
     }
@@ -141,17 +146,21 @@ impl ResidencyViolations {
                 // Deleting the pod would delete the terminating volume, which may be the last copy.
                 continue;
             }
-            let marked_leaving = instance_status(observed, &name).is_some_and(|e| e.leaving == Some(true));
+            let marked_leaving =
+                instance_status(observed, &name).is_some_and(|e| e.leaving == Some(true));
             let released =
                 marked_leaving && name != leader.name && has_left_quorum(observed, leader, &name);
             let remaining = match pvc.map(ViolationMark::from_pvc) {
-                Some(Some(ViolationMark::Evicting(since))) => now.duration_until(since + FENCE_GRACE_PERIOD),
+                Some(Some(ViolationMark::Evicting(since))) => {
+                    now.duration_until(since + FENCE_GRACE_PERIOD)
+                }
                 // The instance has not been marked as leaving yet.
                 Some(_) => FENCE_GRACE_PERIOD,
                 None => SignedDuration::ZERO,
             };
             // Cap the remaining time in case the clock was set back.
-            let remaining = Duration::try_from(remaining.min(FENCE_GRACE_PERIOD)).unwrap_or_default();
+            let remaining =
+                Duration::try_from(remaining.min(FENCE_GRACE_PERIOD)).unwrap_or_default();
             if !released && !remaining.is_zero() {
                 // Requeue for the earliest expiry.
                 next_expiry = Some(next_expiry.map_or(remaining, |w| w.min(remaining)));
@@ -160,7 +169,9 @@ impl ResidencyViolations {
             steps.push(Step::EmitEvent {
                 reason: reasons::FENCED,
                 warning: true,
-                note: format!("{name} is being fenced because of a residency violation: {location}"),
+                note: format!(
+                    "{name} is being fenced because of a residency violation: {location}"
+                ),
             });
             steps.push(Step::Fence {
                 uid: pod.uid().unwrap_or_default(),
@@ -172,7 +183,12 @@ impl ResidencyViolations {
 
     /// Plans the PVC annotations that record since when an instance has been leaving or tolerated,
     /// and removes those that no longer apply.
-    pub fn plan_pvc_annotations(&self, observed: &ObservedState, now: Timestamp, steps: &mut Vec<Step>) {
+    pub fn plan_pvc_annotations(
+        &self,
+        observed: &ObservedState,
+        now: Timestamp,
+        steps: &mut Vec<Step>,
+    ) {
         let store = observed.store.name_any();
         for pvc in &observed.pvcs {
             let name = pvc.name_any();
@@ -243,7 +259,8 @@ impl ResidencyViolations {
         }
         let single_instance = observed.store.spec.instances_everywhere() < 2;
         let remote_primary_durable = remote_clusters::remote_status(&observed.store, leader.name);
-        let remote_primary_durable = remote_primary_durable.is_some_and(|e| e.ready == Some(true) && e.durable == Some(true));
+        let remote_primary_durable = remote_primary_durable
+            .is_some_and(|e| e.ready == Some(true) && e.durable == Some(true));
         let primary_pod_ready = observed
             .pods
             .iter()
@@ -267,11 +284,14 @@ impl ResidencyViolations {
             if may_be_in_quorum(observed, leader, &name) {
                 continue;
             }
-            let (Some(location), false, false) = (self.retained.get(&name), has_pod, is_pvc_terminating(pvc)) else {
+            let (Some(location), false, false) =
+                (self.retained.get(&name), has_pod, is_pvc_terminating(pvc))
+            else {
                 continue;
             };
             let grace_period = observed.enforcement_limits.grace;
-            if !ViolationMark::from_pvc(pvc).is_some_and(|m| m.is_grace_expired(grace_period, now)) {
+            if !ViolationMark::from_pvc(pvc).is_some_and(|m| m.is_grace_expired(grace_period, now))
+            {
                 continue;
             }
             steps.push(Step::EmitEvent {

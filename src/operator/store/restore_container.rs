@@ -58,7 +58,8 @@ pub fn prevent_autoscaler_eviction(pod: &mut Value) {
 pub fn is_restore_canceled(pod: &Pod, store: &PrivacyDataStore) -> bool {
     let spec = pod.spec.iter();
     let mut init_containers = spec.flat_map(|spec| spec.init_containers.iter().flatten());
-    store.spec.restore.is_none() && init_containers.any(|container| container.name == RESTORE_CONTAINER)
+    store.spec.restore.is_none()
+        && init_containers.any(|container| container.name == RESTORE_CONTAINER)
 }
 
 /// Returns the name of the Secret that holds the private keys of the backups to restore.

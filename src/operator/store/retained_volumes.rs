@@ -33,7 +33,8 @@ pub fn retained_volumes(
         status.any(|s| s.kept_volumes.contains(name))
     };
     let pvcs = observed.pvcs.iter();
-    let candidates = pvcs.filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c));
+    let candidates =
+        pvcs.filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c));
     let mut names: Vec<String> = candidates.map(ResourceExt::name_any).collect();
     names.retain(|name| {
         name != leader.name
@@ -49,7 +50,11 @@ pub fn retained_volumes(
 
 /// Returns the user-facing message about the retained PVCs, or `None` if there are none.
 #[must_use]
-pub fn retained_volumes_message(observed: &ObservedState, retained: &[String], leader: Leader<'_>) -> Option<String> {
+pub fn retained_volumes_message(
+    observed: &ObservedState,
+    retained: &[String],
+    leader: Leader<'_>,
+) -> Option<String> {
     if retained.is_empty() {
         return None;
     }
@@ -57,7 +62,8 @@ pub fn retained_volumes_message(observed: &ObservedState, retained: &[String], l
     let is_true = |condition: fn(&ObservedState, Option<&str>) -> ConditionDraft| {
         condition(observed, Some(leader.name)).status == Some(true)
     };
-    let healthy = is_true(available_condition) && (desired_instances(observed) < 2 || is_true(durable_condition));
+    let healthy = is_true(available_condition)
+        && (desired_instances(observed) < 2 || is_true(durable_condition));
     let advice = if healthy {
         format!(
             "if the data is no longer needed, run: kubectl delete pvc -n {namespace} {}",

@@ -48,8 +48,9 @@ pub fn inspect(name: &str, secret: Option<&Secret>) -> Result<SharedSecretInfo, 
             "Secret {name}, named in spec.sharedSecretRef, does not exist: {remedy}"
         ));
     };
-    let error_message =
-        |problem: &str| format!("Secret {name}, named in spec.sharedSecretRef, {problem}: {remedy}");
+    let error_message = |problem: &str| {
+        format!("Secret {name}, named in spec.sharedSecretRef, {problem}: {remedy}")
+    };
     let cas = certificates::parse_ca_set(secret);
     let cas = cas.ok_or_else(|| {
         error_message("has no valid CA certificate and matching private key in ca.crt and ca.key")
@@ -71,10 +72,13 @@ fn fingerprint(secret: &Secret) -> String {
     let data = secret.data.iter().flatten();
     let key = |name: &str| data.clone().find(|(key, _)| *key == name);
     let key_material = [key(SEED_KEY), key(keys::ACTIVE.1)].into_iter().flatten();
-    let key_material: Vec<u8> = key_material.flat_map(|(_, value)| value.0.clone()).collect();
+    let key_material: Vec<u8> = key_material
+        .flat_map(|(_, value)| value.0.clone())
+        .collect();
     let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &key_material));
-    let passwords =
-        data.filter(|(key, _)| *key == SEED_KEY || *key == APP_PASSWORD_KEY || key.starts_with(ROLE_KEY_PREFIX));
+    let passwords = data.filter(|(key, _)| {
+        *key == SEED_KEY || *key == APP_PASSWORD_KEY || key.starts_with(ROLE_KEY_PREFIX)
+    });
     for (key, value) in passwords {
         let value = match key.as_str() {
             SEED_KEY => value.0.as_slice(),
@@ -145,10 +149,17 @@ mod tests {
             password(&seeded, APP_PASSWORD_KEY).unwrap(),
             password(&seeded, &role_password_key("billing")).unwrap(),
         );
-        assert_eq!(app, password(&secret(&[(SEED_KEY, seed)]), APP_PASSWORD_KEY).unwrap());
+        assert_eq!(
+            app,
+            password(&secret(&[(SEED_KEY, seed)]), APP_PASSWORD_KEY).unwrap()
+        );
         assert!(app != role && app.len() == 43);
         assert_eq!(
-            password(&secret(&[(SEED_KEY, seed), (APP_PASSWORD_KEY, "own\n")]), APP_PASSWORD_KEY).unwrap(),
+            password(
+                &secret(&[(SEED_KEY, seed), (APP_PASSWORD_KEY, "own\n")]),
+                APP_PASSWORD_KEY
+            )
+            .unwrap(),
             "own"
         );
         assert!(password(&secret(&[(SEED_KEY, "short")]), APP_PASSWORD_KEY).is_err());
@@ -157,7 +168,9 @@ mod tests {
     #[test]
     fn validates_secret_and_fingerprints_passwords() {
         let message = inspect("shared", None).unwrap_err();
-        assert!(message.contains("Secret shared") && message.contains("kubectl domicile shared-secret"));
+        assert!(
+            message.contains("Secret shared") && message.contains("kubectl domicile shared-secret")
+        );
         let ca = certificates::generate_ca("s", "n", jiff::Timestamp::now()).unwrap();
         let ca_entries = [
             ("ca.crt", ca.certificate.as_str()),
@@ -175,10 +188,15 @@ mod tests {
         ];
         let fingerprint = |extra: &[(&str, &str)]| {
             let entries = [&valid_entries[..], extra].concat();
-            inspect("shared", Some(&secret(&entries))).unwrap().fingerprint
+            inspect("shared", Some(&secret(&entries)))
+                .unwrap()
+                .fingerprint
         };
         let baseline = fingerprint(&[(APP_PASSWORD_KEY, "own")]);
-        assert_eq!(baseline, fingerprint(&[(APP_PASSWORD_KEY, "own\n"), ("note", "x")]));
+        assert_eq!(
+            baseline,
+            fingerprint(&[(APP_PASSWORD_KEY, "own\n"), ("note", "x")])
+        );
         assert_ne!(baseline, fingerprint(&[(APP_PASSWORD_KEY, "other")]));
         assert!(
             inspect("shared", Some(&secret(&[ca_entries[0], valid_entries[2]])))

@@ -10,8 +10,8 @@ use std::fmt;
 
 use super::app_secret::AppSecret;
 use super::child_kinds::ChildKind;
-use super::failover_events::FailoverEvent;
 use super::connection_variants::VariantSecret;
+use super::failover_events::FailoverEvent;
 use super::tolerated_violations::ViolationMark;
 use domicile_api::names;
 
@@ -48,9 +48,7 @@ pub enum Step {
         active: String,
     },
     /// Writes the current CA bundle to an instance's TLS Secret, keeping its certificate.
-    UpdateCaBundle {
-        instance: String,
-    },
+    UpdateCaBundle { instance: String },
     /// Issues or renews an instance's certificate.
     IssueCertificate {
         instance: String,
@@ -92,10 +90,7 @@ pub enum Step {
         mark: Option<ViolationMark>,
     },
     /// Removes the temporary annotation from a PVC whose instance has become a regular one.
-    MakePvcPermanent {
-        name: String,
-        uid: String,
-    },
+    MakePvcPermanent { name: String, uid: String },
     /// Changes the zone label of an unbound PVC.
     SetPvcZone {
         name: String,
@@ -144,9 +139,7 @@ pub enum Step {
         value: String,
     },
     /// Removes the fields that a deleted instance reported from the store status.
-    RemoveInstanceStatus {
-        name: String,
-    },
+    RemoveInstanceStatus { name: String },
 }
 
 /// The kind of object that a step creates or deletes.
@@ -193,7 +186,9 @@ impl Step {
                 || external && name.ends_with(names::EXTERNAL)
         };
         match self {
-            Self::WriteRoleSecret(_) | Self::SyncRolePasswords | Self::WriteVariantSecret(_) => true,
+            Self::WriteRoleSecret(_) | Self::SyncRolePasswords | Self::WriteVariantSecret(_) => {
+                true
+            }
             Self::IssueCertificate { instance, .. } | Self::UpdateCaBundle { instance } => {
                 *instance == pooler
             }
@@ -201,7 +196,9 @@ impl Step {
                 *object,
                 value["metadata"]["name"].as_str().unwrap_or_default(),
             ),
-            Self::Update(kind, object) => is_access_object(ObjectKind::Child(*kind), &object.name_any()),
+            Self::Update(kind, object) => {
+                is_access_object(ObjectKind::Child(*kind), &object.name_any())
+            }
             Self::Delete { object, name, .. } => is_access_object(*object, name),
             _ => false,
         }
@@ -300,7 +297,9 @@ impl fmt::Display for Step {
                 write!(f, "record the failover event: {}", failover.note)
             }
             Self::RemoveAnnotation { name, .. } => write!(f, "remove the annotation {name}"),
-            Self::RemoveInstanceStatus { name } => write!(f, "remove instance {name} from the status"),
+            Self::RemoveInstanceStatus { name } => {
+                write!(f, "remove instance {name} from the status")
+            }
         }
     }
 }

@@ -26,7 +26,13 @@ impl StopLimiter {
     ///
     /// Within [`WINDOW`], at most `percent` of `store_count` stores (but at least one) are stopped,
     /// and the stops are spaced evenly across the window. A `percent` of 100 disables the limit.
-    pub fn try_acquire(&mut self, uid: &str, store_count: usize, percent: u8, now: Timestamp) -> bool {
+    pub fn try_acquire(
+        &mut self,
+        uid: &str,
+        store_count: usize,
+        percent: u8,
+        now: Timestamp,
+    ) -> bool {
         for stops in [&mut self.granted, &mut self.observed] {
             stops.retain(|_, at| now.duration_since(*at) < WINDOW);
         }
@@ -43,7 +49,8 @@ impl StopLimiter {
         let min_spacing = WINDOW / i32::try_from(max_stops).unwrap_or(i32::MAX);
         let last = others.values().max();
         let allowed = percent >= 100
-            || (others.len() < max_stops && last.is_none_or(|last| now.duration_since(**last) >= min_spacing));
+            || (others.len() < max_stops
+                && last.is_none_or(|last| now.duration_since(**last) >= min_spacing));
         if allowed {
             self.grant(uid, now);
         }
@@ -72,10 +79,16 @@ mod tests {
         let mut limiter = StopLimiter::default();
         let at = |minutes| Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes);
         assert!(limiter.try_acquire("a", 3, 10, at(0)));
-        assert!(limiter.try_acquire("a", 3, 10, at(1)), "a granted stop stays granted");
+        assert!(
+            limiter.try_acquire("a", 3, 10, at(1)),
+            "a granted stop stays granted"
+        );
         assert!(!limiter.try_acquire("b", 3, 10, at(14)));
         assert!(limiter.try_acquire("b", 3, 10, at(15)));
-        assert!(limiter.try_acquire("c", 3, 100, at(15)), "100 percent disables the limit");
+        assert!(
+            limiter.try_acquire("c", 3, 100, at(15)),
+            "100 percent disables the limit"
+        );
         limiter.grant("d", at(16));
         assert!(
             !limiter.try_acquire("e", 3, 10, at(30)),
@@ -83,8 +96,14 @@ mod tests {
         );
         let mut restarted = StopLimiter::default();
         restarted.record_observed("a", at(0));
-        assert!(!restarted.try_acquire("b", 3, 10, at(1)), "the previous operator process already stopped a store");
-        assert!(restarted.try_acquire("a", 3, 10, at(1)), "the store does not count against itself");
+        assert!(
+            !restarted.try_acquire("b", 3, 10, at(1)),
+            "the previous operator process already stopped a store"
+        );
+        assert!(
+            restarted.try_acquire("a", 3, 10, at(1)),
+            "the store does not count against itself"
+        );
     }
 
     proptest! {

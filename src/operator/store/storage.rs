@@ -16,8 +16,8 @@ use super::instances::{Instance, is_bound};
 use super::lifecycle::is_pvc_terminating;
 use super::observe::ObservedState;
 use super::removal::is_managed_pvc;
-use super::volume_size::{growth_limit_message, desired_size};
 use super::step::Step;
+use super::volume_size::{desired_size, growth_limit_message};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::quantity::{self, Quantity};
@@ -62,8 +62,7 @@ fn storage_class(pvc: &PersistentVolumeClaim) -> &str {
 #[must_use]
 pub fn largest_size(observed: &ObservedState) -> Option<&str> {
     let pvcs = observed.pvcs.iter();
-    pvcs
-        .filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c))
+    pvcs.filter(|c| is_managed_pvc(observed, c) && is_bound(c) && !is_pvc_terminating(c))
         .map(current_size)
         .max_by_key(|text| parse_quantity(text))
 }
@@ -94,16 +93,23 @@ pub fn prepare_new_pvc(observed: &ObservedState, mut pvc: Value) -> Value {
 }
 
 /// Returns the StorageClasses of the PVCs that request less than `size`.
-pub fn classes_needing_expansion<'a>(pvcs: &'a [PersistentVolumeClaim], size: &str) -> BTreeSet<&'a str> {
-    let smaller = pvcs.iter().filter(|c| parse_quantity(requested_size(c)) < parse_quantity(size));
-    smaller.map(storage_class).filter(|name| !name.is_empty()).collect()
+pub fn classes_needing_expansion<'a>(
+    pvcs: &'a [PersistentVolumeClaim],
+    size: &str,
+) -> BTreeSet<&'a str> {
+    let smaller = pvcs
+        .iter()
+        .filter(|c| parse_quantity(requested_size(c)) < parse_quantity(size));
+    smaller
+        .map(storage_class)
+        .filter(|name| !name.is_empty())
+        .collect()
 }
 
 /// Returns whether a PVC has a data source or previously belonged to a primary.
 fn has_existing_data(pvc: &PersistentVolumeClaim) -> bool {
     let term = pvc.annotations().get(labels::PRIMARY_TERM);
-    pvc
-        .spec
+    pvc.spec
         .as_ref()
         .is_some_and(|s| s.data_source.is_some() || s.data_source_ref.is_some())
         || term
@@ -117,7 +123,12 @@ fn has_existing_data(pvc: &PersistentVolumeClaim) -> bool {
 /// An unbound PVC cannot be modified and may stay pending forever, so it is recreated if its size
 /// or StorageClass is outdated. A PVC with existing data is never recreated: a restored PVC is also
 /// unbound until its pod exists.
-pub fn reconcile_pvcs(observed: &ObservedState, instances: &[Instance<'_>], primary: &str, steps: &mut Vec<Step>) {
+pub fn reconcile_pvcs(
+    observed: &ObservedState,
+    instances: &[Instance<'_>],
+    primary: &str,
+    steps: &mut Vec<Step>,
+) {
     let storage_spec = &observed.store.spec.storage;
     let size = desired_size(&observed.store, &observed.pvcs);
     let pvcs = || instances.iter().filter_map(|i| Some((i, i.pvc?)));
@@ -128,7 +139,8 @@ pub fn reconcile_pvcs(observed: &ObservedState, instances: &[Instance<'_>], prim
             // The spec has reverted to the cluster's default StorageClass.
             None => pvc.annotations().contains_key(labels::STORAGE_CLASS),
         };
-        let outdated = class_changed || !quantity::same(requested_size(pvc), new_pvc_size(observed));
+        let outdated =
+            class_changed || !quantity::same(requested_size(pvc), new_pvc_size(observed));
         let data_lost = instance.name == primary && is_initialized(observed);
         if outdated && !data_lost && !is_adopting && !has_existing_data(pvc) {
             steps.push(Step::DeleteUnboundPvc {
@@ -156,16 +168,28 @@ pub fn reconcile_pvcs(observed: &ObservedState, instances: &[Instance<'_>], prim
 /// Returns the `Provisioned` condition: whether every instance has a volume of the requested size
 /// and StorageClass.
 #[must_use]
-pub fn provisioned_condition(observed: &ObservedState, instances: &[Instance<'_>]) -> ConditionDraft {
+pub fn provisioned_condition(
+    observed: &ObservedState,
+    instances: &[Instance<'_>],
+) -> ConditionDraft {
     let size = desired_size(&observed.store, &observed.pvcs);
-    let mut findings: Vec<VolumeFinding> = instances.iter().map(|i| check_volume(observed, size, i)).collect();
+    let mut findings: Vec<VolumeFinding> = instances
+        .iter()
+        .map(|i| check_volume(observed, size, i))
+        .collect();
     findings.retain(|f| f.reason != reasons::AS_SPECIFIED);
-    findings.extend(growth_limit_message(&observed.store).map(|message| VolumeFinding {
-        reason: reasons::VOLUME_CANNOT_GROW,
-        message,
-    }));
+    findings.extend(
+        growth_limit_message(&observed.store).map(|message| VolumeFinding {
+            reason: reasons::VOLUME_CANNOT_GROW,
+            message,
+        }),
+    );
     // Problems that a user can fix come first and determine the reason.
-    findings.sort_by_key(|f| REASON_PRIORITY.iter().position(|reason| *reason == f.reason));
+    findings.sort_by_key(|f| {
+        REASON_PRIORITY
+            .iter()
+            .position(|reason| *reason == f.reason)
+    });
     let kind = conditions::PROVISIONED;
     match findings.first() {
         None => {
@@ -200,7 +224,10 @@ fn check_volume(observed: &ObservedState, size: &str, instance: &Instance<'_>) -
         return finding(reasons::STARTING, format!("{name} has no volume yet"));
     };
     if !is_bound(pvc) {
-        return finding(reasons::STARTING, format!("{name} is {}", pending_reason(pvc)));
+        return finding(
+            reasons::STARTING,
+            format!("{name} is {}", pending_reason(pvc)),
+        );
     }
     let (current, requested, class) = (current_size(pvc), requested_size(pvc), storage_class(pvc));
     if parse_quantity(requested) < parse_quantity(size) {
@@ -232,7 +259,8 @@ fn check_volume(observed: &ObservedState, size: &str, instance: &Instance<'_>) -
         return finding(reasons::VOLUME_CANNOT_GROW, message);
     }
     if parse_quantity(current) < parse_quantity(requested) {
-        let mut message = format!("the volume of {name} is being expanded from {current} to {requested}");
+        let mut message =
+            format!("the volume of {name} is being expanded from {current} to {requested}");
         if let Some(error) = expansion_error(pvc) {
             message.push_str(": ");
             message.push_str(error);
@@ -267,7 +295,8 @@ pub fn pending_reason(pvc: &PersistentVolumeClaim) -> String {
 /// Returns the message of a PVC condition that explains why an expansion has not completed.
 fn expansion_error(pvc: &PersistentVolumeClaim) -> Option<&str> {
     let pvc_conditions = pvc.status.as_ref()?.conditions.as_ref()?;
-    pvc_conditions.iter()
+    pvc_conditions
+        .iter()
         .filter(|c| c.status == "True" && c.type_ != "Resizing")
         .find_map(|c| c.message.as_deref())
         .filter(|message| !message.is_empty())

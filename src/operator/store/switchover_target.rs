@@ -20,7 +20,10 @@ fn instance_statuses(store: &PrivacyDataStore) -> &[InstanceStatus] {
 #[must_use]
 pub fn switchover_blocker(store: &PrivacyDataStore, name: &str) -> Option<String> {
     let Some(entry) = instance_statuses(store).iter().find(|e| e.name == name) else {
-        let names: Vec<&str> = instance_statuses(store).iter().map(|e| e.name.as_str()).collect();
+        let names: Vec<&str> = instance_statuses(store)
+            .iter()
+            .map(|e| e.name.as_str())
+            .collect();
         return Some(format!(
             "the store has no such instance; its instances are {}",
             names.join(", ")
@@ -71,8 +74,9 @@ pub fn best_switchover_target(store: &PrivacyDataStore) -> Option<&str> {
     };
     let primary_region = region(primary.as_deref());
     let configuration = store.status.as_ref().and_then(|s| s.configuration.as_ref());
-    let is_synchronous =
-        |name: &str| configuration.is_some_and(|c| c.sync_members.iter().any(|m| instance_name(m) == name));
+    let is_synchronous = |name: &str| {
+        configuration.is_some_and(|c| c.sync_members.iter().any(|m| instance_name(m) == name))
+    };
     instance_statuses(store)
         .iter()
         .filter(|e| Some(&e.name) != primary.as_ref() && e.may_be_primary == Some(true))
@@ -115,7 +119,10 @@ mod tests {
         for instance in &mut instances[..2] {
             instance.failover_slots = Some(1);
         }
-        assert_eq!(["s-1", "s-3"].map(|name| count_missing_slots(&s, name)), [0, 1]);
+        assert_eq!(
+            ["s-1", "s-3"].map(|name| count_missing_slots(&s, name)),
+            [0, 1]
+        );
         assert_eq!(best_switchover_target(&s), Some("s-1"));
     }
 
@@ -135,7 +142,11 @@ mod tests {
             .insert(labels::FENCE.into(), "s-1, s-3".into());
         assert_eq!(best_switchover_target(&s), None);
         assert!(switchover_blocker(&s, "s-1").unwrap().contains("fenced"));
-        assert!(switchover_blocker(&s, "s-4").unwrap().contains("region west"));
+        assert!(
+            switchover_blocker(&s, "s-4")
+                .unwrap()
+                .contains("region west")
+        );
         assert!(switchover_blocker(&s, "s-9").unwrap().contains("s-1, s-2"));
     }
 }

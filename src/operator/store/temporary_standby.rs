@@ -17,7 +17,7 @@ use super::instances::Instance;
 use super::lifecycle::instance_status;
 use super::observe::ObservedState;
 use super::step::Step;
-use super::storage::{parse_quantity, largest_size};
+use super::storage::{largest_size, parse_quantity};
 use super::validate::validate;
 use crate::common::pods::is_pod_ready;
 use domicile_api::labels;
@@ -48,7 +48,10 @@ pub fn with_temporary_standby(observed: &ObservedState) -> Option<ObservedState>
 /// temporary standby or one already exists.
 fn region_needing_standby(observed: &ObservedState) -> Option<String> {
     let store = &observed.store;
-    let is_small_enough = || largest_size(observed).is_some_and(|size| parse_quantity(size) <= parse_quantity(MAX_VOLUME_SIZE));
+    let is_small_enough = || {
+        largest_size(observed)
+            .is_some_and(|size| parse_quantity(size) <= parse_quantity(MAX_VOLUME_SIZE))
+    };
     let not_deleted = store.metadata.deletion_timestamp.is_none();
     if observed.cordoned_nodes.is_empty()
         || !not_deleted
@@ -98,9 +101,14 @@ pub(super) fn is_pvc_disposable(observed: &ObservedState, name: &str) -> bool {
 
 /// Plans the removal of the temporary annotation from a PVC whose instance has become a regular
 /// one.
-pub(super) fn make_pvcs_permanent(observed: &ObservedState, instances: &[Instance<'_>], steps: &mut Vec<Step>) {
+pub(super) fn make_pvcs_permanent(
+    observed: &ObservedState,
+    instances: &[Instance<'_>],
+    steps: &mut Vec<Step>,
+) {
     let is_placed = |name: &str| instances.iter().any(|i| i.name == name);
-    if observed.adding_temporary_standby || !observed.pods.iter().all(|p| is_placed(&p.name_any())) {
+    if observed.adding_temporary_standby || !observed.pods.iter().all(|p| is_placed(&p.name_any()))
+    {
         return;
     }
     let pvcs = instances.iter().filter_map(|i| i.pvc);

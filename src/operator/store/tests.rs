@@ -2,7 +2,7 @@
 //! between steps.
 
 mod attest;
-mod randomized;
+mod ca_rotation;
 mod clusters;
 mod corpus;
 mod declared;
@@ -13,11 +13,11 @@ mod finalizer;
 mod pending_changes;
 mod pods;
 mod pooler;
+mod randomized;
 mod released;
 mod residency;
-mod ca_rotation;
-mod temporary_standby;
 mod storage;
+mod temporary_standby;
 mod tolerated_violations;
 mod volumes;
 mod world;
@@ -75,9 +75,20 @@ fn converges_after_crash_at_any_step() {
             world.execute(step);
         }
         world.settle();
-        assert_eq!(world.snapshot(), reference.snapshot(), "crashed after step {k}");
         assert_eq!(
-            world.observed.store.status.as_ref().unwrap().primary.as_deref(),
+            world.snapshot(),
+            reference.snapshot(),
+            "crashed after step {k}"
+        );
+        assert_eq!(
+            world
+                .observed
+                .store
+                .status
+                .as_ref()
+                .unwrap()
+                .primary
+                .as_deref(),
             Some("consumers-1")
         );
     }
@@ -126,7 +137,10 @@ fn adding_forbidden_region_keeps_store_running() {
     let spec = store(&[("us-west", 2), ("us-east", 1), ("eu-central", 1)]).spec;
     world.update_store(|s| s.spec = spec);
     // The primary's pod is lost at the same time, and must be recreated despite the invalid spec.
-    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert_eq!(world.snapshot(), before);
     assert_eq!(
@@ -228,7 +242,10 @@ fn recreates_lost_and_evicted_pods_on_their_pvcs() {
     world.settle();
     let before = world.snapshot();
     let pvc_uids: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
-    world.observed.pods.retain(|p| p.name_any() != "consumers-2");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-2");
     let evicted = world.observed.pods.last_mut().unwrap();
     assert_eq!(evicted.name_any(), "consumers-3");
     evicted.status.as_mut().unwrap().phase = Some("Failed".into());
@@ -272,11 +289,13 @@ fn replaces_killed_pod_instead_of_waiting_for_crash_loop_backoff() {
         pod.status = Some(serde_json::from_value(status).unwrap());
         pod.metadata.creation_timestamp = Some(serde_json::from_value(at(0)).unwrap());
         let uid = pod.uid().unwrap();
-        let deleted =
-            world.plan().steps.iter().any(
-                |s| matches!(s, Step::Delete { object: ObjectKind::Pod, uid: u, .. } if *u == uid),
-            );
-        assert_eq!(deleted, expect_replaced, "{reason}, {age} s, {runtime} s, {code}");
+        let deleted = world.plan().steps.iter().any(
+            |s| matches!(s, Step::Delete { object: ObjectKind::Pod, uid: u, .. } if *u == uid),
+        );
+        assert_eq!(
+            deleted, expect_replaced,
+            "{reason}, {age} s, {runtime} s, {code}"
+        );
     }
 }
 
@@ -340,7 +359,11 @@ fn scale_down_removes_instance_and_retains_its_pvc() {
     let spec = store(&[("us-west", 2), ("us-east", 1)]).spec;
     world.update_store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.observed.pods.len(), 3, "scaling up reuses the retained PVC");
+    assert_eq!(
+        world.observed.pods.len(),
+        3,
+        "scaling up reuses the retained PVC"
+    );
     assert_eq!(world.observed.pvcs.len(), 3);
 }
 
@@ -353,10 +376,19 @@ fn keeps_surplus_instance_until_replacement_is_ready() {
     let spec = store(&[("us-west", 1), ("us-east", 1)]).spec;
     world.update_store(|s| s.spec = spec);
     world.settle();
-    assert_eq!(world.observed.pods.len(), 2, "the standby stays until its replacement is ready");
+    assert_eq!(
+        world.observed.pods.len(),
+        2,
+        "the standby stays until its replacement is ready"
+    );
     world.observed.nodes.push(node("e2", "us-east", "a"));
     world.settle();
-    let names: Vec<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
+    let names: Vec<String> = world
+        .observed
+        .pods
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect();
     assert_eq!(names, ["consumers-1", "consumers-3"]);
 }
 
@@ -369,7 +401,10 @@ fn keeps_primary_in_unlisted_region_if_no_standby_can_take_over() {
     world.observed.policy = Some(policy(&["us-west"], &["us-west", "us-east"]));
     let spec = store(&[("us-east", 2)]).spec;
     world.update_store(|s| s.spec = spec);
-    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert!(
         world
@@ -398,7 +433,14 @@ fn reports_primary_in_forbidden_region_and_does_not_recreate_it() {
     world.observed.policy = Some(policy(&["eu-central"], &["us-west", "us-east"]));
     world.settle();
     assert_eq!(world.condition(conditions::RESIDENT).0, "False");
-    let instances = world.observed.store.status.as_ref().unwrap().instances.clone();
+    let instances = world
+        .observed
+        .store
+        .status
+        .as_ref()
+        .unwrap()
+        .instances
+        .clone();
     let eligibility: Vec<_> = instances.iter().map(|i| i.may_be_primary).collect();
     assert_eq!(
         eligibility,
@@ -406,7 +448,10 @@ fn reports_primary_in_forbidden_region_and_does_not_recreate_it() {
         "failover eligibility follows the previous policy"
     );
     assert_eq!(world.condition(conditions::AVAILABLE).0, "True");
-    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert!(
         world
@@ -550,7 +595,9 @@ fn creates_witness_for_multiple_instances_and_preserves_its_data() {
     assert_eq!(update.data.get("data"), None);
     // With a third instance the witness stays, because it may vote until the instances remove it
     // from the configuration.
-    world.update_store(|s| s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement);
+    world.update_store(|s| {
+        s.spec.placement = store(&[("us-west", 2), ("us-east", 1)]).spec.placement
+    });
     world.settle();
     assert!(world.observed.children.contains_key(&witness));
     // Three instances also get a witness: after a scale-down to two, neither could continue without
@@ -653,7 +700,10 @@ fn deleted_store_keeps_serving_until_its_workflow_is_deleted() {
     let before = world.snapshot();
     world.update_store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));
     world.observed.blocking_workflows = vec!["consumers".into()];
-    world.observed.pods.retain(|p| p.name_any() != "consumers-2");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-2");
     world.settle();
     assert_eq!(world.snapshot(), before);
     let (status, reason, message) = world.condition(conditions::READY);

@@ -91,7 +91,8 @@ impl ToleratedViolations {
             pvc.and_then(ViolationMark::from_pvc)
         };
         let writable_without = primary.is_some_and(|primary| {
-            let is_compliant = |name: &str| !to_evict.contains_key(name) && !candidates.contains_key(name);
+            let is_compliant =
+                |name: &str| !to_evict.contains_key(name) && !candidates.contains_key(name);
             can_accept_writes(observed, validated, primary, is_compliant)
         });
         let mut instances = BTreeMap::new();

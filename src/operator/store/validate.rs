@@ -9,8 +9,8 @@
 
 use kube::ResourceExt;
 
-use super::remote_clusters;
 use super::observe::{ObservedState, ObservedStorageClass};
+use super::remote_clusters;
 use crate::common::effective_policy::PolicyUsage;
 use domicile_api::conditions::reasons;
 use domicile_api::names;
@@ -125,7 +125,10 @@ pub fn validate(observed: &ObservedState) -> Result<ValidatedSpec, Problem> {
     validated.problems.extend(check_multi_cluster(observed));
     let witness = observed.witness.as_ref().and_then(|w| w.as_ref().err());
     validated.problems.extend(witness.cloned());
-    let unusable = observed.unusable_password.iter().filter(|u| !u.has_fallback);
+    let unusable = observed
+        .unusable_password
+        .iter()
+        .filter(|u| !u.has_fallback);
     validated.problems.extend(unusable.map(|u| Problem {
         reason: reasons::PASSWORD_UNUSABLE,
         message: u.message.clone(),
@@ -144,9 +147,8 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
     };
     let name = store.name_any();
     let pvc_names = observed.pvcs.iter().map(ResourceExt::name_any);
-    let mut foreign = pvc_names.filter(|pvc| {
-        names::slot(&name, pvc).is_some() && remote_clusters::is_remote(store, pvc)
-    });
+    let mut foreign = pvc_names
+        .filter(|pvc| names::slot(&name, pvc).is_some() && remote_clusters::is_remote(store, pvc));
     if let Some(pvc) = foreign.next() {
         return problem(format!(
             "PVC {pvc} exists in this cluster, but spec.clusters[].firstInstance assigns the instance number in the PVC's name to \
@@ -166,7 +168,11 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
 }
 
 /// Checks that the StorageClass for new volumes exists and stays within the permitted regions.
-fn check_storage_class(observed: &ObservedState, permissions: &ResidencyPermissions, data: Data) -> Option<Problem> {
+fn check_storage_class(
+    observed: &ObservedState,
+    permissions: &ResidencyPermissions,
+    data: Data,
+) -> Option<Problem> {
     let (reason, message) = match &observed.storage_class {
         ObservedStorageClass::NotNeeded => return None,
         ObservedStorageClass::Missing(Some(name)) => (

@@ -25,15 +25,15 @@ fn required_size(store: &PrivacyDataStore) -> Option<&str> {
 
 /// Returns the size that all volumes should have.
 #[must_use]
-pub fn desired_size<'a>(
-    store: &'a PrivacyDataStore,
-    pvcs: &'a [PersistentVolumeClaim],
-) -> &'a str {
+pub fn desired_size<'a>(store: &'a PrivacyDataStore, pvcs: &'a [PersistentVolumeClaim]) -> &'a str {
     let storage = &store.spec.storage;
     let Some(limit) = storage.grow_to.as_deref() else {
         return &storage.size;
     };
-    let volumes = pvcs.iter().filter(|c| is_bound(c) && !is_pvc_terminating(c)).map(requested_size);
+    let volumes = pvcs
+        .iter()
+        .filter(|c| is_bound(c) && !is_pvc_terminating(c))
+        .map(requested_size);
     required_size(store)
         .into_iter()
         .chain(volumes)
@@ -54,7 +54,8 @@ pub fn desired_size<'a>(
 #[must_use]
 pub fn growth_limit_message(store: &PrivacyDataStore) -> Option<String> {
     let limit = store.spec.storage.grow_to.as_deref()?;
-    let needed = required_size(store).filter(|text| parse_quantity(text) > parse_quantity(limit))?;
+    let needed =
+        required_size(store).filter(|text| parse_quantity(text) > parse_quantity(limit))?;
     Some(format!(
         "the volumes need to grow to {needed}, but spec.storage.growTo limits them to {limit}: raise the limit, or free up disk space \
          before the volumes are full"

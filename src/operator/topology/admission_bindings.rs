@@ -67,14 +67,22 @@ pub fn parse_version(major: &str, minor: &str) -> Option<(u32, u32)> {
 /// Returns the policy's `Enforced` condition, which reports whether the API server rejects pods
 /// that violate it.
 #[must_use]
-pub fn enforced_condition(support: &AdmissionSupport, policy: &str, nodes: Option<&[String]>) -> ConditionDraft {
+pub fn enforced_condition(
+    support: &AdmissionSupport,
+    policy: &str,
+    nodes: Option<&[String]>,
+) -> ConditionDraft {
     let enforced_message = format!(
         "in namespaces labeled {}={policy}, admission control rejects pods on nodes that this policy does not permit",
         labels::RESIDENCY
     );
     let (major, minor) = support.version;
     let own_pods_note = "Domicile still places its own pods only on permitted nodes";
-    let (enforced, reason, message) = match (support.installed, support.exposes_node_region(), nodes) {
+    let (enforced, reason, message) = match (
+        support.installed,
+        support.exposes_node_region(),
+        nodes,
+    ) {
         (false, ..) => (
             false,
             reasons::ADMISSION_MISSING,
@@ -168,7 +176,10 @@ fn policy_binding(policy: &str) -> Binding {
         match_labels: Some([(labels::RESIDENCY.to_owned(), policy.to_owned())].into()),
         ..LabelSelector::default()
     };
-    new_binding(&binding_name(policy), binding_spec(POD_BINDING_POLICY, Some(params), selector))
+    new_binding(
+        &binding_name(policy),
+        binding_spec(POD_BINDING_POLICY, Some(params), selector),
+    )
 }
 
 fn catch_all_binding(excluded: &BTreeSet<&str>) -> Binding {
@@ -186,7 +197,10 @@ fn catch_all_binding(excluded: &BTreeSet<&str>) -> Binding {
         match_expressions: Some(expressions),
         ..LabelSelector::default()
     };
-    new_binding(UNKNOWN_RESIDENCY_POLICY, binding_spec(UNKNOWN_RESIDENCY_POLICY, None, selector))
+    new_binding(
+        UNKNOWN_RESIDENCY_POLICY,
+        binding_spec(UNKNOWN_RESIDENCY_POLICY, None, selector),
+    )
 }
 
 /// Returns the writes after which exactly the policies in `enforced` have a binding.
@@ -215,7 +229,10 @@ pub fn plan(
             }
             desired.insert(binding.name_any(), binding);
         }
-        desired.insert(UNKNOWN_RESIDENCY_POLICY.to_owned(), catch_all_binding(&excluded));
+        desired.insert(
+            UNKNOWN_RESIDENCY_POLICY.to_owned(),
+            catch_all_binding(&excluded),
+        );
     }
     let mut writes: Vec<TopologyWrite> = desired
         .values()
@@ -230,11 +247,18 @@ pub fn plan(
         .filter(|b| is_managed(b) && !desired.contains_key(&b.name_any()))
         .filter(|b| b.metadata.deletion_timestamp.is_none());
     // Delete obsolete bindings only after the catch-all binding covers their namespaces.
-    let catch_all_ready = !support.installed || desired.get(UNKNOWN_RESIDENCY_POLICY).is_some_and(is_up_to_date);
-    writes.extend(obsolete.filter(|_| catch_all_ready).map(|b| TopologyWrite::DeleteBinding {
-        name: b.name_any(),
-        uid: b.uid().unwrap_or_default(),
-    }));
+    let catch_all_ready = !support.installed
+        || desired
+            .get(UNKNOWN_RESIDENCY_POLICY)
+            .is_some_and(is_up_to_date);
+    writes.extend(
+        obsolete
+            .filter(|_| catch_all_ready)
+            .map(|b| TopologyWrite::DeleteBinding {
+                name: b.name_any(),
+                uid: b.uid().unwrap_or_default(),
+            }),
+    );
     writes
 }
 
@@ -319,7 +343,11 @@ mod tests {
             (missing.0, missing.1),
             (Some(false), reasons::ADMISSION_MISSING)
         );
-        assert!(!old.can_enforce(None) && old.can_enforce(Some(&nodes)) && FULL_SUPPORT.can_enforce(None));
+        assert!(
+            !old.can_enforce(None)
+                && old.can_enforce(Some(&nodes))
+                && FULL_SUPPORT.can_enforce(None)
+        );
     }
 
     #[test]
@@ -327,9 +355,21 @@ mod tests {
         let initial_writes = plan(&FULL_SUPPORT, &set(&["a"]), &set(&[]), &[]);
         assert_eq!(initial_writes.len(), 2);
         let mut bindings = vec![];
-        initial_writes.iter().for_each(|w| apply_write(&mut bindings, w));
-        let writes = plan(&AdmissionSupport::default(), &set(&["a"]), &set(&[]), &bindings);
-        assert!(writes.len() == 2 && writes.iter().all(|w| matches!(w, TopologyWrite::DeleteBinding { .. })));
+        initial_writes
+            .iter()
+            .for_each(|w| apply_write(&mut bindings, w));
+        let writes = plan(
+            &AdmissionSupport::default(),
+            &set(&["a"]),
+            &set(&[]),
+            &bindings,
+        );
+        assert!(
+            writes.len() == 2
+                && writes
+                    .iter()
+                    .all(|w| matches!(w, TopologyWrite::DeleteBinding { .. }))
+        );
     }
 
     #[test]
@@ -345,7 +385,11 @@ mod tests {
             &[Arc::new(changed), Arc::new(unmanaged)],
         );
         assert!(writes.contains(&TopologyWrite::ApplyBinding(Box::new(policy_binding("a")))));
-        assert!(writes.iter().all(|w| matches!(w, TopologyWrite::ApplyBinding(_))));
+        assert!(
+            writes
+                .iter()
+                .all(|w| matches!(w, TopologyWrite::ApplyBinding(_)))
+        );
     }
 
     proptest! {

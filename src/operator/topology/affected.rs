@@ -18,7 +18,7 @@ use kube::{Resource, ResourceExt};
 use super::{ReferenceCaches, spec_version};
 use crate::common::context::Context;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
-use domicile_rules::residency::{NodeFacts, RegionMatch, locate_node, is_identified_by_labels};
+use domicile_rules::residency::{NodeFacts, RegionMatch, is_identified_by_labels, locate_node};
 
 /// The cluster-scoped state that can affect a store or a workflow.
 pub struct Topology<'a> {
@@ -100,7 +100,9 @@ impl<'a> TopologyIndex<'a> {
             region_names.extend(permit.regions.iter().map(String::as_str));
             let shares_jurisdiction = |r: &&Arc<Region>| {
                 let jurisdictions = &r.spec.jurisdictions;
-                jurisdictions.iter().any(|j| permit.jurisdictions.contains(j))
+                jurisdictions
+                    .iter()
+                    .any(|j| permit.jurisdictions.contains(j))
             };
             let candidates = self.topology.regions.iter().filter(shares_jurisdiction);
             region_names.extend(candidates.filter_map(|r| r.metadata.name.as_deref()));
@@ -114,7 +116,12 @@ impl<'a> TopologyIndex<'a> {
                 let others = || self.topology.regions.iter().map(AsRef::as_ref);
                 (
                     name,
-                    region.map(|r| (spec_version(r.as_ref()), is_identified_by_labels(r, others()))),
+                    region.map(|r| {
+                        (
+                            spec_version(r.as_ref()),
+                            is_identified_by_labels(r, others()),
+                        )
+                    }),
                     self.by_region.get(name),
                 )
             })
@@ -132,7 +139,10 @@ fn object_key(object: &impl ResourceExt) -> Option<ObjectKey> {
 /// Returns the fingerprint of each store. Nodes that are related to a store only through a retained
 /// volume are not included.
 #[must_use]
-pub fn store_fingerprints(topology: &Topology<'_>, stores: &[Arc<PrivacyDataStore>]) -> HashMap<ObjectKey, u64> {
+pub fn store_fingerprints(
+    topology: &Topology<'_>,
+    stores: &[Arc<PrivacyDataStore>],
+) -> HashMap<ObjectKey, u64> {
     let index = TopologyIndex::new(topology);
     let fingerprint_of = |store: &PrivacyDataStore| {
         let region_names = store.spec.placement().iter().map(|p| p.region.as_str());
@@ -140,7 +150,8 @@ pub fn store_fingerprints(topology: &Topology<'_>, stores: &[Arc<PrivacyDataStor
         let current_nodes = instances.filter_map(|i| i.node.as_deref());
         let policy = &store.spec.residency_policy_ref.name;
         let key = object_key(store)?;
-        let fingerprint_of = index.fingerprint(&key.0, policy, region_names.collect(), current_nodes);
+        let fingerprint_of =
+            index.fingerprint(&key.0, policy, region_names.collect(), current_nodes);
         Some((key, fingerprint_of))
     };
     stores.iter().filter_map(|s| fingerprint_of(s)).collect()
@@ -198,8 +209,12 @@ fn hash_store_for_workflows(store: &PrivacyDataStore) -> u64 {
 
 /// Returns the keys whose fingerprint is new or has changed.
 #[must_use]
-pub fn changed_keys(previous: &HashMap<ObjectKey, u64>, current: &HashMap<ObjectKey, u64>) -> Vec<ObjectKey> {
-    current.iter()
+pub fn changed_keys(
+    previous: &HashMap<ObjectKey, u64>,
+    current: &HashMap<ObjectKey, u64>,
+) -> Vec<ObjectKey> {
+    current
+        .iter()
         .filter(|(key, fingerprint)| previous.get(*key) != Some(fingerprint))
         .map(|(key, _)| key.clone())
         .collect()
@@ -230,7 +245,8 @@ where
         let changed = changed_keys(&previous, &current);
         previous = current;
         futures::stream::iter(
-            changed.into_iter()
+            changed
+                .into_iter()
                 .map(|(ns, name)| ObjectRef::new(&name).within(&ns)),
         )
     })
@@ -292,9 +308,7 @@ mod tests {
 
     /// Returns the stores affected by `change`. The fixture has a store in the west (`w`), one in
     /// the east (`e`), and a western store whose instance runs in the north (`n`).
-    fn affected_by(
-        change: impl FnOnce(&mut Vec<NodeFacts>, &mut Vec<Arc<Region>>),
-    ) -> Vec<String> {
+    fn affected_by(change: impl FnOnce(&mut Vec<NodeFacts>, &mut Vec<Arc<Region>>)) -> Vec<String> {
         let stores = [
             store("w", "west", "w1"),
             store("e", "east", "e1"),
@@ -343,10 +357,7 @@ mod tests {
         assert_eq!(affected_by(|nodes, _| nodes[2].usable = false), ["n"]);
         assert_eq!(affected_by(|nodes, _| nodes[3].usable = false), none);
         // A node moves into the east, and a node moves out of it.
-        assert_eq!(
-            affected_by(|nodes, _| nodes[3] = node("n2", "east")),
-            ["e"]
-        );
+        assert_eq!(affected_by(|nodes, _| nodes[3] = node("n2", "east")), ["e"]);
         assert_eq!(
             affected_by(|nodes, _| nodes[1] = node("e1", "north")),
             ["e"]
@@ -359,8 +370,14 @@ mod tests {
             Some(label) => drop(node.labels.insert(labels::NODE_REGION.into(), label.into())),
             None => drop(node.labels.remove(labels::NODE_REGION)),
         };
-        assert_eq!(affected_by(|n, _| set_region_label(&mut n[3], Some("east"))), ["e"]);
-        assert_eq!(affected_by(|n, _| set_region_label(&mut n[3], None)), [""; 0]);
+        assert_eq!(
+            affected_by(|n, _| set_region_label(&mut n[3], Some("east"))),
+            ["e"]
+        );
+        assert_eq!(
+            affected_by(|n, _| set_region_label(&mut n[3], None)),
+            [""; 0]
+        );
     }
 
     #[test]
@@ -380,7 +397,11 @@ mod tests {
         };
         let mut west = (*region("west")).clone();
         let plain = fingerprints(&[Arc::new(west.clone())], &[]);
-        assert_eq!(changed_keys(&plain, &fingerprints(&[], &[])), [], "the policy does not reference the Region");
+        assert_eq!(
+            changed_keys(&plain, &fingerprints(&[], &[])),
+            [],
+            "the policy does not reference the Region"
+        );
         west.spec.jurisdictions = vec!["US".into()];
         let listed = fingerprints(&[Arc::new(west.clone())], &[]);
         assert_eq!(changed_keys(&plain, &listed).len(), 1);
@@ -395,7 +416,10 @@ mod tests {
             duplicate.metadata.name = Some("twin".into());
             Arc::new(duplicate)
         };
-        assert_eq!(affected_by(|_, regions| regions.push(duplicate("east"))), ["e"]);
+        assert_eq!(
+            affected_by(|_, regions| regions.push(duplicate("east"))),
+            ["e"]
+        );
         assert_eq!(
             affected_by(|_, regions| regions.push(duplicate("north"))),
             ["n"]
@@ -425,13 +449,22 @@ mod tests {
             };
             store_fingerprints(&topology, &stores)
         };
-        let (unrestricted, restricted) = (fingerprints(&policies, None), fingerprints(&policies, Some("ceiling")));
+        let (unrestricted, restricted) = (
+            fingerprints(&policies, None),
+            fingerprints(&policies, Some("ceiling")),
+        );
         assert_eq!(changed_keys(&unrestricted, &restricted).len(), 2);
         let mut other = (*policies[2]).clone();
         other.metadata.generation = Some(2);
         policies[2] = Arc::new(other);
-        assert_eq!(changed_keys(&unrestricted, &fingerprints(&policies, None)), []);
-        assert_eq!(changed_keys(&restricted, &fingerprints(&policies, Some("ceiling"))).len(), 2);
+        assert_eq!(
+            changed_keys(&unrestricted, &fingerprints(&policies, None)),
+            []
+        );
+        assert_eq!(
+            changed_keys(&restricted, &fingerprints(&policies, Some("ceiling"))).len(),
+            2
+        );
         policies.remove(1);
         let changed = changed_keys(&unrestricted, &fingerprints(&policies, None));
         assert_eq!(changed, [("ns".to_owned(), "e".to_owned())]);

@@ -43,14 +43,20 @@ impl<'a> DataCopies<'a> {
     #[must_use]
     pub fn from_snapshot(snapshot: &'a ClusterSnapshot) -> Self {
         let mut located: BTreeMap<&str, Option<(String, &NodeFacts)>> = BTreeMap::new();
-        let nodes: BTreeMap<&str, &NodeFacts> =
-            snapshot.nodes.iter().map(|n| (n.name.as_str(), n)).collect();
+        let nodes: BTreeMap<&str, &NodeFacts> = snapshot
+            .nodes
+            .iter()
+            .map(|n| (n.name.as_str(), n))
+            .collect();
         let mut copies = Vec::new();
         for store in &snapshot.stores {
             let namespace = store.namespace().unwrap_or_default();
             let policies = [
                 Some(store.spec.residency_policy_ref.name.as_str()),
-                snapshot.namespace_policies.get(&namespace).map(String::as_str),
+                snapshot
+                    .namespace_policies
+                    .get(&namespace)
+                    .map(String::as_str),
             ];
             for (data, node_name) in instance_locations(store) {
                 let location = located.entry(node_name).or_insert_with(|| {
@@ -96,7 +102,10 @@ impl<'a> DataCopies<'a> {
             node_labels: common_labels(&snapshot.regions, &nodes),
             zones: zones.into_iter().take(64).cloned().collect(),
             provider_id_prefix: common_provider_id_prefix(&nodes),
-            permitted_by: permitted_by.into_iter().take(MAX_JURISDICTION_LISTS).collect(),
+            permitted_by: permitted_by
+                .into_iter()
+                .take(MAX_JURISDICTION_LISTS)
+                .collect(),
         })
     }
 
@@ -139,7 +148,11 @@ fn instance_locations(store: &PrivacyDataStore) -> impl Iterator<Item = (Data, &
         // In a single-instance store, an instance other than the primary is a standby that is being
         // removed.
         let is_primary = primary.map_or(total <= 1, |name| name == instance.name);
-        let data = if is_primary { Data::Primary } else { Data::Standby };
+        let data = if is_primary {
+            Data::Primary
+        } else {
+            Data::Standby
+        };
         Some((data, instance.node.as_deref()?))
     })
 }
@@ -148,13 +161,21 @@ fn instance_locations(store: &PrivacyDataStore) -> impl Iterator<Item = (Data, &
 fn count_and_names<'a>(stores: impl Iterator<Item = &'a str>) -> (i32, Vec<String>) {
     let distinct: BTreeSet<&str> = stores.collect();
     let count = i32::try_from(distinct.len()).unwrap_or(i32::MAX);
-    let first = distinct.into_iter().take(MAX_STORE_NAMES).map(str::to_owned).collect();
+    let first = distinct
+        .into_iter()
+        .take(MAX_STORE_NAMES)
+        .map(str::to_owned)
+        .collect();
     (count, first)
 }
 
 /// Returns, for each policy that permits the copy only by jurisdiction, the Region's matching
 /// jurisdictions. The Region must keep at least one from each list.
-fn required_jurisdictions(copy: &StoreCopy<'_>, region: &Region, snapshot: &ClusterSnapshot) -> Vec<Vec<String>> {
+fn required_jurisdictions(
+    copy: &StoreCopy<'_>,
+    region: &Region,
+    snapshot: &ClusterSnapshot,
+) -> Vec<Vec<String>> {
     let find_policy = |name: &str| snapshot.policies.iter().find(|p| p.name_any() == name);
     let required_by = |policy: &ResidencyPolicy| {
         let mut permits = policy.spec.permits.iter();
@@ -203,7 +224,8 @@ fn common_provider_id_prefix(nodes: &[&NodeFacts]) -> Option<String> {
     let first = ids.first()?;
     let ends = first.char_indices().map(|(at, c)| at + c.len_utf8());
     let mut prefixes = ends.rev().filter_map(|end| first.get(..end));
-    let longest = prefixes.find(|p| p.len() <= 253 && ids.iter().all(|id| has_provider_id_prefix(id, p)));
+    let longest =
+        prefixes.find(|p| p.len() <= 253 && ids.iter().all(|id| has_provider_id_prefix(id, p)));
     longest.map(str::to_owned)
 }
 
@@ -271,7 +293,9 @@ mod tests {
     #[test]
     fn region_summary_lists_stores_and_common_node_properties() {
         let mut snapshot = cluster_snapshot();
-        let summarize = |snapshot: &ClusterSnapshot, n: usize| DataCopies::from_snapshot(snapshot).in_region(&snapshot.regions[n], snapshot);
+        let summarize = |snapshot: &ClusterSnapshot, n: usize| {
+            DataCopies::from_snapshot(snapshot).in_region(&snapshot.regions[n], snapshot)
+        };
         let west = summarize(&snapshot, 0).unwrap();
         assert_eq!(
             (west.stores, west.names),

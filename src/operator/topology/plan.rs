@@ -18,7 +18,7 @@ use domicile_api::region::RegionStatus;
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, RightsWorkflow, labels};
 use domicile_rules::residency::binding::{self, AdmissionData};
-use domicile_rules::residency::{NodeFacts, ResidencyPermissions, policy_report, locate_node};
+use domicile_rules::residency::{NodeFacts, ResidencyPermissions, locate_node, policy_report};
 
 /// One write to the API server.
 #[derive(Clone, Debug, PartialEq)]
@@ -72,7 +72,8 @@ impl ClusterSnapshot {
     fn permissions_in(&self, policy: &ResidencyPolicy, namespace: &str) -> ResidencyPermissions {
         let own = self.permissions(policy);
         let namespace_policy = self.namespace_policies.get(namespace);
-        let namespace_policy = namespace_policy.and_then(|name| self.policies.iter().find(|p| p.name_any() == *name));
+        let namespace_policy =
+            namespace_policy.and_then(|name| self.policies.iter().find(|p| p.name_any() == *name));
         match namespace_policy {
             Some(namespace_policy) => own.limited_by(self.permissions(namespace_policy)),
             None => own,
@@ -87,7 +88,9 @@ impl ClusterSnapshot {
 #[must_use]
 pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
     let label_writes = snapshot.nodes.iter().filter_map(|node| {
-        let region = locate_node(node, snapshot.regions()).region().map(str::to_owned);
+        let region = locate_node(node, snapshot.regions())
+            .region()
+            .map(str::to_owned);
         let differs = node.labels.get(labels::NODE_REGION) != region.as_ref();
         differs.then(|| TopologyWrite::LabelNode {
             node: node.name.clone(),
@@ -108,11 +111,18 @@ pub fn plan(snapshot: &ClusterSnapshot, now: Timestamp) -> Vec<TopologyWrite> {
         let desired = policy_status(policy, snapshot, &copies, now);
         if let Some(support) = &snapshot.admission_support {
             let can_enforce = support.can_enforce(desired.nodes.as_deref());
-            let set = if can_enforce { &mut enforced } else { &mut unenforceable };
+            let set = if can_enforce {
+                &mut enforced
+            } else {
+                &mut unenforceable
+            };
             set.insert(policy.name_any());
         }
         if policy.status.as_ref() != Some(&desired) {
-            writes.push(TopologyWrite::PolicyStatus(policy.name_any(), Box::new(desired)));
+            writes.push(TopologyWrite::PolicyStatus(
+                policy.name_any(),
+                Box::new(desired),
+            ));
         }
     }
     if let Some(support) = &snapshot.admission_support {
@@ -182,12 +192,21 @@ fn region_status(
             conditions::READY,
             true,
             reasons::AS_SPECIFIED,
-            format!("{} node(s) in {} zone(s)", region_nodes.len(), zones.len().max(1)),
+            format!(
+                "{} node(s) in {} zone(s)",
+                region_nodes.len(),
+                zones.len().max(1)
+            ),
         )
     };
     let previous = region.status.clone().unwrap_or_default();
     RegionStatus {
-        conditions: conditions::merge(&previous.conditions, &[ready], region.meta().generation, now),
+        conditions: conditions::merge(
+            &previous.conditions,
+            &[ready],
+            region.meta().generation,
+            now,
+        ),
         observed_generation: region.meta().generation,
         nodes: i32::try_from(region_nodes.len()).ok(),
         used_by: i32::try_from(count_region_users(region, snapshot)).ok(),
@@ -223,12 +242,13 @@ fn policy_status(
             ),
         )
     };
-    let AdmissionData { permits, nodes } = binding::admission_data(&permissions, snapshot.regions(), &snapshot.nodes);
+    let AdmissionData { permits, nodes } =
+        binding::admission_data(&permissions, snapshot.regions(), &snapshot.nodes);
     let mut drafts = vec![ready];
     drafts.extend(
-        snapshot.admission_support
-            .as_ref()
-            .map(|support| admission_bindings::enforced_condition(support, &name, nodes.as_deref())),
+        snapshot.admission_support.as_ref().map(|support| {
+            admission_bindings::enforced_condition(support, &name, nodes.as_deref())
+        }),
     );
     drafts.push(respected_condition(policy, snapshot));
     let mut within: Vec<String> = snapshot
@@ -282,7 +302,12 @@ fn respected_condition(policy: &ResidencyPolicy, snapshot: &ClusterSnapshot) -> 
         if store.spec.residency_policy_ref.name == name {
             let namespace = store.namespace().unwrap_or_default();
             let permissions = snapshot.permissions_in(policy, &namespace);
-            let store_violations = policy_report::store_violations(store, &permissions, snapshot.regions(), &snapshot.nodes);
+            let store_violations = policy_report::store_violations(
+                store,
+                &permissions,
+                snapshot.regions(),
+                &snapshot.nodes,
+            );
             violations.extend(store_violations);
         }
     }
@@ -336,7 +361,8 @@ mod tests {
             usable: true,
         };
         if let Some(region_label) = region_label {
-            node.labels.insert(labels::NODE_REGION.into(), region_label.into());
+            node.labels
+                .insert(labels::NODE_REGION.into(), region_label.into());
         }
         ClusterSnapshot {
             regions: vec![Arc::new(Region::new(
@@ -365,7 +391,10 @@ mod tests {
             node: "n".into(),
             region: Some("west".into()),
         };
-        assert_eq!(label_writes(&cluster_snapshot(None)), std::slice::from_ref(&write));
+        assert_eq!(
+            label_writes(&cluster_snapshot(None)),
+            std::slice::from_ref(&write)
+        );
         assert_eq!(label_writes(&cluster_snapshot(Some("elsewhere"))), [write]);
         assert_eq!(label_writes(&cluster_snapshot(Some("west"))), []);
     }
@@ -440,15 +469,20 @@ mod tests {
             "{}",
             respected.message
         );
-        let bindings = writes.iter().filter(|w| matches!(w, TopologyWrite::ApplyBinding(_)));
-        assert_eq!(bindings.count(), 3, "two policy bindings and the catch-all binding");
+        let bindings = writes
+            .iter()
+            .filter(|w| matches!(w, TopologyWrite::ApplyBinding(_)));
+        assert_eq!(
+            bindings.count(),
+            3,
+            "two policy bindings and the catch-all binding"
+        );
         snapshot.admission_support = None;
         let writes_without_support = plan(&snapshot, Timestamp::UNIX_EPOCH);
-        assert!(
-            writes_without_support
-                .iter()
-                .all(|w| !matches!(w, TopologyWrite::ApplyBinding(_) | TopologyWrite::DeleteBinding { .. }))
-        );
+        assert!(writes_without_support.iter().all(|w| !matches!(
+            w,
+            TopologyWrite::ApplyBinding(_) | TopologyWrite::DeleteBinding { .. }
+        )));
     }
 
     #[test]

@@ -16,10 +16,12 @@ use std::collections::BTreeSet;
 
 use super::build;
 use super::key_material;
-use super::step::{AcceptedKeyLoss, Frontend, ObjectKind, Step, DesiredCertificate};
+use super::step::{AcceptedKeyLoss, DesiredCertificate, Frontend, ObjectKind, Step};
 use crate::common::certificates::{self, CertKeyPair};
 use crate::common::context::{Context, call_api};
-use crate::common::owned_objects::{self, ApplyError, OwnedObjects, is_already_exists, is_not_found};
+use crate::common::owned_objects::{
+    self, ApplyError, OwnedObjects, is_already_exists, is_not_found,
+};
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;
 use domicile_api::{GROUP, PrivacyDataStore, RightsWorkflow, VERSION, labels};
@@ -64,7 +66,9 @@ impl StepApplier<'_> {
                     .await
             }
             Step::RemoveFinalizer => owned.remove_finalizer(labels::RIGHTS_FINALIZER).await,
-            Step::GrantAccess { store, uid, access } => self.patch_store_access(store, uid, Some(access)).await,
+            Step::GrantAccess { store, uid, access } => {
+                self.patch_store_access(store, uid, Some(access)).await
+            }
             Step::WithdrawAccess { store, uid } => self.patch_store_access(store, uid, None).await,
             Step::CreateKeys { epochs, accepted } => {
                 self.create_keys(epochs, accepted.as_ref()).await
@@ -81,12 +85,16 @@ impl StepApplier<'_> {
                 .await
             }
             Step::AddDailyKeys { epochs, version } => {
-                self.update_keys(version, |secret| key_material::add_daily_keys(secret, epochs))
-                    .await
+                self.update_keys(version, |secret| {
+                    key_material::add_daily_keys(secret, epochs)
+                })
+                .await
             }
             Step::DestroyDailyKeys { epochs, version } => {
-                self.update_keys(version, |secret| key_material::destroy_daily_keys(secret, epochs))
-                    .await
+                self.update_keys(version, |secret| {
+                    key_material::destroy_daily_keys(secret, epochs)
+                })
+                .await
             }
             Step::RenewCookieKeys { epochs } => self.renew_cookie_keys(epochs).await,
             Step::IssueCertificate(desired) => self.issue_certificate(desired).await,
@@ -228,7 +236,8 @@ impl StepApplier<'_> {
             &desired.dns_names,
             Timestamp::now(),
         )?;
-        self.write_certificate_secret(desired, certificates::ca_bundle(&ca_secret), pair).await
+        self.write_certificate_secret(desired, certificates::ca_bundle(&ca_secret), pair)
+            .await
     }
 
     /// Updates the CA bundle in a certificate Secret and keeps the existing certificate and key.

@@ -11,16 +11,16 @@ use kube::ResourceExt;
 
 use super::build::{DESK, GATEWAY, WORKER};
 use super::child_kinds::ChildKind;
+use super::coverage;
 use super::desk;
+use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::observe::ObservedState;
 use super::plan::PlanFindings;
-use super::coverage;
-use super::ledger_summary::{LedgerSummary, LedgerState};
 use super::targets::{self, TargetIssue};
 use super::validate::ValidatedSpec;
 use super::worker_status;
-use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
 use crate::common::effective_policy::{Problem, summarize_problems};
+use crate::common::pods::{container_error, is_pod_ready, unschedulable_reason};
 use crate::common::progress::Progress;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
@@ -46,13 +46,17 @@ fn build_draft(
 ) -> StatusDraft {
     let mut drafts = progress.conditions(reason, &message).to_vec();
     drafts.push(resident);
-    drafts.push(targets::targets_ready_condition(&targets::collect_issues(observed)));
+    drafts.push(targets::targets_ready_condition(&targets::collect_issues(
+        observed,
+    )));
     drafts.push(coverage::rules_complete_condition(observed));
     drafts.extend(ledger_conditions(observed));
     drafts.push(worker_status::scaled_condition(observed));
     StatusDraft {
         conditions: drafts,
-        pools: worker_status::pool_statuses(observed, |region| count_ready_pods(observed, WORKER, Some(region))),
+        pools: worker_status::pool_statuses(observed, |region| {
+            count_ready_pods(observed, WORKER, Some(region))
+        }),
         backlog: backlog_status(observed),
     }
 }
@@ -68,7 +72,11 @@ fn residency_unchecked() -> ConditionDraft {
 /// Returns the status of a workflow that is not being reconciled because it is paused or being
 /// deleted.
 #[must_use]
-pub fn on_hold(observed: &ObservedState, reason_and_message: (&'static str, String), reconciling: bool) -> StatusDraft {
+pub fn on_hold(
+    observed: &ObservedState,
+    reason_and_message: (&'static str, String),
+    reconciling: bool,
+) -> StatusDraft {
     build_draft(
         observed,
         if reconciling {
@@ -84,13 +92,23 @@ pub fn on_hold(observed: &ObservedState, reason_and_message: (&'static str, Stri
 /// Returns the status of a workflow that cannot progress until an administrator fixes `problems`.
 #[must_use]
 pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
-    build_draft(observed, Progress::Stalled, summarize_problems(problems), residency_unchecked())
+    build_draft(
+        observed,
+        Progress::Stalled,
+        summarize_problems(problems),
+        residency_unchecked(),
+    )
 }
 
 /// Returns the status of a workflow whose namespace is terminating while requests may be open.
 #[must_use]
 pub fn deletion_blocked(observed: &ObservedState) -> StatusDraft {
-    build_draft(observed, Progress::Stalled, deletion_message(observed), residency_unchecked())
+    build_draft(
+        observed,
+        Progress::Stalled,
+        deletion_message(observed),
+        residency_unchecked(),
+    )
 }
 
 /// Returns the reason and message that explain what the deletion of the workflow is waiting for.
@@ -126,7 +144,10 @@ pub fn assess(
     let (replica_summary, under_replicated) = summarize_replicas(observed, validated);
     let replica_errors = replica_failures(observed);
     let target_issues = targets::collect_issues(observed);
-    let blocking: Vec<&TargetIssue> = target_issues.iter().filter(|issue| issue.blocks_readiness).collect();
+    let blocking: Vec<&TargetIssue> = target_issues
+        .iter()
+        .filter(|issue| issue.blocks_readiness)
+        .collect();
     let (progress, message) = if !problems.is_empty() {
         (Progress::Stalled, summarize_problems(problems))
     } else if findings.deleting {
@@ -143,17 +164,30 @@ pub fn assess(
         let message = targets::join_messages(blocking.iter().copied());
         (Progress::Reconciling, (first.reason, message))
     } else if let Some(message) = desk::missing_credentials(observed) {
-        (Progress::Reconciling, (reasons::CREDENTIALS_MISSING, message))
+        (
+            Progress::Reconciling,
+            (reasons::CREDENTIALS_MISSING, message),
+        )
     } else if under_replicated && !replica_errors.is_empty() {
-        let message: Vec<String> = std::iter::once(replica_summary).chain(replica_errors).collect();
+        let message: Vec<String> = std::iter::once(replica_summary)
+            .chain(replica_errors)
+            .collect();
         let message = message.join("; ");
         (Progress::Reconciling, (reasons::REFUSED, message))
     } else if under_replicated {
-        (Progress::Reconciling, (not_ready_reason(observed), replica_summary))
+        (
+            Progress::Reconciling,
+            (not_ready_reason(observed), replica_summary),
+        )
     } else {
         (Progress::Ready, (reasons::AS_SPECIFIED, replica_summary))
     };
-    let mut draft = build_draft(observed, progress, message, resident_condition(validated, findings));
+    let mut draft = build_draft(
+        observed,
+        progress,
+        message,
+        resident_condition(validated, findings),
+    );
     draft.conditions.push(respected_condition(findings));
     draft.conditions.extend(findings.keys_condition.clone());
     draft
@@ -176,7 +210,8 @@ fn not_ready_reason(observed: &ObservedState) -> &'static str {
 fn respected_condition(findings: &PlanFindings) -> ConditionDraft {
     let kind = conditions::RESPECTED;
     if findings.tolerated.is_empty() {
-        let message = "no pod violates the residency policy as a result of a policy or Region change";
+        let message =
+            "no pod violates the residency policy as a result of a policy or Region change";
         return ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message);
     }
     ConditionDraft::new(
@@ -190,7 +225,12 @@ fn respected_condition(findings: &PlanFindings) -> ConditionDraft {
 fn resident_condition(validated: &ValidatedSpec<'_>, findings: &PlanFindings) -> ConditionDraft {
     let kind = conditions::RESIDENT;
     if !findings.violations.is_empty() {
-        return ConditionDraft::new(kind, false, reasons::OUTSIDE, findings.violations.join("; "));
+        return ConditionDraft::new(
+            kind,
+            false,
+            reasons::OUTSIDE,
+            findings.violations.join("; "),
+        );
     }
     if !findings.tolerated.is_empty() {
         let message = format!(
@@ -238,7 +278,9 @@ fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -
             .children
             .get(&(ChildKind::Deployment, deployment.to_owned()));
         let spec_replicas = found.and_then(|d| d.data["spec"]["replicas"].as_i64());
-        spec_replicas.and_then(|n| i32::try_from(n).ok()).unwrap_or(0)
+        spec_replicas
+            .and_then(|n| i32::try_from(n).ok())
+            .unwrap_or(0)
     };
     let desired = spec_replicas(&names::gateway(&name)).max(workflow.spec.gateway.replicas.min);
     let ready = count_ready_pods(observed, GATEWAY, None);
@@ -256,7 +298,10 @@ fn summarize_replicas(observed: &ObservedState, validated: &ValidatedSpec<'_>) -
             under_replicated |= ready < pool.min;
             desired = desired.max(pool.min);
         }
-        parts.push(format!("{ready}/{desired} workers ready in {}", pool.region));
+        parts.push(format!(
+            "{ready}/{desired} workers ready in {}",
+            pool.region
+        ));
     }
     if let Some(desk) = &workflow.spec.desk {
         let ready = count_ready_pods(observed, DESK, None);
@@ -296,14 +341,22 @@ fn pod_startup_errors(observed: &ObservedState) -> BTreeSet<String> {
         Some(cause) => Some(format!("a pod cannot be scheduled: {cause}")),
         None => container_error(pod.status.as_ref()?),
     };
-    observed.pods.iter().filter(is_unready).filter_map(cause).collect()
+    observed
+        .pods
+        .iter()
+        .filter(is_unready)
+        .filter_map(cause)
+        .collect()
 }
 
 /// Returns the `BacklogKnown`, `DeadlinesFeasible` and `Reviewed` conditions.
 fn ledger_conditions(observed: &ObservedState) -> [ConditionDraft; 3] {
     let store = &observed.workflow.spec.ledger_ref.name;
     let (known_type, feasible_type) = (conditions::BACKLOG_KNOWN, conditions::DEADLINES_FEASIBLE);
-    let backlog_error = observed.scaling.as_ref().and_then(|w| w.state.backlog_error);
+    let backlog_error = observed
+        .scaling
+        .as_ref()
+        .and_then(|w| w.state.backlog_error);
     let backlog = match (&observed.ledger, backlog_error) {
         (LedgerState::Known(_), Some(backlog_error)) => ConditionDraft::new(
             known_type,

@@ -29,7 +29,7 @@ use domicile_api::conditions::event_reasons;
 use domicile_api::{RightsWorkflow, labels, names};
 use domicile_ledger::audit_log;
 use domicile_rules::audit_log::export::CheckpointSignature;
-use domicile_rules::audit_log::{Checkpoint, AuditLogOwner, PAYLOAD_TYPE, next_checkpoint};
+use domicile_rules::audit_log::{AuditLogOwner, Checkpoint, PAYLOAD_TYPE, next_checkpoint};
 use domicile_rules::residency::attestation::signing::NamedKey;
 use domicile_shared::postgres::Session;
 
@@ -100,7 +100,9 @@ pub async fn sign_head(
         )
     })?;
     let number = last.as_ref().map_or(0, |(checkpoint, _)| checkpoint.number);
-    let head = audit_log::read_chain_head(session, number).await.map_err(Error::msg)?;
+    let head = audit_log::read_chain_head(session, number)
+        .await
+        .map_err(Error::msg)?;
     if let (Some((checkpoint, signature)), Some(in_ledger)) = (&last, &head.signed)
         && in_ledger.hash == checkpoint.hash
         && in_ledger.signature != Some(serde_json::to_value(signature)?)
@@ -154,8 +156,12 @@ pub async fn sign_head(
 }
 
 /// Returns the most recent stored checkpoint and its signature, after verifying the signature.
-fn latest_checkpoint(stored: Option<&StoredEnvelopes>) -> anyhow::Result<Option<(Checkpoint, CheckpointSignature)>> {
-    let Some(stored) = stored else { return Ok(None) };
+fn latest_checkpoint(
+    stored: Option<&StoredEnvelopes>,
+) -> anyhow::Result<Option<(Checkpoint, CheckpointSignature)>> {
+    let Some(stored) = stored else {
+        return Ok(None);
+    };
     let mut entries = stored.parse()?;
     let Some(envelope) = entries.envelopes.pop() else {
         return Ok(None);

@@ -21,9 +21,9 @@ use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
 use super::assess::backlog_from_summary;
-use super::ledger_summary::{TargetFailure, LedgerSummary, LedgerState};
-use super::validate::store_database;
 use super::controller_state::WorkflowControllerState;
+use super::ledger_summary::{LedgerState, LedgerSummary, TargetFailure};
+use super::validate::store_database;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api};
 use crate::topology::ReferenceCaches;
@@ -31,7 +31,7 @@ use domicile_api::names::rights::{Role, role};
 use domicile_api::rights_workflow::Backlog;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
 use domicile_ledger::LedgerCounts;
-use domicile_shared::postgres::{PgConnector, ClientIdentity, Session, ConnectError, sqlstate};
+use domicile_shared::postgres::{ClientIdentity, ConnectError, PgConnector, Session, sqlstate};
 
 /// How often the loop checks which ledgers are due for a poll.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -98,7 +98,9 @@ impl PollState {
 
     fn is_due(&self, now: Instant) -> bool {
         let since = |at: Instant| now.saturating_duration_since(at);
-        let recently_changed = self.generation.is_some_and(|(_, at)| since(at) < FAST_POLL_PERIOD);
+        let recently_changed = self
+            .generation
+            .is_some_and(|(_, at)| since(at) < FAST_POLL_PERIOD);
         let interval = if self.consecutive_failures > 0 {
             RETRY_INTERVAL
         } else if recently_changed {
@@ -111,7 +113,11 @@ impl PollState {
     }
 
     /// Records the result of a read, and returns whether it should trigger a reconciliation.
-    fn record_result(&mut self, attempt: Result<LedgerSummary, &'static str>, now: Instant) -> bool {
+    fn record_result(
+        &mut self,
+        attempt: Result<LedgerSummary, &'static str>,
+        now: Instant,
+    ) -> bool {
         self.consecutive_failures = if attempt.is_ok() {
             0
         } else {
@@ -123,19 +129,32 @@ impl PollState {
         }
         let attempt = attempt.map(|mut summary| {
             // Most target failures are transient. Report only those seen in two consecutive reads.
-            let failing_targets = summary.partially_failing.iter().map(|f| f.target.clone()).collect();
+            let failing_targets = summary
+                .partially_failing
+                .iter()
+                .map(|f| f.target.clone())
+                .collect();
             let previous = std::mem::replace(&mut self.partially_failing, failing_targets);
-            summary.partially_failing.retain(|f| previous.contains(&f.target));
+            summary
+                .partially_failing
+                .retain(|f| previous.contains(&f.target));
             summary
         });
         let previous = std::mem::take(&mut self.state);
-        self.state = previous.clone().after_attempt(attempt, self.consecutive_failures);
+        self.state = previous
+            .clone()
+            .after_attempt(attempt, self.consecutive_failures);
         is_significant_change(&previous, &self.state)
-            || self.state.summary().map(backlog_from_summary).is_some_and(|backlog| {
-                self.last_reported.as_ref().is_none_or(|(at, reported)| {
-                    *reported != backlog && now.saturating_duration_since(*at) >= REPORT_INTERVAL
+            || self
+                .state
+                .summary()
+                .map(backlog_from_summary)
+                .is_some_and(|backlog| {
+                    self.last_reported.as_ref().is_none_or(|(at, reported)| {
+                        *reported != backlog
+                            && now.saturating_duration_since(*at) >= REPORT_INTERVAL
+                    })
                 })
-            })
     }
 }
 
@@ -154,7 +173,10 @@ fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
         let facts = summary.map(|t| {
             (
                 (t.empty, t.overdue > 0, t.open > 0, t.in_review),
-                (without_details(t.failing), without_details(t.partially_failing)),
+                (
+                    without_details(t.failing),
+                    without_details(t.partially_failing),
+                ),
                 (t.retired, t.findings),
             )
         });
@@ -256,7 +278,8 @@ pub async fn run(
         });
         futures::stream::iter(due)
             .for_each_concurrent(MAX_CONCURRENT_READS, |workflow| {
-                let (controller_state, references, reconcile_tx) = (&controller_state, &references, &reconcile_tx);
+                let (controller_state, references, reconcile_tx) =
+                    (&controller_state, &references, &reconcile_tx);
                 async move {
                     let namespace = workflow.namespace().unwrap_or_default();
                     let store = references.ledger_store(&workflow);
@@ -284,9 +307,12 @@ pub async fn read_backlog(
         .backlogs
         .with_entry(&uid, |e| e.last_polled_at = Some(Instant::now()));
     let attempt = match store {
-        Some(store) => tokio::time::timeout(READ_TIMEOUT, query_summary(controller_state, workflow, store))
-            .await
-            .unwrap_or(Err(TIMEOUT_MESSAGE)),
+        Some(store) => tokio::time::timeout(
+            READ_TIMEOUT,
+            query_summary(controller_state, workflow, store),
+        )
+        .await
+        .unwrap_or(Err(TIMEOUT_MESSAGE)),
         None => Err("the store does not exist"),
     };
     if let Err(cause) = attempt {
@@ -310,8 +336,8 @@ pub async fn connect_to_ledger(
 ) -> Result<Session, &'static str> {
     let name = workflow.name_any();
     let uid = workflow.uid().unwrap_or_default();
-    let database =
-        store_database(store, workflow.ledger_database()).ok_or("the store has no instances yet")?;
+    let database = store_database(store, workflow.ledger_database())
+        .ok_or("the store has no instances yet")?;
     let role = role(&name, Role::Observer);
     let cached = controller_state.backlogs.with_entry(&uid, |e| {
         let identity = e.identity.as_ref();
@@ -343,10 +369,13 @@ pub async fn connect_to_ledger(
         ConnectError::NoDatabase(_) => "the ledger database does not exist yet",
         ConnectError::Setup(_) => "the operator's client certificate is not usable",
     };
-    let address = PgConnector::for_store_with_identity(&database, &role, &identity, "domicile-operator")
-        .map_err(connect_error)?
-        .with_options(SESSION_OPTIONS);
-    Box::pin(address.connect_primary(CONNECT_TIMEOUT)).await.map_err(connect_error)
+    let address =
+        PgConnector::for_store_with_identity(&database, &role, &identity, "domicile-operator")
+            .map_err(connect_error)?
+            .with_options(SESSION_OPTIONS);
+    Box::pin(address.connect_primary(CONNECT_TIMEOUT))
+        .await
+        .map_err(connect_error)
 }
 
 async fn query_summary(
@@ -359,7 +388,8 @@ async fn query_summary(
     let mut result = session.client.query_one(latest, &[]).await;
     // Instances are upgraded after the operator, and until then the ledger has only the older
     // functions.
-    let is_undefined_function = |error: &tokio_postgres::Error| sqlstate(error).is_some_and(|c| c.code() == "42883");
+    let is_undefined_function =
+        |error: &tokio_postgres::Error| sqlstate(error).is_some_and(|c| c.code() == "42883");
     for sql in fallbacks {
         if result.as_ref().is_err_and(is_undefined_function) {
             result = session.client.query_one(sql, &[]).await;
@@ -393,7 +423,13 @@ async fn issue_client_identity(
         .await?
         .context("the store's CA has not been created yet")?;
     let signer = certificates::read_cert_key_pair(&secret, certificates::keys::ACTIVE)?;
-    let pair = certificates::issue_certificate(CertificateUsage::Client, &signer, role, &[], Timestamp::now())?;
+    let pair = certificates::issue_certificate(
+        CertificateUsage::Client,
+        &signer,
+        role,
+        &[],
+        Timestamp::now(),
+    )?;
     Ok(ClientIdentity {
         ca: certificates::ca_bundle(&secret).into_bytes(),
         certificate: pair.certificate.into_bytes(),

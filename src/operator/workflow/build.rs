@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
 use super::validate::ValidatedSpec;
-use super::{desk, deployments};
+use super::{deployments, desk};
 use crate::common::manifests;
 use crate::common::settings::Settings;
 use domicile_api::names::rights::{self as names, paths};
@@ -105,7 +105,8 @@ pub fn selector(workflow: &str, component: &str, region: Option<&str>) -> Value 
 pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     let workflow = input.workflow;
     let name = workflow.name_any();
-    let component_metadata = |name: &str, component: &str| metadata(workflow, name, Some(component));
+    let component_metadata =
+        |name: &str, component: &str| metadata(workflow, name, Some(component));
     let (gateway, workers) = (names::gateway(&name), names::workers(&name));
     let mut objects = vec![
         (
@@ -169,7 +170,10 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         ),
         (
             ChildKind::PodDisruptionBudget,
-            pod_disruption_budget(&component_metadata(&gateway, GATEWAY), &selector(&name, GATEWAY, None)),
+            pod_disruption_budget(
+                &component_metadata(&gateway, GATEWAY),
+                &selector(&name, GATEWAY, None),
+            ),
         ),
     ];
     objects.extend(desk::objects(input));
@@ -190,10 +194,16 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
             json!({ "metadata": metadata(workflow, &names::config(&name), None), "data": { CONFIG_KEY: config } }),
         ));
         if !input.validated.gateway_regions.is_empty() {
-            objects.push((ChildKind::Deployment, deployments::gateway_deployment(input, config)));
+            objects.push((
+                ChildKind::Deployment,
+                deployments::gateway_deployment(input, config),
+            ));
         }
         for pool in &input.validated.pools {
-            objects.push((ChildKind::Deployment, deployments::worker_deployment(input, pool, config)));
+            objects.push((
+                ChildKind::Deployment,
+                deployments::worker_deployment(input, pool, config),
+            ));
         }
     }
     for pool in &input.validated.pools {
@@ -206,7 +216,10 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
         ));
     }
     let replicas = &workflow.spec.gateway.replicas;
-    if is_autoscaled(replicas) && !input.frontends_stopped && !input.validated.gateway_regions.is_empty() {
+    if is_autoscaled(replicas)
+        && !input.frontends_stopped
+        && !input.validated.gateway_regions.is_empty()
+    {
         objects.push((
             ChildKind::HorizontalPodAutoscaler,
             gateway_autoscaler(&component_metadata(&gateway, GATEWAY), &gateway, replicas),
@@ -214,7 +227,8 @@ pub fn children(input: &BuildInput<'_>) -> Vec<(ChildKind, DynamicObject)> {
     }
     let creation_order = |kind: ChildKind| ChildKind::ALL.iter().position(|k| *k == kind);
     objects.sort_by_key(|(kind, _)| creation_order(*kind));
-    objects.into_iter()
+    objects
+        .into_iter()
         .map(|(kind, value)| (kind, manifests::to_hashed_object(&kind.resource(), value)))
         .collect()
 }

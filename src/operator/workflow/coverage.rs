@@ -14,10 +14,14 @@ const MAX_LISTED_FINDINGS: usize = 8;
 
 /// Returns the findings of one severity with their target names, for targets that are still in the
 /// spec.
-pub fn findings(observed: &ObservedState, severity: Severity) -> impl Iterator<Item = (&str, &Finding)> {
+pub fn findings(
+    observed: &ObservedState,
+    severity: Severity,
+) -> impl Iterator<Item = (&str, &Finding)> {
     let targets = &observed.workflow.spec.targets;
     let summary = observed.ledger.summary().into_iter();
-    summary.flat_map(|t| &t.findings)
+    summary
+        .flat_map(|t| &t.findings)
         .filter(move |(name, f)| f.severity == severity && targets.iter().any(|t| t.name == *name))
         .map(|(name, finding)| (name.as_str(), finding))
 }
@@ -55,7 +59,8 @@ fn unmatched_acceptances(observed: &ObservedState) -> Vec<String> {
     };
     let entries = observed.workflow.spec.accepted_omissions.iter();
     let entries = entries.filter(|a| !has_finding(a));
-    entries.map(|a| format!("{} in target {}", a.omission, a.target))
+    entries
+        .map(|a| format!("{} in target {}", a.omission, a.target))
         .collect()
 }
 
@@ -80,7 +85,8 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
             "the coverage scan results are unknown because the operator has not read the ledger yet; see the BacklogKnown condition",
         );
     }
-    let (mut unaccepted, mut accepted_omissions, mut blocks_requests) = (Vec::new(), Vec::new(), false);
+    let (mut unaccepted, mut accepted_omissions, mut blocks_requests) =
+        (Vec::new(), Vec::new(), false);
     for (target, finding) in findings(observed, Severity::Omission) {
         match find_acceptance(observed, target, finding) {
             Some(accepted) => accepted_omissions.push(format!(
@@ -116,7 +122,8 @@ pub fn rules_complete_condition(observed: &ObservedState) -> ConditionDraft {
             "no coverage scan has reported personal data that the rules do not cover".to_owned()
         }
     };
-    let advice = findings(observed, Severity::Advice).map(|(target, finding)| format_finding(target, finding));
+    let advice = findings(observed, Severity::Advice)
+        .map(|(target, finding)| format_finding(target, finding));
     if let Some(advice) = format_list(advice.collect()) {
         message = format!("{message}. Recommendation for {advice}");
     }

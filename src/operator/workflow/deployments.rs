@@ -10,7 +10,9 @@ use kube::api::DynamicObject;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-use super::build::{BuildInput, GATEWAY, WORKER, parent_dir, workflow_labels, metadata, is_autoscaled, selector};
+use super::build::{
+    BuildInput, GATEWAY, WORKER, is_autoscaled, metadata, parent_dir, selector, workflow_labels,
+};
 use crate::common::manifests;
 use crate::store::node_affinity::NodeRequirements;
 use domicile_api::names::rights::{self as names, paths};
@@ -43,7 +45,11 @@ pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
         ("config", config_volume(&name), parent_dir(paths::CONFIG)),
         ("tls", secret_volume(&names::gateway_tls(&name)), paths::TLS),
         ("keys", secret_volume(&names::keys(&name)), paths::KEYS),
-        ("serving", secret_volume(&names::serving(&name)), paths::SERVING),
+        (
+            "serving",
+            secret_volume(&names::serving(&name)),
+            paths::SERVING,
+        ),
     ];
     let ports = json!([
         { "name": HTTPS_PORT_NAME, "containerPort": names::GATEWAY_PORT, "protocol": "TCP" },
@@ -59,7 +65,12 @@ pub fn gateway_deployment(input: &BuildInput<'_>, config: &str) -> Value {
         command.extend(["--client-ca", &ca_path, "--allow-cn", &name]);
     }
     let spec = &workflow.spec.gateway;
-    let regions: Vec<&str> = input.validated.gateway_regions.iter().map(String::as_str).collect();
+    let regions: Vec<&str> = input
+        .validated
+        .gateway_regions
+        .iter()
+        .map(String::as_str)
+        .collect();
     let mut pod = pod_spec(
         input,
         &ComponentSpec {
@@ -297,7 +308,9 @@ pub(super) fn pod_spec(
 
 /// Returns the node selector terms for `regions`, one or two per region.
 fn node_selector_terms(input: &BuildInput<'_>, regions: &[&str]) -> Vec<Value> {
-    let region_terms = |region: &&str| NodeRequirements::for_region(input.regions, region).selector_terms(region, &[]);
+    let region_terms = |region: &&str| {
+        NodeRequirements::for_region(input.regions, region).selector_terms(region, &[])
+    };
     regions.iter().flat_map(region_terms).collect()
 }
 

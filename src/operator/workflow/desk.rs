@@ -12,11 +12,13 @@ use jiff::tz::TimeZone;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::build::{BuildInput, DESK, pod_disruption_budget, parent_dir, workflow_labels, metadata, selector};
+use super::build::{
+    BuildInput, DESK, metadata, parent_dir, pod_disruption_budget, selector, workflow_labels,
+};
 use super::child_kinds::ChildKind;
+use super::deployments::{self, ComponentSpec};
 use super::keys::required_days;
 use super::observe::ObservedState;
-use super::deployments::{self, ComponentSpec};
 use super::step::Step;
 use super::targets::missing_key_message;
 use crate::common::manifests;
@@ -27,7 +29,8 @@ use domicile_api::rights_desk::{DeskSpec, files};
 use domicile_api::rights_targets::SecretKeyRef;
 
 /// The spec fields that only affect the Deployment, and are omitted from the desk's configuration.
-const DEPLOYMENT_ONLY_FIELDS: [&str; 4] = ["replicas", "resources", "tolerations", "priorityClassName"];
+const DEPLOYMENT_ONLY_FIELDS: [&str; 4] =
+    ["replicas", "resources", "tolerations", "priorityClassName"];
 
 /// Returns the host name in the desk's external URL.
 #[must_use]
@@ -75,10 +78,9 @@ pub fn plan_cookie_keys(observed: &ObservedState, now: Timestamp) -> Option<Step
     observed.workflow.spec.desk.as_ref()?;
     let mut epochs: BTreeSet<Date> = required_days(now);
     epochs.extend(now.to_zoned(TimeZone::UTC).date().yesterday());
-    let up_to_date = observed
-        .cookie_keys
-        .as_ref()
-        .is_some_and(|inventory| inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs == epochs);
+    let up_to_date = observed.cookie_keys.as_ref().is_some_and(|inventory| {
+        inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs == epochs
+    });
     (!up_to_date).then_some(Step::RenewCookieKeys { epochs })
 }
 
@@ -136,7 +138,10 @@ pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
                 },
             }),
         ),
-        (ChildKind::PodDisruptionBudget, pod_disruption_budget(&desk_metadata, &pod_selector)),
+        (
+            ChildKind::PodDisruptionBudget,
+            pod_disruption_budget(&desk_metadata, &pod_selector),
+        ),
     ];
     if let Some(config) = &input.config
         && !input.validated.gateway_regions.is_empty()
@@ -158,10 +163,22 @@ fn desk_config(desk: &DeskSpec) -> Value {
 fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     let name = input.workflow.name_any();
     let mut volumes = vec![
-        ("config", deployments::config_volume(&name), parent_dir(paths::CONFIG)),
-        ("tls", deployments::secret_volume(&names::desk_tls(&name)), paths::TLS),
+        (
+            "config",
+            deployments::config_volume(&name),
+            parent_dir(paths::CONFIG),
+        ),
+        (
+            "tls",
+            deployments::secret_volume(&names::desk_tls(&name)),
+            paths::TLS,
+        ),
         // The desk needs the workflow's keys to display a data subject's identifiers.
-        ("keys", deployments::secret_volume(&names::keys(&name)), paths::KEYS),
+        (
+            "keys",
+            deployments::secret_volume(&names::keys(&name)),
+            paths::KEYS,
+        ),
         (
             "serving",
             deployments::secret_volume(&names::desk_serving(&name)),
@@ -172,7 +189,11 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
             deployments::secret_volume(&names::desk_cookie_keys(&name)),
             paths::COOKIE_KEYS,
         ),
-        ("desk", config_and_credentials_volume(&name, desk), paths::DESK),
+        (
+            "desk",
+            config_and_credentials_volume(&name, desk),
+            paths::DESK,
+        ),
     ];
     if let Some(from) = &desk.certificate_from {
         let mut certificate = deployments::secret_volume(&from.secret_ref.name);
@@ -191,7 +212,12 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
     if input.draining {
         command.push("--no-new-requests");
     }
-    let regions: Vec<&str> = input.validated.gateway_regions.iter().map(String::as_str).collect();
+    let regions: Vec<&str> = input
+        .validated
+        .gateway_regions
+        .iter()
+        .map(String::as_str)
+        .collect();
     let mut pod = deployments::pod_spec(
         input,
         &ComponentSpec {
@@ -229,7 +255,11 @@ fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
         &names::desk(&name),
         &workflow_labels(&name, Some(DESK)),
         // The desk also accepts new requests, so it stops whenever the gateways do.
-        Some(if input.frontends_stopped { 0 } else { desk.replicas }),
+        Some(if input.frontends_stopped {
+            0
+        } else {
+            desk.replicas
+        }),
         &hashed_config.to_string(),
         &pod,
     )

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use rand::RngCore;
 
-use super::keys::{KEY_LEN, HASH_KEY, parse_daily_key_name, daily_key_name};
+use super::keys::{HASH_KEY, KEY_LEN, daily_key_name, parse_daily_key_name};
 use super::step::AcceptedKeyLoss;
 use domicile_api::labels;
 
@@ -38,7 +38,8 @@ pub fn add_daily_keys(secret: &mut Secret, epochs: &BTreeSet<Date>) {
 pub fn rotate(existing: Option<NamedKeys>, epochs: &BTreeSet<Date>) -> NamedKeys {
     let mut keys = existing.unwrap_or_default();
     keys.retain(|name, key| {
-        let is_desired = name == HASH_KEY || parse_daily_key_name(name).is_some_and(|day| epochs.contains(&day));
+        let is_desired =
+            name == HASH_KEY || parse_daily_key_name(name).is_some_and(|day| epochs.contains(&day));
         is_desired && key.0.len() == KEY_LEN
     });
     keys.entry(HASH_KEY.to_owned()).or_insert_with(random_key);
@@ -70,7 +71,10 @@ pub fn replace_lost_keys(
 /// Returns the annotations that record an accepted key loss on the Secret.
 #[must_use]
 pub fn loss_annotations(accepted: &AcceptedKeyLoss) -> BTreeMap<String, String> {
-    let code = (labels::ACCEPT_LOST_KEYS.to_owned(), accepted.confirmation_code.clone());
+    let code = (
+        labels::ACCEPT_LOST_KEYS.to_owned(),
+        accepted.confirmation_code.clone(),
+    );
     let lost_at = accepted.lost_at.map(|at| at.to_string());
     let lost_at = lost_at.map(|at| (labels::KEYS_LOST_AT.to_owned(), at));
     let lost_days = (!accepted.lost_days.is_empty()).then(|| {
@@ -135,10 +139,15 @@ mod tests {
         assert_eq!(after["epoch-2026-12-04"], before["epoch-2026-12-04"]);
         assert_ne!(after["epoch-2026-12-05"], before["epoch-2026-12-05"]);
         let inventory = KeyInventory::from_secret(&secret);
-        assert!(inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs.len() == 3);
+        assert!(
+            inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs.len() == 3
+        );
         assert_eq!(inventory.lost_at, accepted.lost_at);
         assert_eq!(inventory.lost_days, accepted.lost_days);
-        assert_eq!(inventory.accepted_code, Some(accepted.confirmation_code.clone()));
+        assert_eq!(
+            inventory.accepted_code,
+            Some(accepted.confirmation_code.clone())
+        );
 
         damage(&mut secret, "hash");
         replace_lost_keys(&mut secret, &BTreeSet::new(), &desired, &accepted);

@@ -15,9 +15,9 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::ledger_summary::LedgerState;
 use super::lost_keys::KeyLoss;
 use super::step::Step;
-use super::ledger_summary::LedgerState;
 use domicile_api::labels;
 
 /// The name of the key that hashes identifiers, so that a data subject can be recognized again.

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 
 use domicile_ledger::model::{Acceptance, Finding, Severity};
-use domicile_ledger::{LedgerCounts, FailureSummary, StepCount};
+use domicile_ledger::{FailureSummary, LedgerCounts, StepCount};
 
 /// The number of consecutive failed reads after which the previous result is stale. Fewer are
 /// tolerated because a failover takes about a second.
@@ -77,7 +77,8 @@ impl From<&LedgerCounts> for LedgerSummary {
         let omissions = counts.findings.iter();
         let omissions = omissions.filter(|f| f.finding.severity == Severity::Omission);
         Self {
-            omission_regions: (counts.held > 0).then(|| omissions.map(|f| f.region.clone()).collect()),
+            omission_regions: (counts.held > 0)
+                .then(|| omissions.map(|f| f.region.clone()).collect()),
             open: to_i64(counts.open()),
             overdue: to_i64(counts.requests.iter().map(|r| r.overdue).sum()),
             nearest_deadline: nearest.and_then(|t| Timestamp::from_second(t.as_second()).ok()),
@@ -86,7 +87,11 @@ impl From<&LedgerCounts> for LedgerSummary {
             read_at: counts.at,
             in_review: counts.nobody_found() > 0,
             failing: collect_failures(|s| s.target_failure.as_ref()),
-            partially_failing: collect_failures(|s| s.last_failure.as_ref().filter(|_| s.target_failure.is_none())),
+            partially_failing: collect_failures(|s| {
+                s.last_failure
+                    .as_ref()
+                    .filter(|_| s.target_failure.is_none())
+            }),
             retired: retired.iter().map(|s| s.target.clone()).collect(),
             // The set deduplicates identical findings from several regions.
             findings: counts
@@ -136,7 +141,11 @@ impl LedgerState {
     /// Returns the state after a read attempt. `failures` is the number of consecutive failed
     /// attempts, including this one.
     #[must_use]
-    pub fn after_attempt(self, attempt: Result<LedgerSummary, &'static str>, failures: u32) -> Self {
+    pub fn after_attempt(
+        self,
+        attempt: Result<LedgerSummary, &'static str>,
+        failures: u32,
+    ) -> Self {
         match (attempt, self) {
             (Ok(summary), _) => Self::Known(summary),
             (Err(_), Self::Known(summary)) if failures < FAILURE_THRESHOLD => Self::Known(summary),
@@ -179,15 +188,27 @@ mod tests {
         }))
         .unwrap();
         let summary = LedgerSummary::from(&counts);
-        let names = |failures: &[TargetFailure]| failures.iter().map(|f| f.target.clone()).collect::<Vec<_>>();
+        let names = |failures: &[TargetFailure]| {
+            failures
+                .iter()
+                .map(|f| f.target.clone())
+                .collect::<Vec<_>>()
+        };
         assert!(summary.in_review && summary.open == 1);
         assert_eq!(names(&summary.partially_failing), ["a"]);
         assert_eq!(names(&summary.failing), ["b"]);
         assert_eq!(summary.retired, ["old".to_owned()].into());
-        assert_eq!(summary.findings.len(), 1, "identical findings of two regions are deduplicated");
+        assert_eq!(
+            summary.findings.len(),
+            1,
+            "identical findings of two regions are deduplicated"
+        );
         assert_eq!(summary.omission_regions, None);
         counts.held = 1;
         let both = ["us-east", "us-west"].map(str::to_owned);
-        assert_eq!(LedgerSummary::from(&counts).omission_regions, Some(both.into()));
+        assert_eq!(
+            LedgerSummary::from(&counts).omission_regions,
+            Some(both.into())
+        );
     }
 }

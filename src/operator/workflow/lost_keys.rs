@@ -17,9 +17,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
 use super::keys::{self, DAILY_KEY_PREFIX, HASH_KEY, KeyInventory};
+use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::observe::ObservedState;
 use super::step::{AcceptedKeyLoss, Step};
-use super::ledger_summary::{LedgerSummary, LedgerState};
 use crate::common::effective_policy::Problem;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::names::rights as names;
@@ -63,7 +63,10 @@ impl KeyLoss {
             .filter(|day| !inventory.epochs.contains(*day) && !is_accepted(day))
             .copied()
             .collect();
-        let damaged = inventory.damaged.iter().filter(|name| name.starts_with(DAILY_KEY_PREFIX));
+        let damaged = inventory
+            .damaged
+            .iter()
+            .filter(|name| name.starts_with(DAILY_KEY_PREFIX));
         let damaged: BTreeSet<String> = damaged.cloned().collect();
         let hash = !inventory.has_hash_key;
         (hash || !days.is_empty() || !damaged.is_empty()).then_some(Self::Partial {
@@ -170,7 +173,11 @@ impl KeyLoss {
 }
 
 fn format_list<T: ToString>(items: &BTreeSet<T>) -> String {
-    let mut names: Vec<String> = items.iter().take(MAX_LISTED_NAMES).map(ToString::to_string).collect();
+    let mut names: Vec<String> = items
+        .iter()
+        .take(MAX_LISTED_NAMES)
+        .map(ToString::to_string)
+        .collect();
     if items.len() > MAX_LISTED_NAMES {
         names.push("…".to_owned());
     }
@@ -195,7 +202,11 @@ pub fn unlabeled_secret_problem(workflow: &str) -> Problem {
 
 /// Returns the `KeysPresent` condition.
 #[must_use]
-pub fn keys_present_condition(workflow: &str, inventory: Option<&KeyInventory>, loss: Option<&KeyLoss>) -> ConditionDraft {
+pub fn keys_present_condition(
+    workflow: &str,
+    inventory: Option<&KeyInventory>,
+    loss: Option<&KeyLoss>,
+) -> ConditionDraft {
     let kind = conditions::KEYS_PRESENT;
     if let Some(loss) = loss {
         let message = format!(
@@ -345,7 +356,14 @@ fn accept_loss(
     let affects_requests =
         summary.open > 0 && !matches!(loss, KeyLoss::Partial { days, .. } if days.is_empty());
     let no_impact = || "no open request is affected".to_owned();
-    (accepted, if affects_requests { impact } else { no_impact() })
+    (
+        accepted,
+        if affects_requests {
+            impact
+        } else {
+            no_impact()
+        },
+    )
 }
 
 /// Removes a confirmation annotation that was already acted on, or that was set although no key is
@@ -358,7 +376,10 @@ pub fn clear_stale_confirmation(observed: &ObservedState, steps: &mut Vec<Step>)
     else {
         return;
     };
-    let accepted_code = observed.keys.as_ref().and_then(|k| k.accepted_code.as_ref());
+    let accepted_code = observed
+        .keys
+        .as_ref()
+        .and_then(|k| k.accepted_code.as_ref());
     if accepted_code == Some(code) {
         steps.push(remove_confirmation(code));
     } else {

@@ -113,7 +113,9 @@ mod tests {
     use super::*;
     use crate::metrics::Metrics;
     use domicile_api::RightsWorkflow;
-    use domicile_rules::scaling::{BacklogError, LateSteps, DeadlineForecast, PoolState, ScalingReason, DesiredWorkers};
+    use domicile_rules::scaling::{
+        BacklogError, DeadlineForecast, DesiredWorkers, LateSteps, PoolState, ScalingReason,
+    };
     use jiff::Timestamp;
     use serde_json::json;
 
@@ -193,7 +195,8 @@ mod tests {
         }
         let output = scrape(&cache);
         assert!(
-            output.contains(r#"domicile_backlog_known{namespace="records",workflow="consumers"} 0"#),
+            output
+                .contains(r#"domicile_backlog_known{namespace="records",workflow="consumers"} 0"#),
             "{output}"
         );
         for absent in ["domicile_workers_needed", "domicile_late_steps"] {

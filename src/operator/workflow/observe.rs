@@ -16,12 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::controller_state::WorkflowControllerState;
 use super::keys;
+use super::ledger_summary::LedgerState;
 use super::scaling::state::ScalingReport;
 use super::step::Frontend;
-use super::ledger_summary::LedgerState;
 use super::targets::{SecretKeys, referenced_secrets};
-use super::controller_state::WorkflowControllerState;
 use crate::common::certificates::{self, CaSet, CertificateInfo};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{is_forbidden, is_not_found};
@@ -140,7 +140,11 @@ pub async fn observe(
         let api: Api<DynamicObject> = Api::namespaced_with(client(), namespace, &kind.resource());
         let owned_params = &owned_params;
         async move {
-            let params = call_api("list the workflow's child resources", api.list(owned_params)).await?;
+            let params = call_api(
+                "list the workflow's child resources",
+                api.list(owned_params),
+            )
+            .await?;
             anyhow::Ok((kind, params.items))
         }
     });
@@ -149,10 +153,12 @@ pub async fn observe(
         .into_iter()
         .flat_map(|(kind, params)| params.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
-    let secret_reads = referenced_secrets(&workflow).into_iter().map(|name| async move {
-        let keys = read_secret_key_names(ctx, namespace, name).await?;
-        anyhow::Ok(keys.map(|keys| (name.to_owned(), keys)))
-    });
+    let secret_reads = referenced_secrets(&workflow)
+        .into_iter()
+        .map(|name| async move {
+            let keys = read_secret_key_names(ctx, namespace, name).await?;
+            anyhow::Ok(keys.map(|keys| (name.to_owned(), keys)))
+        });
     let referenced = futures::future::try_join_all(secret_reads).await?;
     let mut store_cas = BTreeMap::new();
     for store in referenced_stores(&workflow) {
@@ -198,11 +204,14 @@ pub async fn observe(
         keys_unlabeled: false,
         certificates: BTreeMap::new(),
         secrets: BTreeMap::new(),
-        gateway_binding: gateway_binding.map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
+        gateway_binding: gateway_binding
+            .map(|b| observe_binding(&b, Frontend::Gateway, namespace, name)),
         desk_binding: desk_binding.map(|b| observe_binding(&b, Frontend::Desk, namespace, name)),
         cookie_keys: None,
         referenced_secrets: referenced.into_iter().flatten().collect(),
-        ledger: controller_state.backlogs.ledger_state(workflow.uid().as_deref()),
+        ledger: controller_state
+            .backlogs
+            .ledger_state(workflow.uid().as_deref()),
         scaling: controller_state.scaling.get(workflow.uid().as_deref()),
         workflow: Arc::new(workflow),
     };
@@ -230,14 +239,20 @@ pub async fn observe(
         let workflow = observed.workflow.clone();
         let store = observed.stores.get(&workflow.spec.ledger_ref.name);
         super::backlog::read_backlog(controller_state, &workflow, store.map(AsRef::as_ref)).await;
-        observed.ledger = controller_state.backlogs.strict_ledger_state(workflow.uid().as_deref());
+        observed.ledger = controller_state
+            .backlogs
+            .strict_ledger_state(workflow.uid().as_deref());
     }
     Ok(Some(observed))
 }
 
 /// Returns the key names of a user's Secret, skipping the values during deserialization. Returns
 /// `None` if the operator is not permitted to read the Secret.
-async fn read_secret_key_names(ctx: &Context, namespace: &str, name: &str) -> anyhow::Result<Option<SecretKeys>> {
+async fn read_secret_key_names(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+) -> anyhow::Result<Option<SecretKeys>> {
     #[derive(Deserialize)]
     struct Keys {
         #[serde(default)]
@@ -288,7 +303,9 @@ fn observe_binding(
         owned: binding_labels
             .get(labels::MANAGED_BY)
             .is_some_and(|v| v == labels::MANAGED_BY_VALUE)
-            && binding_labels.get(labels::WORKFLOW).is_some_and(|v| v == workflow),
+            && binding_labels
+                .get(labels::WORKFLOW)
+                .is_some_and(|v| v == workflow),
     }
 }
 

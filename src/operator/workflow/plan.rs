@@ -11,8 +11,8 @@
 
 mod access;
 mod certificates;
-mod deletion;
 mod children;
+mod deletion;
 mod residency;
 
 use std::collections::BTreeSet;
@@ -24,21 +24,21 @@ use super::assess::{self, StatusDraft};
 use super::child_kinds::ChildKind;
 use super::desk;
 use super::keys;
+use super::ledger_summary::LedgerState;
 use super::lost_keys::{self, LossDecision};
 use super::observe::ObservedState;
 use super::step::Step;
-use super::ledger_summary::LedgerState;
 use super::validate::validate;
 use super::worker_status;
 use crate::common::effective_policy::Problem;
 use crate::common::settings::Settings;
 use access::{ensure_bindings, ensure_store_access};
 use certificates::ensure_certificates;
-use deletion::{has_open_requests, can_finalize, finalization_steps};
+use children::{ChildOptions, ensure_children};
+use deletion::{can_finalize, finalization_steps, has_open_requests};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
-use children::{ChildOptions, ensure_children};
-use residency::{is_grace_expired, fence_violating_pods};
+use residency::{fence_violating_pods, is_grace_expired};
 
 /// The result of planning one reconciliation.
 #[derive(Clone, Debug)]
@@ -139,7 +139,13 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         steps.push(Step::AddFinalizer);
     }
     let (grace_expired, no_pods) = (is_grace_expired(observed, settings, now), BTreeSet::new());
-    fence_violating_pods(observed, &validated, grace_expired, &mut findings, &mut steps);
+    fence_violating_pods(
+        observed,
+        &validated,
+        grace_expired,
+        &mut findings,
+        &mut steps,
+    );
     let may_create = problems.is_empty();
     if may_create {
         ensure_store_access(observed, &validated, &mut steps);
@@ -149,7 +155,8 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
     } else {
         (false, false)
     };
-    let certificates_ready = ensure_certificates(observed, may_create, now, &mut findings, &mut steps);
+    let certificates_ready =
+        ensure_certificates(observed, may_create, now, &mut findings, &mut steps);
     if may_create || observed.cookie_keys.is_some() {
         steps.extend(desk::plan_cookie_keys(observed, now));
     }
@@ -166,7 +173,11 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             may_create: may_create && keys_ready && certificates_ready,
             frontends_stopped: stop_frontends || deleting && !has_open_requests(observed),
             draining: deleting,
-            spared_pods: if grace_expired { &no_pods } else { &findings.spared_pods },
+            spared_pods: if grace_expired {
+                &no_pods
+            } else {
+                &findings.spared_pods
+            },
         },
         &mut steps,
     );
@@ -174,7 +185,9 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         ensure_bindings(observed, &mut problems, &mut steps);
     }
     let takeover = workflow.annotations().get(labels::TAKE_REPLICAS);
-    if let Some(regions) = takeover.filter(|regions| worker_status::is_takeover_complete(observed, regions)) {
+    if let Some(regions) =
+        takeover.filter(|regions| worker_status::is_takeover_complete(observed, regions))
+    {
         steps.push(Step::RemoveAnnotation {
             name: labels::TAKE_REPLICAS,
             value: regions.clone(),
@@ -220,7 +233,8 @@ fn ensure_keys(
         keys::KeyPresence::Present => {
             // Only the ledger knows which keys the open requests need.
             if observed.ledger.summary().is_some() {
-                findings.keys_condition = Some(lost_keys::keys_present_condition(&name, inventory, None));
+                findings.keys_condition =
+                    Some(lost_keys::keys_present_condition(&name, inventory, None));
                 lost_keys::clear_stale_confirmation(observed, steps);
             }
             (true, false)
@@ -230,7 +244,11 @@ fn ensure_keys(
             (false, false)
         }
         keys::KeyPresence::Lost(loss) => {
-            findings.keys_condition = Some(lost_keys::keys_present_condition(&name, inventory, Some(&loss)));
+            findings.keys_condition = Some(lost_keys::keys_present_condition(
+                &name,
+                inventory,
+                Some(&loss),
+            ));
             match lost_keys::plan_recovery(observed, &loss, now, steps) {
                 LossDecision::Undecided => {
                     if loss.blocks_startup() {
@@ -262,7 +280,10 @@ fn describe_required_object(step: &Step) -> Option<String> {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             Some(format!("{kind:?} {name}"))
         }
-        Step::CreateBinding(component) => Some(format!("the {}'s ClusterRoleBinding", component.label_value())),
+        Step::CreateBinding(component) => Some(format!(
+            "the {}'s ClusterRoleBinding",
+            component.label_value()
+        )),
         _ => None,
     }
 }
@@ -273,7 +294,13 @@ fn plan_renewals(observed: &ObservedState, now: Timestamp) -> Vec<Step> {
     let mut steps = Vec::new();
     if observed.keys.is_some() {
         keys::plan_keys(observed.keys.as_ref(), &observed.ledger, now, &mut steps);
-        ensure_certificates(observed, false, now, &mut PlanFindings::default(), &mut steps);
+        ensure_certificates(
+            observed,
+            false,
+            now,
+            &mut PlanFindings::default(),
+            &mut steps,
+        );
         if observed.cookie_keys.is_some() {
             steps.extend(desk::plan_cookie_keys(observed, now));
         }

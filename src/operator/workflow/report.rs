@@ -21,7 +21,11 @@ use domicile_api::{GROUP, RightsWorkflow, VERSION, conditions, names};
 
 /// Builds the status from `draft`, keeping the transition times of unchanged conditions.
 #[must_use]
-pub fn build_status(workflow: &RightsWorkflow, draft: &StatusDraft, now: Timestamp) -> RightsWorkflowStatus {
+pub fn build_status(
+    workflow: &RightsWorkflow,
+    draft: &StatusDraft,
+    now: Timestamp,
+) -> RightsWorkflowStatus {
     let old = workflow.status.clone().unwrap_or_default();
     let generation = workflow.metadata.generation;
     RightsWorkflowStatus {
@@ -35,7 +39,11 @@ pub fn build_status(workflow: &RightsWorkflow, draft: &StatusDraft, now: Timesta
 /// Returns whether the new status must be written. Changes to backlog counters count only if
 /// `counters_due` is set, or if the backlog became empty or non-empty.
 #[must_use]
-pub fn needs_write(old: &RightsWorkflowStatus, new: &RightsWorkflowStatus, counters_due: bool) -> bool {
+pub fn needs_write(
+    old: &RightsWorkflowStatus,
+    new: &RightsWorkflowStatus,
+    counters_due: bool,
+) -> bool {
     let mut old = old.clone();
     // The API server keeps list entries in insertion order, which is not significant.
     old.pools.sort_by(|a, b| a.region.cmp(&b.region));
@@ -64,7 +72,9 @@ const WARNING_CONDITIONS: [&str; 7] = [
 pub fn warning_events(old: &[Condition], new: &[Condition]) -> Vec<Event> {
     let find = |list: &[Condition], kind: &str| list.iter().find(|c| c.type_ == kind).cloned();
     let ready = find(new, conditions::READY).map(|c| c.message);
-    let candidates = WARNING_CONDITIONS.into_iter().filter_map(|kind| find(new, kind));
+    let candidates = WARNING_CONDITIONS
+        .into_iter()
+        .filter_map(|kind| find(new, kind));
     candidates
         .filter(|c| c.status == "False" && ready.as_ref() != Some(&c.message))
         .filter(|c| {

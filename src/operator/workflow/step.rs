@@ -203,7 +203,11 @@ impl fmt::Display for Step {
                 write!(f, "destroy the encryption keys for {}", format_days(epochs))
             }
             Self::RenewCookieKeys { epochs } => {
-                write!(f, "renew the desk's cookie keys for {}", format_days(epochs))
+                write!(
+                    f,
+                    "renew the desk's cookie keys for {}",
+                    format_days(epochs)
+                )
             }
             Self::IssueCertificate(c) => {
                 write!(
@@ -228,9 +232,17 @@ impl fmt::Display for Step {
                 ObjectKind::Child(kind) => write!(f, "delete {kind:?} {name}"),
             },
             Self::Fence { name, .. } => write!(f, "fence pod {name}"),
-            Self::CreateBinding(component) => write!(f, "create the {}'s ClusterRoleBinding", component.label_value()),
+            Self::CreateBinding(component) => write!(
+                f,
+                "create the {}'s ClusterRoleBinding",
+                component.label_value()
+            ),
             Self::DeleteBinding { component, .. } => {
-                write!(f, "delete the {}'s ClusterRoleBinding", component.label_value())
+                write!(
+                    f,
+                    "delete the {}'s ClusterRoleBinding",
+                    component.label_value()
+                )
             }
             Self::RemoveAnnotation { name, .. } => write!(f, "remove the annotation {name}"),
             Self::EmitEvent { reason, note } => write!(f, "record event {reason}: {note}"),

@@ -11,10 +11,10 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
 use super::build::WORKER;
-use super::desk;
-use super::observe::{ObservedState, referenced_stores};
 use super::coverage;
+use super::desk;
 use super::ledger_summary::TargetFailure;
+use super::observe::{ObservedState, referenced_stores};
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::rights_targets::SecretKeyRef;
@@ -91,10 +91,15 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
     if let Some(summary) = observed.ledger.summary() {
         // For a target without credentials, the workers would only repeat that they are missing.
         let failing = |issues: &[TargetFailure]| -> Vec<TargetFailure> {
-            let issues = issues.iter().filter(|f| !without_credentials.contains(f.target.as_str()));
+            let issues = issues
+                .iter()
+                .filter(|f| !without_credentials.contains(f.target.as_str()));
             issues.cloned().collect()
         };
-        let (failing, partially_failing) = (failing(&summary.failing), failing(&summary.partially_failing));
+        let (failing, partially_failing) = (
+            failing(&summary.failing),
+            failing(&summary.partially_failing),
+        );
         issues.extend(
             failing
                 .iter()
@@ -108,7 +113,8 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
         // Skip findings that are already reported as the cause of failing requests.
         let is_reported = |target: &str, detail: &str| {
             let mut issues = failing.iter().chain(&partially_failing);
-            without_credentials.contains(target) || issues.any(|f| f.target == target && f.detail == detail)
+            without_credentials.contains(target)
+                || issues.any(|f| f.target == target && f.detail == detail)
         };
         // Without a worker, the finding is not rechecked until a request arrives.
         let staleness_note = match observed.pods.iter().any(is_worker) {
@@ -124,7 +130,12 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
             reason: reasons::TARGET_NOT_READY,
             message: format!("target {target}: {}{staleness_note}", finding.detail),
         }));
-        issues.extend(summary.retired.iter().map(|target| removed_target_issue(target)));
+        issues.extend(
+            summary
+                .retired
+                .iter()
+                .map(|target| removed_target_issue(target)),
+        );
     }
     issues.sort_by_key(|issue| !issue.blocks_readiness);
     issues
@@ -132,7 +143,10 @@ pub fn collect_issues(observed: &ObservedState) -> Vec<TargetIssue> {
 
 /// Returns an issue if a target store retains the volumes of removed instances. As with an offline
 /// standby, erasures do not reach the data on them.
-fn retained_volumes_issue(store: &PrivacyDataStore, workflow: &RightsWorkflow) -> Option<TargetIssue> {
+fn retained_volumes_issue(
+    store: &PrivacyDataStore,
+    workflow: &RightsWorkflow,
+) -> Option<TargetIssue> {
     let (name, retained) = (store.name_any(), &store.status.as_ref()?.kept_volumes);
     let targets = workflow.spec.targets.iter();
     let mut stores = targets.filter_map(|t| t.postgresql.as_ref()?.store_ref.as_ref());
@@ -189,7 +203,11 @@ pub(super) fn missing_key_message(
     if keys.contains(key) {
         return None;
     }
-    let mut available: Vec<&str> = keys.iter().map(String::as_str).take(MAX_LISTED_KEYS).collect();
+    let mut available: Vec<&str> = keys
+        .iter()
+        .map(String::as_str)
+        .take(MAX_LISTED_KEYS)
+        .collect();
     if keys.len() > MAX_LISTED_KEYS {
         available.push("…");
     }
@@ -203,7 +221,10 @@ pub(super) fn missing_key_message(
 
 #[must_use]
 pub fn join_messages<'a>(issues: impl IntoIterator<Item = &'a TargetIssue>) -> String {
-    let issues: Vec<&str> = issues.into_iter().map(|issue| issue.message.as_str()).collect();
+    let issues: Vec<&str> = issues
+        .into_iter()
+        .map(|issue| issue.message.as_str())
+        .collect();
     issues.join("; ")
 }
 

@@ -1,17 +1,17 @@
 //! Tests of the workflow planner. Plans are applied to an in-memory cluster, and can be interrupted
 //! after any step.
 
-mod deletion;
-mod desk;
-mod lost_keys;
-mod deployments;
-mod residency;
 mod coverage;
-mod targets;
-mod shadow_workflow;
-mod rotation;
-mod worker_status;
+mod deletion;
+mod deployments;
+mod desk;
 mod fake_cluster;
+mod lost_keys;
+mod residency;
+mod rotation;
+mod shadow_workflow;
+mod targets;
+mod worker_status;
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -22,18 +22,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::step::Step;
-use super::ledger_summary::{LedgerSummary, LedgerState};
 use super::{keys, report};
 use crate::common::settings::EnforcementLimits;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::residency_policy::Data;
-use domicile_api::rights_workflow::{NobodyFound, NoMatchAction};
+use domicile_api::rights_workflow::{NoMatchAction, NobodyFound};
 use domicile_ledger::workflow_file;
-use domicile_rules::residency::{ResidencyPermissions, RegionMatch, locate_node};
-use fake_cluster::{FakeCluster, node, policy, store_ca, spec, store};
+use domicile_rules::residency::{RegionMatch, ResidencyPermissions, locate_node};
+use fake_cluster::{FakeCluster, node, policy, spec, store, store_ca};
 
 fn sample_cluster() -> FakeCluster {
     FakeCluster::new(&[("us-west", 2), ("us-east", 1)])
@@ -59,7 +59,8 @@ fn cluster_with_requests(open: i64) -> FakeCluster {
 }
 
 fn workflow_config(cluster: &FakeCluster) -> workflow_file::Workflow {
-    let config_map = &cluster.observed.children[&(ChildKind::ConfigMap, names::config("consumers"))];
+    let config_map =
+        &cluster.observed.children[&(ChildKind::ConfigMap, names::config("consumers"))];
     workflow_file::Workflow::from_json(config_map.data["data"]["workflow.json"].as_str().unwrap())
         .unwrap()
 }
@@ -77,7 +78,10 @@ fn new_workflow_converges_and_then_plans_nothing() {
         )
     );
     assert_eq!(cluster.condition(conditions::BACKLOG_KNOWN).0, "True");
-    assert_eq!(cluster.condition(conditions::DEADLINES_FEASIBLE).0, "Unknown");
+    assert_eq!(
+        cluster.condition(conditions::DEADLINES_FEASIBLE).0,
+        "Unknown"
+    );
     assert_eq!(cluster.condition(conditions::RESIDENT).0, "True");
     assert_eq!(cluster.planned_steps(), [""; 0]);
     let config = workflow_config(&cluster);
@@ -85,7 +89,11 @@ fn new_workflow_converges_and_then_plans_nothing() {
     assert_eq!(config.ledger.name, "rights-consumers");
     let regions: Vec<_> = config.targets.iter().map(|t| t.regions.join(",")).collect();
     assert_eq!(regions, ["us-east,us-west", "us-west"]);
-    let access = &cluster.observed.stores["main"].status.as_ref().unwrap().rights[0];
+    let access = &cluster.observed.stores["main"]
+        .status
+        .as_ref()
+        .unwrap()
+        .rights[0];
     assert!(access.ledger);
     let tables: Vec<_> = access
         .tables
@@ -121,7 +129,11 @@ fn converges_to_same_state_after_crash_at_any_step() {
             }
             cluster.tick();
             cluster.settle();
-            assert_eq!(cluster.snapshot(), reference, "reconcile {reconciles}, step {k}");
+            assert_eq!(
+                cluster.snapshot(),
+                reference,
+                "reconcile {reconciles}, step {k}"
+            );
         }
     }
 }
@@ -274,14 +286,20 @@ fn keeps_gateway_replicas_set_by_hpa() {
     cluster.observed.children.get_mut(&gateway).unwrap().data["spec"]["replicas"] = json!(5);
     cluster.tick();
     cluster.settle();
-    assert_eq!(cluster.observed.children[&gateway].data["spec"]["replicas"], 5);
+    assert_eq!(
+        cluster.observed.children[&gateway].data["spec"]["replicas"],
+        5
+    );
     // With a fixed replica count there is no HPA.
     cluster.update_workflow(|w| {
         w.spec.gateway.replicas.min = 3;
         w.spec.gateway.replicas.max = 3;
     });
     cluster.settle();
-    assert_eq!(cluster.observed.children[&gateway].data["spec"]["replicas"], 3);
+    assert_eq!(
+        cluster.observed.children[&gateway].data["spec"]["replicas"],
+        3
+    );
     let scaler = (
         ChildKind::HorizontalPodAutoscaler,
         names::gateway("consumers"),
@@ -320,7 +338,9 @@ fn config_revision_increases_across_edits_and_recreation() {
     // A recreated workflow starts at generation 1 again.
     cluster.update_workflow(|w| {
         w.metadata.generation = Some(1);
-        w.metadata.creation_timestamp = Some(Time(fake_cluster::start_time() + SignedDuration::from_secs(9)));
+        w.metadata.creation_timestamp = Some(Time(
+            fake_cluster::start_time() + SignedDuration::from_secs(9),
+        ));
     });
     cluster.settle();
     assert!(workflow_config(&cluster).revision > second.revision);
@@ -340,7 +360,9 @@ fn target_with_withhold_is_hidden_from_old_pods() {
 
     // A new revision alone must not replace the pods.
     let gateway = (ChildKind::Deployment, names::gateway("consumers"));
-    let template = |cluster: &FakeCluster| cluster.observed.children[&gateway].data["spec"]["template"].clone();
+    let template = |cluster: &FakeCluster| {
+        cluster.observed.children[&gateway].data["spec"]["template"].clone()
+    };
     let before = template(&cluster);
     cluster.update_workflow(|w| w.metadata.generation = Some(99));
     cluster.settle();
@@ -384,7 +406,8 @@ fn recreates_deleted_children_and_reports_degraded_meanwhile() {
     cluster.settle();
     assert_eq!(cluster.condition(conditions::READY).0, "True");
     assert!(
-        cluster.observed.children.contains_key(&service) && cluster.observed.children.contains_key(&budget)
+        cluster.observed.children.contains_key(&service)
+            && cluster.observed.children.contains_key(&budget)
     );
 }
 
@@ -397,7 +420,10 @@ fn restores_gateway_that_was_scaled_to_zero() {
     cluster.tick();
     assert!(!cluster.has_frontends());
     cluster.settle();
-    assert_eq!(cluster.observed.children[&gateway].data["spec"]["replicas"], 2);
+    assert_eq!(
+        cluster.observed.children[&gateway].data["spec"]["replicas"],
+        2
+    );
     assert_eq!(cluster.condition(conditions::READY).0, "True");
 }
 
@@ -430,8 +456,18 @@ fn recreates_modified_binding_but_not_foreign_binding() {
     let binding = cluster.observed.gateway_binding.as_mut().unwrap();
     binding.owned = false;
     cluster.settle();
-    assert_eq!(cluster.condition(conditions::STALLED).1, reasons::NAME_TAKEN);
-    assert!(!cluster.observed.gateway_binding.as_ref().unwrap().up_to_date);
+    assert_eq!(
+        cluster.condition(conditions::STALLED).1,
+        reasons::NAME_TAKEN
+    );
+    assert!(
+        !cluster
+            .observed
+            .gateway_binding
+            .as_ref()
+            .unwrap()
+            .up_to_date
+    );
 }
 
 #[test]
@@ -461,7 +497,14 @@ fn reports_overdue_requests_and_unreachable_ledger() {
         (status.as_str(), reason.as_str()),
         ("False", reasons::OVERDUE)
     );
-    let backlog = cluster.observed.workflow.status.clone().unwrap().backlog.unwrap();
+    let backlog = cluster
+        .observed
+        .workflow
+        .status
+        .clone()
+        .unwrap()
+        .backlog
+        .unwrap();
     assert_eq!((backlog.open, backlog.projected_late), (3, 1));
     assert_eq!(
         backlog.nearest_deadline,
@@ -476,7 +519,10 @@ fn reports_overdue_requests_and_unreachable_ledger() {
         ("False", reasons::LEDGER_UNREACHABLE)
     );
     assert!(message.ends_with("away"), "{message}");
-    assert!(matches!(cluster.observed.ledger, LedgerState::Failed { .. }));
+    assert!(matches!(
+        cluster.observed.ledger,
+        LedgerState::Failed { .. }
+    ));
 }
 
 #[test]

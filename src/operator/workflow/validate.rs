@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::observe::ObservedState;
-use crate::common::effective_policy::{Problem, PolicyUsage};
+use crate::common::effective_policy::{PolicyUsage, Problem};
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
@@ -164,31 +164,33 @@ fn resolve_config(
     // cause.
     let has_unresolved_targets = targets.len() < spec.targets.len();
     match ledger {
-        Some(ledger) if problems.is_empty() && !has_unresolved_targets => Ok(workflow_file::Workflow {
-            name,
-            namespace: workflow.namespace().unwrap_or_default(),
-            regimes: spec.regimes.clone(),
-            identifiers: spec.identifiers.clone(),
-            promptness_seconds: spec.promptness_seconds,
-            closed_requests_months: spec.retention.closed_requests_months,
-            revision: revision(workflow),
-            nobody_found: spec.nobody_found,
-            accepted_omissions: spec.accepted_omissions.clone(),
-            keys_lost_at: observed.keys.as_ref().and_then(|k| k.lost_at),
-            lost_days: observed
-                .keys
-                .iter()
-                .flat_map(|k| k.lost_days.clone())
-                .collect(),
-            second_person: spec
-                .desk
-                .iter()
-                .flat_map(|desk| desk.second_person.clone())
-                .collect(),
-            has_desk: spec.desk.is_some(),
-            ledger,
-            targets,
-        }),
+        Some(ledger) if problems.is_empty() && !has_unresolved_targets => {
+            Ok(workflow_file::Workflow {
+                name,
+                namespace: workflow.namespace().unwrap_or_default(),
+                regimes: spec.regimes.clone(),
+                identifiers: spec.identifiers.clone(),
+                promptness_seconds: spec.promptness_seconds,
+                closed_requests_months: spec.retention.closed_requests_months,
+                revision: revision(workflow),
+                nobody_found: spec.nobody_found,
+                accepted_omissions: spec.accepted_omissions.clone(),
+                keys_lost_at: observed.keys.as_ref().and_then(|k| k.lost_at),
+                lost_days: observed
+                    .keys
+                    .iter()
+                    .flat_map(|k| k.lost_days.clone())
+                    .collect(),
+                second_person: spec
+                    .desk
+                    .iter()
+                    .flat_map(|desk| desk.second_person.clone())
+                    .collect(),
+                has_desk: spec.desk.is_some(),
+                ledger,
+                targets,
+            })
+        }
         _ => Err(problems),
     }
 }
@@ -198,7 +200,8 @@ fn resolve_config(
 fn revision(workflow: &domicile_api::RightsWorkflow) -> i64 {
     let created_at = workflow.metadata.creation_timestamp.as_ref();
     let created_at = created_at.map_or(0, |t| t.0.as_second());
-    created_at.saturating_mul(1_000_000)
+    created_at
+        .saturating_mul(1_000_000)
         .saturating_add(workflow.metadata.generation.unwrap_or(0))
 }
 

@@ -50,13 +50,17 @@ fn watch_resource(
     let mut tracker = ChangeTracker::default();
     watcher(api, config)
         .default_backoff()
-        .filter_map(move |event| std::future::ready(event.ok().and_then(|e| tracker.affected_workflow(e))))
+        .filter_map(move |event| {
+            std::future::ready(event.ok().and_then(|e| tracker.affected_workflow(e)))
+        })
         .boxed()
 }
 
 /// Returns a cache of the worker Deployments and the future that must be polled to keep it current.
 /// Pod templates are dropped, because scaling does not need them.
-pub fn worker_deployment_reflector(client: &Client) -> (Store<Deployment>, impl Future<Output = ()> + use<>) {
+pub fn worker_deployment_reflector(
+    client: &Client,
+) -> (Store<Deployment>, impl Future<Output = ()> + use<>) {
     let (store, writer) = reflector::store();
     let selector = format!("{},{}={WORKER}", labels::WORKFLOW, labels::COMPONENT);
     let config = watcher::Config::default().labels(&selector).timeout(60);

@@ -5,9 +5,9 @@
 //! messages, so that an unchanged state yields identical messages.
 
 use super::observe::ObservedState;
-use super::scaling::state::{PoolScalingState, WorkflowScalingState};
 use super::scaling::reasons::format_time;
 use super::scaling::scale::ScaleOutcome;
+use super::scaling::state::{PoolScalingState, WorkflowScalingState};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::rights_workflow::{PoolStatus, Scaling};
@@ -34,7 +34,9 @@ pub fn pool_statuses(observed: &ObservedState, ready: impl Fn(&str) -> i32) -> V
     let to_i32 = |n: u32| i32::try_from(n).ok();
     let pool_status = |region: &String| {
         let scaling = scaling_state(observed).into_iter().flat_map(|s| &s.pools);
-        let desired = scaling.map(|p| &p.desired).find(|desired| desired.region == *region);
+        let desired = scaling
+            .map(|p| &p.desired)
+            .find(|desired| desired.region == *region);
         // Without a current decision, keep the previous values, because an external scaler may use
         // them.
         let previous = reported.iter().find(|p| p.region == *region);
@@ -77,7 +79,11 @@ pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
         let message = format!("failed to scale workers in {}", failures.join("; "));
         return ConditionDraft::new(kind, false, reasons::APPLY_FAILED, message);
     }
-    let externally_scaled: Vec<String> = state.pools.iter().filter_map(external_scaling_message).collect();
+    let externally_scaled: Vec<String> = state
+        .pools
+        .iter()
+        .filter_map(external_scaling_message)
+        .collect();
     if !externally_scaled.is_empty() {
         let message = format!(
             "{}. The operator reports the required number of workers in status.pools but does not apply it. If this is intended, set \
@@ -88,7 +94,8 @@ pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
         );
         return ConditionDraft::new(kind, false, reasons::SET_ELSEWHERE, message);
     }
-    let connection_limited = |p: &&PoolScalingState| matches!(p.desired.reason, ScalingReason::ConnectionLimit(_));
+    let connection_limited =
+        |p: &&PoolScalingState| matches!(p.desired.reason, ScalingReason::ConnectionLimit(_));
     let connection_limited: Vec<&str> = state
         .pools
         .iter()
@@ -108,7 +115,8 @@ pub fn scaled_condition(observed: &ObservedState) -> ConditionDraft {
         let message = "the required number of workers is unknown, so every pool keeps its current size; see the BacklogKnown condition";
         return ConditionDraft::unknown(kind, reasons::UNKNOWN, message);
     }
-    let message = "every worker pool is scaled to meet the request deadlines, within its min and max";
+    let message =
+        "every worker pool is scaled to meet the request deadlines, within its min and max";
     ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
 }
 
@@ -130,9 +138,11 @@ fn external_scaling_message(pool: &PoolScalingState) -> Option<String> {
 /// `regions`, so that the takeover annotation can be removed.
 #[must_use]
 pub fn is_takeover_complete(observed: &ObservedState, regions: &str) -> bool {
-    let is_requested = |pool: &&PoolScalingState| regions.split(',').any(|r| r.trim() == pool.desired.region);
+    let is_requested =
+        |pool: &&PoolScalingState| regions.split(',').any(|r| r.trim() == pool.desired.region);
     let mut pools = scaling_state(observed).into_iter().flat_map(|s| &s.pools);
-    scaling_state(observed).is_some() && pools.all(|p| !is_requested(&p) || p.outcome == ScaleOutcome::Applied)
+    scaling_state(observed).is_some()
+        && pools.all(|p| !is_requested(&p) || p.outcome == ScaleOutcome::Applied)
 }
 
 /// Returns the `DeadlinesFeasible` condition for a ledger that has been read. `overdue` is whether
@@ -153,7 +163,8 @@ pub fn deadlines_feasible_condition(observed: &ObservedState, overdue: bool) -> 
             ConditionDraft::new(kind, false, reason, format!("{prefix}{message}"))
         }
         None if overdue => {
-            let message = format!("{OVERDUE_MESSAGE}; see status.backlog.projectedLate for the count");
+            let message =
+                format!("{OVERDUE_MESSAGE}; see status.backlog.projectedLate for the count");
             ConditionDraft::new(kind, false, reasons::OVERDUE, message)
         }
         None if forecast.is_none() => {

@@ -5,12 +5,12 @@
 //! validates the body before it writes to the ledger. A 2xx response is sent only for a durable
 //! change. A caller who may not read a request never learns whether it exists.
 
-pub mod archive;
 mod actions;
-mod submit;
-pub mod read;
+pub mod archive;
 mod audit_log;
+pub mod read;
 mod refuse;
+mod submit;
 mod targets;
 
 pub use submit::MAX_BULK_REQUESTS;
@@ -35,13 +35,13 @@ use utoipa_axum::routes;
 use uuid::Uuid;
 
 use super::auth::{Authenticator, Caller, Peer, Verb};
-use super::group_commit::{SubmitError, GroupCommit};
+use super::group_commit::{GroupCommit, SubmitError};
 use super::limits::RequestLimiter;
 use super::metrics::Metrics;
 use super::problem::{Problem, ProblemKind};
 use super::settings::GatewaySettings;
 use crate::log_fields::http_request_span;
-use domicile_ledger::{RequestAction, ActionOutcome, Ledger, LedgerError};
+use domicile_ledger::{ActionOutcome, Ledger, LedgerError, RequestAction};
 
 /// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
 /// for six seconds, and a request that arrives at the start of that outage should still succeed.
@@ -87,7 +87,8 @@ impl Gateway {
             )
         })?;
         let caller = self.authenticator.authorize(headers, peer, verb).await?;
-        self.limiter.check_rate(&caller, std::num::NonZeroU32::MIN)?;
+        self.limiter
+            .check_rate(&caller, std::num::NonZeroU32::MIN)?;
         Ok(caller)
     }
 
@@ -120,7 +121,8 @@ async fn with_ledger<T, F>(
 where
     F: Future<Output = Result<T, LedgerError>>,
 {
-    let result = domicile_ledger::retry_while_unavailable(LEDGER_TIMEOUT, || operation(settings.ledger()));
+    let result =
+        domicile_ledger::retry_while_unavailable(LEDGER_TIMEOUT, || operation(settings.ledger()));
     result.await.map_err(|e| match e {
         LedgerError::Unavailable(_) => ledger_unavailable(),
         LedgerError::ResourceExhausted(resource) => ledger_full(resource),
@@ -132,7 +134,12 @@ where
 }
 
 /// Applies a user action to a request on behalf of `caller`.
-async fn apply_action(gateway: &Gateway, id: Uuid, caller: &Caller, action: &RequestAction) -> Result<ActionOutcome, Problem> {
+async fn apply_action(
+    gateway: &Gateway,
+    id: Uuid,
+    caller: &Caller,
+    action: &RequestAction,
+) -> Result<ActionOutcome, Problem> {
     let actor: &str = &caller.name;
     let has_desk = gateway.settings.workflow().has_desk;
     with_ledger(&gateway.settings, |ledger| async move {
@@ -307,7 +314,11 @@ pub fn router(gateway: SharedGateway) -> Router {
 }
 
 /// Middleware that runs each request in a tracing span and logs its completion.
-async fn log_request(State(gateway): State<SharedGateway>, request: Request, next: Next) -> Response {
+async fn log_request(
+    State(gateway): State<SharedGateway>,
+    request: Request,
+    next: Next,
+) -> Response {
     let method = method_label(&request);
     // Log the route template, never the raw path, which may contain personal data.
     let route = request.extensions().get::<MatchedPath>().cloned();

@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::problem::Document;
 use super::validate::{NewRequest, wire_name};
 pub use counts::{EndedTally, KindTally, RuleTally, StateTally, Tally, TargetTally};
-use domicile_ledger::model::{self, Evidence, Submission, FinalOutcome, RequestState};
+use domicile_ledger::model::{self, Evidence, FinalOutcome, RequestState, Submission};
 use domicile_ledger::{self, RequestSummary, RequestView, StepState, StepView};
 use domicile_rules::deadlines::RequestDeadlines;
 

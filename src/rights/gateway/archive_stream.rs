@@ -16,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tracing::Span;
 use zeroize::Zeroizing;
 
-use super::archive::{ChunkSource, ArchiveContents, write_archive};
+use super::archive::{ArchiveContents, ChunkSource, write_archive};
 use super::delivery::DeliveryTracker;
 use domicile_ledger::encryption::ChunkKey;
 
@@ -148,7 +148,12 @@ impl ChunkSource for LedgerChunkSource {
     fn read_chunk(&mut self, queue: i32, number: i32) -> io::Result<Zeroizing<Vec<u8>>> {
         // Every part numbers its chunks from 0, so a prefetched chunk with that number may belong
         // to another part.
-        if number == 0 || self.prefetched.front().is_none_or(|(next, _)| *next != number) {
+        if number == 0
+            || self
+                .prefetched
+                .front()
+                .is_none_or(|(next, _)| *next != number)
+        {
             let fetched = self.runtime.block_on((self.fetch)(queue, number));
             self.prefetched = fetched.map_err(io::Error::other)?.into();
         }

@@ -14,7 +14,7 @@ use futures::stream;
 use tracing::warn;
 
 use super::delivery::DeliveryTracker;
-use domicile_rules::audit_log::export::{ExportHeader, ExportTrailer, ExportEntry, to_json_line};
+use domicile_rules::audit_log::export::{ExportEntry, ExportHeader, ExportTrailer, to_json_line};
 
 /// Fetches the next page of entries after the given sequence number. An empty page marks the end of
 /// the log.

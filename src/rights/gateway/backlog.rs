@@ -20,7 +20,8 @@ const MAX_REQUESTS_READ: usize = 8;
 /// Returns the current request counts.
 pub async fn read_counts(ledger: &Ledger) -> Result<Tally, LedgerError> {
     let mut counts = Tally::from(ledger.counts().await?);
-    let has_failed_steps = |t: &super::api_types::TargetTally| t.last_failure.is_some() && t.held_up.is_none();
+    let has_failed_steps =
+        |t: &super::api_types::TargetTally| t.last_failure.is_some() && t.held_up.is_none();
     if counts.targets.iter().any(has_failed_steps) {
         let retry_times = next_retry_times(ledger).await?;
         for target in counts.targets.iter_mut().filter(|t| has_failed_steps(t)) {
@@ -36,7 +37,9 @@ async fn next_retry_times(ledger: &Ledger) -> Result<BTreeMap<String, Timestamp>
         state: Some(RequestState::Open),
         due_before: None,
     };
-    let urgent = ledger.list_requests(&open, None, MAX_REQUESTS_SCANNED).await?;
+    let urgent = ledger
+        .list_requests(&open, None, MAX_REQUESTS_SCANNED)
+        .await?;
     let failing = urgent.iter().filter(|r| r.steps_failing > 0);
     let mut retry_times: BTreeMap<String, Timestamp> = BTreeMap::new();
     for request in failing.take(MAX_REQUESTS_READ) {

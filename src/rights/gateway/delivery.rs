@@ -54,13 +54,21 @@ impl DeliveryTracker {
 
     /// Records that the connection accepted more of the body.
     pub fn record_progress(&self) {
-        *self.0.last_progress.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self
+            .0
+            .last_progress
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Instant::now();
     }
 
     /// Returns when the connection last accepted more of the body.
     #[must_use]
     pub fn last_progress(&self) -> Instant {
-        *self.0.last_progress.lock().unwrap_or_else(PoisonError::into_inner)
+        *self
+            .0
+            .last_progress
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the whole body was written.
@@ -104,7 +112,10 @@ async fn client_closed_cleanly(stream: &mut impl ClientStream) -> bool {
     let closed = match timeout(CLIENT_CLOSE_TIMEOUT, drain_to_eof(stream)).await {
         Ok(closed) => closed,
         Err(_) => {
-            stream.shutdown().await.is_ok() && timeout(SLOW_CLOSE_TIMEOUT, drain_to_eof(stream)).await.unwrap_or(false)
+            stream.shutdown().await.is_ok()
+                && timeout(SLOW_CLOSE_TIMEOUT, drain_to_eof(stream))
+                    .await
+                    .unwrap_or(false)
         }
     };
     if !closed {
@@ -144,7 +155,10 @@ mod tests {
         let (delivery, delivered) = DeliveryTracker::new();
         let server = async move {
             // The send buffer accepts the whole response, however little the client reads.
-            server_stream.write_all(&vec![7; RESPONSE_BYTES]).await.unwrap();
+            server_stream
+                .write_all(&vec![7; RESPONSE_BYTES])
+                .await
+                .unwrap();
             delivery.mark_written();
             delivery.confirm(&mut server_stream).await;
         };

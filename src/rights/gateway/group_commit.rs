@@ -22,7 +22,7 @@ use tracing::{error, info};
 
 use super::metrics::Metrics;
 use crate::log_fields::RequestIds;
-use domicile_ledger::{SubmitResult, LedgerError, EncryptedSubmission};
+use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult};
 
 /// Maximum number of queued submissions that share one transaction.
 pub const MAX_BATCH_SIZE: usize = 256;
@@ -105,14 +105,20 @@ impl GroupCommit {
     }
 
     /// Queues one submission for the next batch, and waits for its result until `deadline`.
-    pub async fn submit(&self, submission: EncryptedSubmission, deadline: Instant) -> Result<SubmitResult, SubmitError> {
+    pub async fn submit(
+        &self,
+        submission: EncryptedSubmission,
+        deadline: Instant,
+    ) -> Result<SubmitResult, SubmitError> {
         let (result_tx, result_rx) = oneshot::channel();
         let item = QueuedSubmission {
             submission,
             deadline,
             result_tx,
         };
-        self.queue.try_send(item).map_err(|_| SubmitError::QueueFull)?;
+        self.queue
+            .try_send(item)
+            .map_err(|_| SubmitError::QueueFull)?;
         match timeout_at(deadline, result_rx).await {
             Ok(Ok(result)) => result,
             // The transaction may still commit.
@@ -128,7 +134,9 @@ impl GroupCommit {
     ) -> Result<Vec<SubmitResult>, SubmitError> {
         let (ledger, metrics) = (self.ledger.clone(), self.metrics.clone());
         // Use a separate task, so that a client disconnect does not cancel a running transaction.
-        let task = tokio::spawn(async move { commit_with_retry(&*ledger, &metrics, &submissions, deadline).await });
+        let task = tokio::spawn(async move {
+            commit_with_retry(&*ledger, &metrics, &submissions, deadline).await
+        });
         match timeout_at(deadline, task).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(SubmitError::Unavailable),
@@ -154,9 +162,16 @@ async fn run_batch_loop(
         let Some(deadline) = items.iter().map(|item| item.deadline).max() else {
             continue;
         };
-        let (submissions, senders): (Vec<_>, Vec<_>) =
-            items.into_iter().map(|i| (i.submission, i.result_tx)).unzip();
-        let mut commit = pin!(commit_with_retry(&*ledger, &metrics, &submissions, deadline));
+        let (submissions, senders): (Vec<_>, Vec<_>) = items
+            .into_iter()
+            .map(|i| (i.submission, i.result_tx))
+            .unzip();
+        let mut commit = pin!(commit_with_retry(
+            &*ledger,
+            &metrics,
+            &submissions,
+            deadline
+        ));
         let early_result = timeout(OVERLAP_AFTER, &mut commit).await;
         drop(receiver);
         let commit = match early_result {
@@ -209,7 +224,9 @@ async fn commit_with_retry(
                 error!("the ledger returned the wrong number of results for a submission");
                 return Err(SubmitError::Unavailable);
             }
-            Err(LedgerError::ResourceExhausted(resource)) => return Err(SubmitError::ResourceExhausted(resource)),
+            Err(LedgerError::ResourceExhausted(resource)) => {
+                return Err(SubmitError::ResourceExhausted(resource));
+            }
             Err(LedgerError::Rejected(state)) => {
                 error!(%state, filings = submissions.len(), "the ledger rejected a submission transaction");
                 return Err(SubmitError::Rejected);
@@ -230,10 +247,17 @@ async fn commit_with_retry(
 /// Logs the IDs of the newly created requests. Each line lists a batch of IDs, because there may be
 /// thousands per second.
 pub(super) fn log_accepted(submissions: &[EncryptedSubmission], outcome: &[SubmitResult]) {
-    for (submissions, outcome) in submissions.chunks(MAX_BATCH_SIZE).zip(outcome.chunks(MAX_BATCH_SIZE)) {
-        let pairs = submissions.iter().map(|submissions| submissions.id).zip(outcome);
-        let new_ids =
-            pairs.filter(|(id, outcome)| matches!(outcome, SubmitResult::Created) || **outcome == SubmitResult::Duplicate(*id));
+    for (submissions, outcome) in submissions
+        .chunks(MAX_BATCH_SIZE)
+        .zip(outcome.chunks(MAX_BATCH_SIZE))
+    {
+        let pairs = submissions
+            .iter()
+            .map(|submissions| submissions.id)
+            .zip(outcome);
+        let new_ids = pairs.filter(|(id, outcome)| {
+            matches!(outcome, SubmitResult::Created) || **outcome == SubmitResult::Duplicate(*id)
+        });
         let new_ids = RequestIds(new_ids.map(|(id, _)| id));
         if !new_ids.is_empty() {
             info!(request = %new_ids, "request accepted");

@@ -13,7 +13,10 @@ pub struct Diagnosis {
 }
 
 const fn diagnosis(description: &'static str, remedy: &'static str) -> Diagnosis {
-    Diagnosis { description, remedy }
+    Diagnosis {
+        description,
+        remedy,
+    }
 }
 
 const REMEDY_USE_UTF8: &str = "encode it as UTF-8 and send it again";
@@ -24,7 +27,10 @@ const COMPRESSED: Diagnosis = diagnosis(
     "the request body is compressed or is a binary file",
     "send uncompressed JSON",
 );
-const UTF16_OR_UTF32: Diagnosis = diagnosis("the request body is encoded as UTF-16 or UTF-32", REMEDY_USE_UTF8);
+const UTF16_OR_UTF32: Diagnosis = diagnosis(
+    "the request body is encoded as UTF-16 or UTF-32",
+    REMEDY_USE_UTF8,
+);
 const TRUNCATED_UTF8: Diagnosis = diagnosis(
     "the request body ends in the middle of a UTF-8 character",
     "send the complete body",
@@ -33,14 +39,24 @@ const INVALID_UTF8: Diagnosis = diagnosis(
     "the request body is not valid UTF-8 and may use another encoding, such as Windows-1252",
     REMEDY_USE_UTF8,
 );
-const MARKUP: Diagnosis = diagnosis("the request body is XML or HTML, not JSON", REMEDY_SEND_OBJECT);
-const FORM_DATA: Diagnosis = diagnosis("the request body is form data, not JSON", REMEDY_SEND_OBJECT);
-const YAML: Diagnosis = diagnosis("the request body is YAML or plain text, not JSON", REMEDY_SEND_OBJECT);
+const MARKUP: Diagnosis = diagnosis(
+    "the request body is XML or HTML, not JSON",
+    REMEDY_SEND_OBJECT,
+);
+const FORM_DATA: Diagnosis = diagnosis(
+    "the request body is form data, not JSON",
+    REMEDY_SEND_OBJECT,
+);
+const YAML: Diagnosis = diagnosis(
+    "the request body is YAML or plain text, not JSON",
+    REMEDY_SEND_OBJECT,
+);
 const MARKDOWN_FENCE: Diagnosis = diagnosis(
     "the request body is a Markdown code block",
     "send only the JSON between the ``` markers",
 );
-const TRAILING_COMMA: Diagnosis = diagnosis("the JSON has a trailing comma before } or ]", "remove it");
+const TRAILING_COMMA: Diagnosis =
+    diagnosis("the JSON has a trailing comma before } or ]", "remove it");
 const EXTRA_COMMA: Diagnosis = diagnosis("the JSON has an extra comma", "remove it");
 const SINGLE_QUOTES: Diagnosis = diagnosis(
     "the JSON uses single quotes",
@@ -218,7 +234,14 @@ fn find_first_error(text: &str) -> Option<(usize, Diagnosis)> {
                     Err(error) => return Some(error),
                 };
                 if previous == PreviousToken::Value {
-                    return Some((offset, if depth == 0 { TRAILING_DATA } else { MISSING_SEPARATOR }));
+                    return Some((
+                        offset,
+                        if depth == 0 {
+                            TRAILING_DATA
+                        } else {
+                            MISSING_SEPARATOR
+                        },
+                    ));
                 }
                 let opens = matches!(c, '{' | '[');
                 depth += usize::from(opens);
@@ -257,7 +280,9 @@ fn scan_token(text: &str, offset: usize, c: char) -> Result<usize, (usize, Diagn
                 }
                 "True" | "False" | "None" | "TRUE" | "FALSE" | "NULL" => fail(PYTHON_LITERAL),
                 _ if !is_number => fail(UNQUOTED_STRING),
-                _ if serde_json::from_str::<serde_json::Number>(literal).is_err() => fail(INVALID_NUMBER),
+                _ if serde_json::from_str::<serde_json::Number>(literal).is_err() => {
+                    fail(INVALID_NUMBER)
+                }
                 _ => Ok(offset + literal.len()),
             }
         }
@@ -276,7 +301,9 @@ fn scan_string(text: &str, start: usize) -> Result<usize, (usize, Diagnosis)> {
         let offset = start + n;
         match c {
             _ if c < ' ' => return Err((offset, UNESCAPED_CONTROL_CHARACTER)),
-            _ if escaped && !"\"\\/bfnrtu".contains(c) => return Err((offset - 1, UNESCAPED_BACKSLASH)),
+            _ if escaped && !"\"\\/bfnrtu".contains(c) => {
+                return Err((offset - 1, UNESCAPED_BACKSLASH));
+            }
             '"' if !escaped => return Ok(offset + 1),
             _ => escaped = c == '\\' && !escaped,
         }

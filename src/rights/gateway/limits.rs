@@ -71,7 +71,9 @@ impl RequestLimiter {
         Self {
             in_flight: Arc::new(Semaphore::new(config.max_in_flight)),
             // The largest body must fit.
-            body_memory: Arc::new(Semaphore::new(config.max_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT)),
+            body_memory: Arc::new(Semaphore::new(
+                config.max_body_bytes.max(MAX_BULK_BODY_BYTES) / BYTES_PER_PERMIT,
+            )),
             rate_limiter: DefaultKeyedRateLimiter::keyed(quota),
             clock: DefaultClock::default(),
         }
@@ -237,8 +239,16 @@ mod tests {
         request.body(body).unwrap()
     }
 
-    async fn read_error_kind(limiter: &RequestLimiter, request: Request, max_bytes: usize) -> Option<ProblemKind> {
-        limiter.read_json(request, max_bytes).await.err().map(|p| p.kind)
+    async fn read_error_kind(
+        limiter: &RequestLimiter,
+        request: Request,
+        max_bytes: usize,
+    ) -> Option<ProblemKind> {
+        limiter
+            .read_json(request, max_bytes)
+            .await
+            .err()
+            .map(|p| p.kind)
     }
 
     #[tokio::test]
@@ -275,7 +285,10 @@ mod tests {
     #[tokio::test]
     async fn memory_limit_is_shared_by_all_bodies() {
         let limiter = test_limiter();
-        let (_, permit) = limiter.read_json(post("{}".into(), None), MAX_BULK_BODY_BYTES).await.unwrap();
+        let (_, permit) = limiter
+            .read_json(post("{}".into(), None), MAX_BULK_BODY_BYTES)
+            .await
+            .unwrap();
         assert_eq!(
             read_error_kind(&limiter, post("{}".into(), Some(2)), MAX_BODY_BYTES).await,
             Some(ProblemKind::Overloaded)
@@ -290,8 +303,14 @@ mod tests {
     #[test]
     fn dropping_permit_frees_concurrency_slot() {
         let limiter = test_limiter();
-        let (first, _second) = (limiter.try_acquire().unwrap(), limiter.try_acquire().unwrap());
-        assert_eq!(limiter.try_acquire().unwrap_err().kind, ProblemKind::Overloaded);
+        let (first, _second) = (
+            limiter.try_acquire().unwrap(),
+            limiter.try_acquire().unwrap(),
+        );
+        assert_eq!(
+            limiter.try_acquire().unwrap_err().kind,
+            ProblemKind::Overloaded
+        );
         drop(first);
         assert!(limiter.try_acquire().is_ok());
     }
@@ -306,7 +325,9 @@ mod tests {
         assert_eq!(problem.kind, ProblemKind::RateLimited);
         assert!(problem.retry_after.is_some());
         assert!(limiter.check_rate(&b, three).is_ok());
-        let over_burst = limiter.check_rate(&b, NonZeroU32::new(4).unwrap()).unwrap_err();
+        let over_burst = limiter
+            .check_rate(&b, NonZeroU32::new(4).unwrap())
+            .unwrap_err();
         assert_eq!(over_burst.kind, ProblemKind::Invalid);
     }
 }

@@ -264,7 +264,10 @@ impl Default for Metrics {
             "1 if the most recent attempt to read the ledger succeeded, 0 otherwise",
             metrics.ledger_reachable.clone(),
         );
-        Self { registry, ..metrics }
+        Self {
+            registry,
+            ..metrics
+        }
     }
 }
 
@@ -327,7 +330,9 @@ impl Metrics {
     pub fn update_backlog(&self, counts: &Tally) {
         for state in OPEN_STATES {
             let n = to_gauge_value(counts.count_in_state(state));
-            self.open_requests.get_or_create(&StateLabels { state }).set(n);
+            self.open_requests
+                .get_or_create(&StateLabels { state })
+                .set(n);
         }
         for r#type in NON_ERASURE_KINDS {
             for state in OPEN_STATES {
@@ -342,7 +347,9 @@ impl Metrics {
         for state in TERMINAL_STATES {
             let matching = counts.ended.iter().filter(|e| e.state == state);
             let n = to_gauge_value(matching.map(|e| e.count).sum());
-            self.finished_requests.get_or_create(&StateLabels { state }).set(n);
+            self.finished_requests
+                .get_or_create(&StateLabels { state })
+                .set(n);
         }
         let targets = || counts.targets.iter();
         let failing = |t: &TargetTally| if t.retired { 0 } else { t.failing };
@@ -356,8 +363,9 @@ impl Metrics {
         self.findings
             .set_all(findings.map(|f| (&f.target, needs_action(f))));
         self.held.set(to_gauge_value(counts.held));
-        self.overdue
-            .set(to_gauge_value(counts.requests.iter().map(|r| r.overdue).sum()));
+        self.overdue.set(to_gauge_value(
+            counts.requests.iter().map(|r| r.overdue).sum(),
+        ));
         let nearest = counts.nearest_deadline;
         let slack = nearest.map(|at| at.duration_since(counts.at).as_secs_f64());
         self.deadline_slack.set(slack.unwrap_or(f64::INFINITY));

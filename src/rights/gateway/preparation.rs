@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use domicile_ledger::EncryptedSubmission;
-use domicile_ledger::model::Submission;
 use domicile_ledger::encryption::Keyring;
+use domicile_ledger::model::Submission;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::{RequestDeadlines, compute_deadlines};
 use jiff::Timestamp;
@@ -43,16 +43,18 @@ pub fn prepare_submission(
     workflow: &Workflow,
     keyring: &Keyring,
 ) -> Result<PreparedSubmission, Problem> {
-    let mut submission = validate::validate_submission(body, mode, workflow, Timestamp::now(), Uuid::now_v7())
-        .map_err(Problem::from_faults)?;
+    let mut submission =
+        validate::validate_submission(body, mode, workflow, Timestamp::now(), Uuid::now_v7())
+            .map_err(Problem::from_faults)?;
     submission.idempotency_key = key;
-    let deadlines = compute_deadlines(&submission.regimes, submission.kind, submission.received_at).map_err(|e| {
-        Problem::from_faults(vec![Fault::new(
-            ProblemKind::UnknownRegime,
-            mode.pointer(),
-            e.to_string(),
-        )])
-    })?;
+    let deadlines = compute_deadlines(&submission.regimes, submission.kind, submission.received_at)
+        .map_err(|e| {
+            Problem::from_faults(vec![Fault::new(
+                ProblemKind::UnknownRegime,
+                mode.pointer(),
+                e.to_string(),
+            )])
+        })?;
     let encrypted = keyring.encrypt_submission(&submission, deadlines.acknowledge_by, deadlines.answer_by).map_err(|e| {
         tracing::error!(error = %e, "failed to encrypt a submitted request");
         Problem::retryable(

@@ -109,7 +109,10 @@ pub struct Fault {
     pub detail: String,
 }
 
-fn serialize_type_uri<S: serde::Serializer>(kind: &ProblemKind, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_type_uri<S: serde::Serializer>(
+    kind: &ProblemKind,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&format_args!("{TYPE_URI_PREFIX}{}", kind.slug()))
 }
 
@@ -257,8 +260,9 @@ mod tests {
     #[test]
     fn problem_kind_is_the_common_kind_of_its_faults() {
         let fault = |kind| Fault::new(kind, "/x", "wrong");
-        let kind_for =
-            |kinds: &[ProblemKind]| Problem::from_faults(kinds.iter().copied().map(fault).collect()).kind;
+        let kind_for = |kinds: &[ProblemKind]| {
+            Problem::from_faults(kinds.iter().copied().map(fault).collect()).kind
+        };
         assert_eq!(
             kind_for(&[ProblemKind::UnknownRegime]),
             ProblemKind::UnknownRegime

@@ -33,7 +33,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
 
 use super::auth::{Peer, PeerCertificate};
-use super::delivery::{DeliveryTracker, ClientStream};
+use super::delivery::{ClientStream, DeliveryTracker};
 use super::metrics::Metrics;
 
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -150,7 +150,12 @@ struct ConnectionHandler {
 }
 
 impl ConnectionHandler {
-    async fn serve(self, stream: TcpStream, remote_addr: SocketAddr, acceptor: Option<TlsAcceptor>) {
+    async fn serve(
+        self,
+        stream: TcpStream,
+        remote_addr: SocketAddr,
+        acceptor: Option<TlsAcceptor>,
+    ) {
         // Responses are small and the client waits for each one, so disable Nagle's algorithm.
         let _ = stream.set_nodelay(true);
         let mut peer = Peer {
@@ -182,7 +187,8 @@ impl ConnectionHandler {
         let delivery_slot = last_delivery.clone();
         let handle = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
-            let (handle, phase, delivery_slot) = (app.call(request), phase.clone(), delivery_slot.clone());
+            let (handle, phase, delivery_slot) =
+                (app.call(request), phase.clone(), delivery_slot.clone());
             async move {
                 let Ok(mut response) = handle.await;
                 if let Some(delivery) = response.extensions_mut().remove() {
@@ -206,7 +212,12 @@ impl ConnectionHandler {
         let mut closing = false;
         let stall_timer = tokio::time::sleep_until(close_after + STALL_TIMEOUT);
         tokio::pin!(stall_timer);
-        let last_delivery = || last_delivery.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let last_delivery = || {
+            last_delivery
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone()
+        };
         let result = loop {
             tokio::select! {
                 result = poll_fn(|cx| connection.poll_without_shutdown(cx)) => break result,

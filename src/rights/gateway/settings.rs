@@ -19,7 +19,7 @@ use super::group_commit::SubmissionStore;
 use domicile_api::names::rights::{Role, role};
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::{self, Target, Workflow};
-use domicile_ledger::{SubmitResult, Ledger, LedgerError, EncryptedSubmission, WorkNotifier};
+use domicile_ledger::{EncryptedSubmission, Ledger, LedgerError, SubmitResult, WorkNotifier};
 use domicile_shared::postgres::StoreDatabase;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -158,7 +158,13 @@ fn connect_ledger(sources: &SettingsSources, workflow: &Workflow) -> anyhow::Res
     let user = role(&workflow.name, Role::Gateway);
     let database: &StoreDatabase = &workflow.ledger;
     let tls: &Path = &sources.tls_dir;
-    let ledger = Ledger::new(database, &user, tls, sources.max_ledger_connections, "domicile gateway")?;
+    let ledger = Ledger::new(
+        database,
+        &user,
+        tls,
+        sources.max_ledger_connections,
+        "domicile gateway",
+    )?;
     let notifier = Arc::new(ledger.work_notifier());
     Ok(LedgerHandle { ledger, notifier })
 }

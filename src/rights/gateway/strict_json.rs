@@ -233,7 +233,11 @@ impl FieldReader {
         match self.take(name)? {
             Value::Bool(b) => Some(b),
             other => {
-                faults.push(wrong_type_fault(self.pointer(name), "true or false", &other));
+                faults.push(wrong_type_fault(
+                    self.pointer(name),
+                    "true or false",
+                    &other,
+                ));
                 None
             }
         }

@@ -74,8 +74,9 @@ impl PemPair {
             .ok()
             .with_context(|| format!("{location}/tls.key does not contain a PEM private key"))?;
         let certified = CertifiedKey::from_der(chain, key, &ring::default_provider());
-        let certified = certified
-            .with_context(|| format!("the certificate and the private key in {location} do not match"))?;
+        let certified = certified.with_context(|| {
+            format!("the certificate and the private key in {location} do not match")
+        })?;
         Ok(Arc::new(certified))
     }
 }
@@ -93,7 +94,11 @@ impl ResolvesServerCert for SniResolver {
             let server_name = hello.server_name();
             server_name.is_some_and(|name| name.eq_ignore_ascii_case(host))
         });
-        Some(host_cert.map_or(&self.default_cert, |(_, host_cert)| host_cert).clone())
+        Some(
+            host_cert
+                .map_or(&self.default_cert, |(_, host_cert)| host_cert)
+                .clone(),
+        )
     }
 }
 
@@ -148,7 +153,10 @@ impl TlsFiles {
                 builder.with_client_cert_verifier(verifier)
             }
         };
-        let mut config = builder.with_cert_resolver(Arc::new(SniResolver { default_cert, sni_host }));
+        let mut config = builder.with_cert_resolver(Arc::new(SniResolver {
+            default_cert,
+            sni_host,
+        }));
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
     }
@@ -281,7 +289,11 @@ mod tests {
             sni_host: Some((HOST.to_owned(), host_dir.path().to_owned())),
         };
         let mut config = load_and_watch(files).unwrap();
-        assert!(serves_certificate(&config.borrow_and_update(), HOST, &serving.0));
+        assert!(serves_certificate(
+            &config.borrow_and_update(),
+            HOST,
+            &serving.0
+        ));
         write_pair(host_dir.path(), &host_pair.0, &host_pair.1);
         config.changed().await.unwrap();
         let config = config.borrow().clone();

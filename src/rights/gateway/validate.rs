@@ -17,8 +17,8 @@ use uuid::Uuid;
 
 use super::problem::{Fault, ProblemKind};
 use super::strict_json::{FieldReader, expect_string};
-use domicile_api::rights_workflow::{Regime, NoMatchAction};
-use domicile_ledger::model::{Channel, Submission, PrivacyRequestKind, SubjectMessage};
+use domicile_api::rights_workflow::{NoMatchAction, Regime};
+use domicile_ledger::model::{Channel, PrivacyRequestKind, SubjectMessage, Submission};
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rules::deadlines::may_require_approval;
 use identifiers::{Values, parse_identifiers};
@@ -129,8 +129,9 @@ pub(super) fn parse_wire_name<T: for<'de> Deserialize<'de>>(text: &str) -> Optio
 
 /// Validates an idempotency key, or returns a message that describes the valid format.
 pub fn parse_idempotency_key(text: &str) -> Result<String, String> {
-    let is_valid =
-        !text.is_empty() && text.len() <= MAX_IDEMPOTENCY_KEY_LEN && text.bytes().all(|b| b.is_ascii_graphic());
+    let is_valid = !text.is_empty()
+        && text.len() <= MAX_IDEMPOTENCY_KEY_LEN
+        && text.bytes().all(|b| b.is_ascii_graphic());
     is_valid.then(|| text.to_owned()).ok_or_else(|| {
         format!("the idempotency key must be 1 to {MAX_IDEMPOTENCY_KEY_LEN} printable ASCII characters without spaces, for example a UUID")
     })
@@ -189,9 +190,10 @@ pub fn validate_submission(
 fn needs_review_if_no_match(workflow: &Workflow, channel: Channel, mode: SubmissionMode) -> bool {
     let policy = match (mode, channel) {
         (SubmissionMode::Bulk(_), _) | (_, Channel::Registry) => workflow.nobody_found.lists,
-        (SubmissionMode::Single | SubmissionMode::Incomplete, Channel::Api | Channel::Operator | Channel::Agent) => {
-            workflow.nobody_found.requests
-        }
+        (
+            SubmissionMode::Single | SubmissionMode::Incomplete,
+            Channel::Api | Channel::Operator | Channel::Agent,
+        ) => workflow.nobody_found.requests,
     };
     policy == NoMatchAction::Review
 }
@@ -216,7 +218,11 @@ fn parse_kind(fields: &mut FieldReader, faults: &mut Vec<Fault>) -> Option<Priva
     None
 }
 
-fn parse_regimes(fields: &mut FieldReader, workflow: &Workflow, faults: &mut Vec<Fault>) -> Vec<Regime> {
+fn parse_regimes(
+    fields: &mut FieldReader,
+    workflow: &Workflow,
+    faults: &mut Vec<Fault>,
+) -> Vec<Regime> {
     let pointer = fields.pointer("regimes");
     let fault_count = faults.len();
     let Some(items) = fields.take_array("regimes", faults) else {
@@ -279,7 +285,11 @@ fn parse_channel(fields: &mut FieldReader, faults: &mut Vec<Fault>) -> Channel {
     })
 }
 
-fn parse_received_at(fields: &mut FieldReader, now: Timestamp, faults: &mut Vec<Fault>) -> Option<Timestamp> {
+fn parse_received_at(
+    fields: &mut FieldReader,
+    now: Timestamp,
+    faults: &mut Vec<Fault>,
+) -> Option<Timestamp> {
     let received_at = fields.take_timestamp("receivedAt", faults)?;
     let age = now.duration_since(received_at);
     let detail = if age.is_negative() && age.unsigned_abs() > MAX_CLOCK_SKEW {

@@ -23,7 +23,9 @@ const MIN_RETRIES_BEFORE_DEADLINE: u32 = 16;
 pub fn delay_range(attempts: u32, remaining: Duration) -> (Duration, Duration) {
     let doublings = attempts.saturating_sub(1).min(16);
     let exponential = INITIAL_DELAY.saturating_mul(1 << doublings);
-    let max_delay = exponential.min(MAX_DELAY).min((remaining / MIN_RETRIES_BEFORE_DEADLINE).max(MIN_DEADLINE_CAP));
+    let max_delay = exponential
+        .min(MAX_DELAY)
+        .min((remaining / MIN_RETRIES_BEFORE_DEADLINE).max(MIN_DEADLINE_CAP));
     (MIN_DELAY, max_delay.max(MIN_DELAY))
 }
 

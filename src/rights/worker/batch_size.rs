@@ -18,7 +18,8 @@ const SMALL_BATCH_SIZE: u32 = 16;
 pub const TARGET_DURATION: Duration = Duration::from_millis(1_000);
 
 /// Minimum and maximum interval after a claim that drained the queue.
-const CLAIM_INTERVAL_RANGE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
+const CLAIM_INTERVAL_RANGE: (Duration, Duration) =
+    (Duration::from_millis(20), Duration::from_millis(100));
 const CLAIM_INTERVAL_PER_STEP: Duration = Duration::from_millis(20);
 
 /// Returns the minimum interval until the next claim, after a claim that drained the queue with
@@ -30,7 +31,9 @@ const CLAIM_INTERVAL_PER_STEP: Duration = Duration::from_millis(20);
 #[must_use]
 pub fn claim_interval(claimed: u32) -> Duration {
     let (min, max) = CLAIM_INTERVAL_RANGE;
-    CLAIM_INTERVAL_PER_STEP.saturating_mul(claimed).clamp(min, max)
+    CLAIM_INTERVAL_PER_STEP
+        .saturating_mul(claimed)
+        .clamp(min, max)
 }
 
 /// Whether the connector calls of a batch succeeded.
@@ -90,7 +93,8 @@ mod tests {
         }
         assert_eq!(size.get(), MAX_BATCH_SIZE);
         assert_eq!(
-            size.adjust(3, TARGET_DURATION / 10, CallsOutcome::AllSucceeded).get(),
+            size.adjust(3, TARGET_DURATION / 10, CallsOutcome::AllSucceeded)
+                .get(),
             MAX_BATCH_SIZE,
             "a short queue must not shrink the batch size"
         );

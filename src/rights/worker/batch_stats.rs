@@ -45,7 +45,9 @@ impl BatchStatsRecorder {
 
     /// Returns and resets the statistics, if there are any and a report is due.
     pub fn take_if_due(&mut self, now: BootInstant) -> Option<BatchStats> {
-        let too_soon = self.reported_at.is_some_and(|at| now.duration_since(at) < REPORT_INTERVAL);
+        let too_soon = self
+            .reported_at
+            .is_some_and(|at| now.duration_since(at) < REPORT_INTERVAL);
         if too_soon || self.totals.weight == 0.0 {
             return None;
         }
@@ -79,7 +81,10 @@ mod tests {
         recorder.record_batch(4, Duration::from_secs(1));
         let submitted_at = Timestamp::from_second(1_000_000).unwrap();
         for age in [-1, 0, 59, 60, 86_400] {
-            recorder.record_completion(submitted_at, submitted_at + jiff::SignedDuration::from_secs(age));
+            recorder.record_completion(
+                submitted_at,
+                submitted_at + jiff::SignedDuration::from_secs(age),
+            );
         }
         assert_eq!(recorder.take_if_due(BootInstant(0)).unwrap().fresh, 2.0);
     }
@@ -87,11 +92,19 @@ mod tests {
     #[test]
     fn reports_each_batch_once_and_at_most_once_per_interval() {
         let mut recorder = BatchStatsRecorder::default();
-        assert_eq!(recorder.take_if_due(BootInstant(0)), None, "no batch was recorded");
+        assert_eq!(
+            recorder.take_if_due(BootInstant(0)),
+            None,
+            "no batch was recorded"
+        );
         recorder.record_batch(1, Duration::from_secs(1));
         assert!(recorder.take_if_due(BootInstant(0)).is_some());
         recorder.record_batch(1, Duration::from_secs(1));
-        assert_eq!(recorder.take_if_due(BootInstant(100)), None, "the last report is too recent");
+        assert_eq!(
+            recorder.take_if_due(BootInstant(100)),
+            None,
+            "the last report is too recent"
+        );
         assert!(recorder.take_if_due(BootInstant(2_000)).is_some());
         assert_eq!(recorder.take_if_due(BootInstant(9_000)), None);
     }

@@ -157,19 +157,26 @@ impl BatchBisector {
     /// it is a known suspect next time. While the target is unhealthy, no failures are counted;
     /// otherwise, the steps would keep backing off long after it recovers.
     #[must_use]
-    pub fn finish(self, was_healthy: bool, prior_failures: &[u32]) -> (Vec<SubjectVerdict>, TargetHealth) {
+    pub fn finish(
+        self,
+        was_healthy: bool,
+        prior_failures: &[u32],
+    ) -> (Vec<SubjectVerdict>, TargetHealth) {
         let blame_subjects = self.any_succeeded || (was_healthy && !self.target_at_fault);
         let resolve = |verdict: &SubjectVerdict| match verdict {
             SubjectVerdict::Inconclusive if blame_subjects => SubjectVerdict::AtFault,
             other => *other,
         };
         let failed_before = |i: usize| prior_failures.get(i).is_some_and(|n| *n > 0);
-        let mut inconclusive = (0..self.verdicts.len()).filter(|i| self.verdicts.get(*i) == Some(&SubjectVerdict::Inconclusive));
+        let mut inconclusive = (0..self.verdicts.len())
+            .filter(|i| self.verdicts.get(*i) == Some(&SubjectVerdict::Inconclusive));
         let health = if self.target_at_fault {
             TargetHealth::Unhealthy
         } else if self.any_succeeded {
             TargetHealth::Healthy
-        } else if self.failed_calls == 0 || (was_healthy && self.individual_failures < 2 && inconclusive.all(failed_before)) {
+        } else if self.failed_calls == 0
+            || (was_healthy && self.individual_failures < 2 && inconclusive.all(failed_before))
+        {
             TargetHealth::Unknown
         } else {
             TargetHealth::Unhealthy
@@ -243,7 +250,13 @@ mod tests {
             (TargetHealth::Unhealthy, 3),
             "the whole batch, then two single subjects"
         );
-        assert_eq!(verdicts.iter().filter(|f| **f == SubjectVerdict::Inconclusive).count(), 2);
+        assert_eq!(
+            verdicts
+                .iter()
+                .filter(|f| **f == SubjectVerdict::Inconclusive)
+                .count(),
+            2
+        );
         assert!(!verdicts.contains(&SubjectVerdict::AtFault));
     }
 
@@ -261,7 +274,11 @@ mod tests {
         assert_eq!(verdicts, [SubjectVerdict::Inconclusive]);
     }
 
-    fn fail_single_subject(scope: FailureScope, was_healthy: bool, prior_failures: u32) -> (SubjectVerdict, TargetHealth) {
+    fn fail_single_subject(
+        scope: FailureScope,
+        was_healthy: bool,
+        prior_failures: u32,
+    ) -> (SubjectVerdict, TargetHealth) {
         let mut bisector = BatchBisector::new(1, 1);
         let part = bisector.next_part().unwrap();
         bisector.record_call_failure(part, scope);
@@ -271,7 +288,9 @@ mod tests {
 
     #[test]
     fn attributes_lone_failure_by_prior_health_and_failures() {
-        let ambiguous = |was_healthy, prior_failures| fail_single_subject(FailureScope::TargetOrSubject, was_healthy, prior_failures);
+        let ambiguous = |was_healthy, prior_failures| {
+            fail_single_subject(FailureScope::TargetOrSubject, was_healthy, prior_failures)
+        };
         assert_eq!(
             ambiguous(true, 0),
             (SubjectVerdict::AtFault, TargetHealth::Unhealthy),
@@ -318,7 +337,14 @@ mod tests {
         let part = bisector.next_part().unwrap();
         bisector.record_individual_failures(part);
         let (verdicts, health) = bisector.finish(false, &[0, 1, 1]);
-        assert_eq!(verdicts, [SubjectVerdict::Processed, SubjectVerdict::AtFault, SubjectVerdict::AtFault]);
+        assert_eq!(
+            verdicts,
+            [
+                SubjectVerdict::Processed,
+                SubjectVerdict::AtFault,
+                SubjectVerdict::AtFault
+            ]
+        );
         assert_eq!(health, TargetHealth::Healthy);
     }
 

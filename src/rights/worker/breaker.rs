@@ -199,7 +199,10 @@ mod tests {
             breaker.record_failure(BootInstant(0), BreakerFault::Other, 1.0);
         }
         breaker.record_failure(BootInstant(0), BreakerFault::Credentials, 1.0);
-        assert_eq!(breaker.permit(BootInstant(0)), BreakerPermit::Wait(BootInstant(250)));
+        assert_eq!(
+            breaker.permit(BootInstant(0)),
+            BreakerPermit::Wait(BootInstant(250))
+        );
     }
 
     proptest! {

@@ -11,16 +11,17 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use super::backoff;
-use crate::export_format::{self, CHUNK_BYTES, MAX_RECORD_BYTES, FrameTag};
-use domicile_connectors::{ExportWriter, TargetError, FailureReason};
+use crate::export_format::{self, CHUNK_BYTES, FrameTag, MAX_RECORD_BYTES};
+use domicile_connectors::{ExportWriter, FailureReason, TargetError};
 use domicile_ledger::encryption::ChunkKey;
-use domicile_ledger::{ClaimedStep, StoreChunkResult, Ledger, LedgerError};
+use domicile_ledger::{ClaimedStep, Ledger, LedgerError, StoreChunkResult};
 
 /// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
 /// the archive.
 const MAX_FILES: u32 = 20_000;
 /// Range of the delay between attempts to reach the ledger.
-const LEDGER_RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(500));
+const LEDGER_RETRY_DELAY: (Duration, Duration) =
+    (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Writes the export of one data subject from one target.
 pub struct ChunkWriter<'a> {
@@ -39,7 +40,12 @@ pub struct ChunkWriter<'a> {
 
 impl<'a> ChunkWriter<'a> {
     #[must_use]
-    pub fn new(ledger: &'a Ledger, write_permits: &'a Semaphore, step: &'a ClaimedStep, key: ChunkKey) -> Self {
+    pub fn new(
+        ledger: &'a Ledger,
+        write_permits: &'a Semaphore,
+        step: &'a ClaimedStep,
+        key: ChunkKey,
+    ) -> Self {
         Self {
             ledger,
             write_permits,
@@ -83,11 +89,14 @@ impl<'a> ChunkWriter<'a> {
         let chunk = self.buffer.get(..len).unwrap_or_default();
         let (step, number) = (self.step.step, self.next_chunk);
         let ciphertext = self.key.encrypt(step.queue, number, chunk);
-        let ciphertext = ciphertext.map_err(|error| TargetError::new(FailureReason::Refused, error.to_string()))?;
+        let ciphertext = ciphertext
+            .map_err(|error| TargetError::new(FailureReason::Refused, error.to_string()))?;
         loop {
             let result = {
                 let _permit = self.write_permits.acquire().await;
-                let call = self.ledger.store_chunk(step, self.step.lease, number, &ciphertext);
+                let call = self
+                    .ledger
+                    .store_chunk(step, self.step.lease, number, &ciphertext);
                 call.await
             };
             match result {
@@ -108,7 +117,8 @@ impl<'a> ChunkWriter<'a> {
                     tokio::time::sleep(delay).await;
                 }
                 Err(error) => {
-                    let message = format!("failed to store the exported data in the ledger: {error}");
+                    let message =
+                        format!("failed to store the exported data in the ledger: {error}");
                     return Err(TargetError::new(FailureReason::Refused, message));
                 }
             }
@@ -153,7 +163,8 @@ impl ExportWriter for ChunkWriter<'_> {
             }
             if self.collection.as_deref() != Some(collection) {
                 self.collection = Some(collection.to_owned());
-                self.push_frame(FrameTag::Collection, collection.as_bytes()).await?;
+                self.push_frame(FrameTag::Collection, collection.as_bytes())
+                    .await?;
             }
             self.push_frame(FrameTag::Record, json.as_bytes()).await
         }

@@ -3,14 +3,18 @@
 
 use tracing::warn;
 
-use domicile_connectors::{TargetError, FailureReason};
+use domicile_connectors::{FailureReason, TargetError};
 use domicile_ledger::ClaimedStep;
+use domicile_ledger::encryption::{CryptoError, Keyring};
 use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
-use domicile_ledger::encryption::{Keyring, CryptoError};
 
 /// Returns the identifiers of the step's data subject. Fails if the request is not of
 /// `expected_kind` or cannot be decrypted.
-pub fn decrypt_identifiers(keys: &Keyring, step: &ClaimedStep, expected_kind: PrivacyRequestKind) -> Result<Identifiers, TargetError> {
+pub fn decrypt_identifiers(
+    keys: &Keyring,
+    step: &ClaimedStep,
+    expected_kind: PrivacyRequestKind,
+) -> Result<Identifiers, TargetError> {
     // Defense in depth: the ledger only assigns steps of the requested kind, but a bug there must
     // never erase a subject who asked for something else.
     if step.kind != expected_kind {
@@ -77,18 +81,28 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("hash"), [7; 32]).unwrap();
         let keys = Keyring::load(dir.path()).unwrap();
-        for kind in [PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut] {
+        for kind in [
+            PrivacyRequestKind::Access,
+            PrivacyRequestKind::Correction,
+            PrivacyRequestKind::OptOut,
+        ] {
             let step = ClaimedStep {
                 kind,
                 ..step_encrypted_on("2026-11-29")
             };
-            let failure = decrypt_identifiers(&keys, &step, PrivacyRequestKind::Deletion).unwrap_err();
+            let failure =
+                decrypt_identifiers(&keys, &step, PrivacyRequestKind::Deletion).unwrap_err();
             assert!(
                 failure.detail.contains("the step was not processed"),
                 "{failure}"
             );
         }
-        let failure = decrypt_identifiers(&keys, &step_encrypted_on("2026-11-29"), PrivacyRequestKind::Access).unwrap_err();
+        let failure = decrypt_identifiers(
+            &keys,
+            &step_encrypted_on("2026-11-29"),
+            PrivacyRequestKind::Access,
+        )
+        .unwrap_err();
         assert!(
             failure.detail.contains("the step was not processed"),
             "{failure}"
@@ -111,7 +125,9 @@ mod tests {
             ),
             ("2026-11-29", "failed to decrypt the request data"),
         ] {
-            let failure = decrypt_identifiers(&keys, &step_encrypted_on(day), PrivacyRequestKind::Deletion).unwrap_err();
+            let failure =
+                decrypt_identifiers(&keys, &step_encrypted_on(day), PrivacyRequestKind::Deletion)
+                    .unwrap_err();
             assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
             assert!(failure.detail.contains(message), "{failure}");
         }

@@ -11,14 +11,16 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use uuid::Uuid;
 
+use super::bisection::{BatchBisector, FailureScope, SubjectVerdict, TargetHealth};
 use super::breaker::BreakerFault;
-use super::bisection::{BatchBisector, SubjectVerdict, FailureScope, TargetHealth};
-use super::lease::{LocalLease, LeaseExpiredError, while_held};
-use super::metrics::TargetMetrics;
 use super::evidence::{last_erasure, lost_response_evidence};
+use super::lease::{LeaseExpiredError, LocalLease, while_held};
+use super::metrics::TargetMetrics;
 use super::step_outcome::{ErasureResult, failure_scope};
 use crate::log_fields::RequestIds;
-use domicile_connectors::{SubjectResults, Connector, TargetError, Presence, FailureReason, Subject};
+use domicile_connectors::{
+    Connector, FailureReason, Presence, Subject, SubjectResults, TargetError,
+};
 use domicile_ledger::model::{Evidence, Identifiers};
 
 /// A backstop for connectors that fail to enforce their own timeouts. When it expires, the target
@@ -62,7 +64,9 @@ impl BatchOutcome {
     #[must_use]
     pub fn breaker_fault(&self) -> BreakerFault {
         match &self.failure {
-            Some(failure) if failure.reason == FailureReason::Credentials => BreakerFault::Credentials,
+            Some(failure) if failure.reason == FailureReason::Credentials => {
+                BreakerFault::Credentials
+            }
             _ => BreakerFault::Other,
         }
     }
@@ -166,7 +170,10 @@ struct BatchExecution<'a> {
 impl<'a> BatchExecution<'a> {
     /// Executes one part of the batch. The outer error means that the lease expired, and the inner
     /// error that the call failed as a whole.
-    async fn run_part(&mut self, indices: &[usize]) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
+    async fn run_part(
+        &mut self,
+        indices: &[usize],
+    ) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
         let result = self.erase_and_probe(indices).await;
         let erased = std::mem::take(&mut self.pending_evidence);
         if !matches!(result, Ok(Ok(_))) {
@@ -179,7 +186,10 @@ impl<'a> BatchExecution<'a> {
 
     /// Probes the settling steps. Then erases the other steps and those whose data reappeared, and
     /// probes them.
-    async fn erase_and_probe(&mut self, indices: &[usize]) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
+    async fn erase_and_probe(
+        &mut self,
+        indices: &[usize],
+    ) -> Result<Result<CallOutcome, TargetError>, LeaseExpiredError> {
         let is_settling = |i: &usize| self.steps.get(*i).is_some_and(|p| p.settling);
         let (settling, mut to_erase): (Vec<usize>, Vec<usize>) =
             indices.iter().partition(|i| is_settling(i));
@@ -263,7 +273,10 @@ impl<'a> BatchExecution<'a> {
                         if is_last_round {
                             let message = "the data subject's data is still present after two erasures; check whether an application is \
                                  writing it back";
-                            call_results.record_failure(i, TargetError::new(FailureReason::StillThere, message));
+                            call_results.record_failure(
+                                i,
+                                TargetError::new(FailureReason::StillThere, message),
+                            );
                         } else {
                             to_erase.push(i);
                         }
@@ -362,8 +375,12 @@ impl<'a> BatchExecution<'a> {
         erased: &[Evidence],
     ) -> Result<Result<SubjectResults<Presence>, TargetError>, LeaseExpiredError> {
         let subjects = self.subjects(indices);
-        let call = tokio::time::timeout(CONNECTOR_CALL_TIMEOUT, self.connector.probe(&subjects, erased));
-        let response = require_complete_response(while_held(self.lease, call).await?, indices.len());
+        let call = tokio::time::timeout(
+            CONNECTOR_CALL_TIMEOUT,
+            self.connector.probe(&subjects, erased),
+        );
+        let response =
+            require_complete_response(while_held(self.lease, call).await?, indices.len());
         match &response {
             Err(_) => self.metrics.record_probe_failure(),
             Ok(response) => {
@@ -378,7 +395,8 @@ impl<'a> BatchExecution<'a> {
     /// Saves the evidence of an unverified erasure. The next erasure will find nothing, and would
     /// otherwise report that there never was any data.
     fn save_unverified(&mut self, i: usize, erased: Evidence) {
-        self.pending_evidence.retain(|(index, pending)| *index != i || *pending != erased);
+        self.pending_evidence
+            .retain(|(index, pending)| *index != i || *pending != erased);
         if let Some(saved) = self.unverified.get_mut(i) {
             saved.push(erased);
         }
@@ -404,12 +422,13 @@ impl<'a> BatchExecution<'a> {
         let result = match verdict {
             SubjectVerdict::Processed => return,
             SubjectVerdict::NotAttempted => ErasureResult::NotAttempted,
-            SubjectVerdict::Inconclusive => {
-                ErasureResult::TargetFailed(failure.unwrap_or_else(|| no_response(FailureReason::Unreachable)))
-            }
-            SubjectVerdict::AtFault => {
-                self.fail_step(i, failure.unwrap_or_else(|| no_response(FailureReason::Protocol)))
-            }
+            SubjectVerdict::Inconclusive => ErasureResult::TargetFailed(
+                failure.unwrap_or_else(|| no_response(FailureReason::Unreachable)),
+            ),
+            SubjectVerdict::AtFault => self.fail_step(
+                i,
+                failure.unwrap_or_else(|| no_response(FailureReason::Protocol)),
+            ),
         };
         if let Some(slot) = self.results.get_mut(i) {
             *slot = Some(result);
@@ -471,9 +490,17 @@ struct CallResults {
 }
 
 impl CallResults {
-    fn record_presence(&mut self, i: usize, erased: Option<Evidence>, presence: Result<Presence, TargetError>) {
+    fn record_presence(
+        &mut self,
+        i: usize,
+        erased: Option<Evidence>,
+        presence: Result<Presence, TargetError>,
+    ) {
         match presence {
-            Ok(Presence::Absent { evidence, residue_until: bounded }) => {
+            Ok(Presence::Absent {
+                evidence,
+                residue_until: bounded,
+            }) => {
                 let result = ErasureResult::Absent {
                     erased,
                     probed: evidence,
@@ -482,7 +509,10 @@ impl CallResults {
                 };
                 self.entries.push((i, Ok(result)));
             }
-            Ok(Presence::NotDurable { evidence, retry_after: again }) => {
+            Ok(Presence::NotDurable {
+                evidence,
+                retry_after: again,
+            }) => {
                 let result = ErasureResult::Absent {
                     erased,
                     probed: evidence,
@@ -518,7 +548,9 @@ impl CallResults {
             .filter_map(|response| response.as_ref().err())
             .next_back();
         match last_failure {
-            Some(failure) if attempted().all(Result::is_err) => CallOutcome::EachFailed(failure.clone()),
+            Some(failure) if attempted().all(Result::is_err) => {
+                CallOutcome::EachFailed(failure.clone())
+            }
             None if attempted().next().is_none() => CallOutcome::Skipped,
             _ => CallOutcome::Succeeded,
         }

@@ -21,27 +21,29 @@ use tracing::{Instrument as _, debug, info, warn};
 
 use super::backoff;
 use super::batch_size::{self, BatchSize, CallsOutcome};
-use super::breaker::{CircuitBreaker, BreakerPermit};
-use super::clock::BootInstant;
-use super::erase_and_verify::{BatchOutcome, ErasureStep, erase_and_verify};
+use super::batch_stats::BatchStatsRecorder;
 use super::bisection::TargetHealth;
+use super::breaker::{BreakerPermit, CircuitBreaker};
+use super::clock::BootInstant;
+use super::decrypt::decrypt_identifiers;
+use super::erase_and_verify::{BatchOutcome, ErasureStep, erase_and_verify};
+use super::evidence::merge_erasures;
 use super::lease::{self, LocalLease};
 use super::metrics::{Metrics, TargetMetrics};
-use super::decrypt::decrypt_identifiers;
-use super::batch_stats::BatchStatsRecorder;
 use super::polling::DueTimes;
-use super::evidence::merge_erasures;
 use super::renewal::{self, LEDGER_RETRY_DELAY};
-use super::results::{self, StepReport, claimed_at, build_step_report, report_results, report_stats};
-use super::rule_check::{CheckerSignals, RuleChecker, wait_for_first_check, should_reschedule};
-use super::step_outcome::{ErasureResult, StepContext, estimate_database_time, decide_outcome};
+use super::results::{
+    self, StepReport, build_step_report, claimed_at, report_results, report_stats,
+};
+use super::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for_first_check};
+use super::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
 use super::wakeups::WakeupReceiver;
 use crate::log_fields::batch_span;
-use domicile_connectors::{Connector, TargetError, FailureReason};
-use domicile_ledger::model::{Evidence, PrivacyRequestKind};
+use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::encryption::Keyring;
+use domicile_ledger::model::{Evidence, PrivacyRequestKind};
 use domicile_ledger::workflow_file::Target;
-use domicile_ledger::{ClaimedStep, AttemptResult, Ledger};
+use domicile_ledger::{AttemptResult, ClaimedStep, Ledger};
 
 /// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop
 /// waits.
@@ -102,12 +104,18 @@ impl ErasureLoop {
     pub async fn run(mut self) {
         let residue = self.connector.residue();
         let residue = residue.map(|r| Duration::from_secs(u64::from(r.days) * 86_400));
-        self.metrics.for_target(&self.target, &self.region).init(residue);
+        self.metrics
+            .for_target(&self.target, &self.region)
+            .init(residue);
         let mut state = TargetState::default();
         let signals = state.signals.clone();
         // Dropping the set aborts the checker.
         let mut checker_task = JoinSet::new();
-        checker_task.spawn(self.new_rule_checker(signals.clone()).run().in_current_span());
+        checker_task.spawn(
+            self.new_rule_checker(signals.clone())
+                .run()
+                .in_current_span(),
+        );
         let mut report_tasks = JoinSet::new();
         wait_for_first_check(self.rules_checked.subscribe(), &self.stop).await;
         while !self.stop.is_cancelled() {
@@ -117,7 +125,9 @@ impl ErasureLoop {
             metrics.set_breaker_state(state.breaker.state());
             let limit = match permit {
                 BreakerPermit::FullBatch => state.batch_size.get(),
-                BreakerPermit::TrialBatch => state.batch_size.get().min(batch_size::HALF_OPEN_BATCH_SIZE),
+                BreakerPermit::TrialBatch => {
+                    state.batch_size.get().min(batch_size::HALF_OPEN_BATCH_SIZE)
+                }
                 BreakerPermit::Wait(until) => {
                     tokio::select! {
                         () = self.sleep(until.duration_since(now)) => {}
@@ -137,7 +147,8 @@ impl ErasureLoop {
                 lease::LEASE_DURATION,
             );
             let claim = claim.await;
-            self.ledger_reachable.store(claim.is_ok(), Ordering::Relaxed);
+            self.ledger_reachable
+                .store(claim.is_ok(), Ordering::Relaxed);
             match claim {
                 Err(error) => {
                     metrics.record_ledger_error("claim");
@@ -162,7 +173,12 @@ impl ErasureLoop {
                         let (target, region) = (self.target.clone(), self.region.clone());
                         let stats = state.stats.take_if_due(BootInstant::now());
                         let report = async move {
-                            report_results(&ledger, results, worker_metrics.for_target(&target, &region)).await;
+                            report_results(
+                                &ledger,
+                                results,
+                                worker_metrics.for_target(&target, &region),
+                            )
+                            .await;
                             report_stats(&ledger, &target.name, &region, stats).await;
                         };
                         report_tasks.spawn(report.instrument(span));
@@ -177,13 +193,20 @@ impl ErasureLoop {
         }
         // Each task has its own timeout.
         while report_tasks.join_next().await.is_some() {}
-        self.metrics.for_target(&self.target, &self.region).remove_gauges();
+        self.metrics
+            .for_target(&self.target, &self.region)
+            .remove_gauges();
     }
 
     /// Waits until there may be work, and then for the rest of the claim interval, so that steps
     /// that arrive close together share a batch. The previous claim was sent at `claim_sent_at` and
     /// returned `count` steps.
-    async fn wait_for_work(&mut self, state: &mut TargetState, claim_sent_at: BootInstant, count: u32) {
+    async fn wait_for_work(
+        &mut self,
+        state: &mut TargetState,
+        claim_sent_at: BootInstant,
+        count: u32,
+    ) {
         let jitter = rand::rng().random();
         let delay = state.due_times.next_delay(BootInstant::now(), jitter);
         tokio::select! {
@@ -193,7 +216,8 @@ impl ErasureLoop {
             () = tokio::time::sleep(delay) => {}
         }
         let next_claim_at = claim_sent_at.saturating_add(batch_size::claim_interval(count));
-        self.sleep(next_claim_at.duration_since(BootInstant::now())).await;
+        self.sleep(next_claim_at.duration_since(BootInstant::now()))
+            .await;
     }
 
     fn new_rule_checker(&self, signals: Arc<CheckerSignals>) -> RuleChecker {
@@ -247,7 +271,14 @@ impl ErasureLoop {
                 Err(failure) => {
                     metrics.record_step_failure(failure.reason);
                     let result = ErasureResult::Failed(failure);
-                    let report = self.finish_step(state, claim_sent_at, &step, prior_evidence, Vec::new(), result);
+                    let report = self.finish_step(
+                        state,
+                        claim_sent_at,
+                        &step,
+                        prior_evidence,
+                        Vec::new(),
+                        result,
+                    );
                     results.push(report);
                 }
             }
@@ -259,7 +290,10 @@ impl ErasureLoop {
             never = renewal::keep_renewing(&self.ledger, &lease, &held_leases, metrics) => match never {},
             never = renewal::abandon_on_shutdown(&lease, &self.stop) => match never {},
         };
-        let prior_evidence: Vec<Evidence> = erasure_steps.into_iter().map(|p| p.prior_evidence).collect();
+        let prior_evidence: Vec<Evidence> = erasure_steps
+            .into_iter()
+            .map(|p| p.prior_evidence)
+            .collect();
         let elapsed = BootInstant::now().duration_since(started_at);
         if !steps.is_empty() {
             let calls = if outcome.any_failed {
@@ -269,19 +303,35 @@ impl ErasureLoop {
             };
             state.batch_size = state.batch_size.adjust(count, elapsed, calls);
             if outcome.health == Some(TargetHealth::Healthy) {
-                state.stats.record_batch(count, BootInstant::now().duration_since(claim_sent_at));
+                state
+                    .stats
+                    .record_batch(count, BootInstant::now().duration_since(claim_sent_at));
             }
             self.update_target_health(state, &outcome, elapsed, metrics);
         }
         let result = outcome.unverified.into_iter().zip(outcome.results);
-        for ((step, prior_evidence), (unverified, result)) in steps.into_iter().zip(prior_evidence).zip(result) {
-            let report = self.finish_step(state, claim_sent_at, &step, prior_evidence, unverified, result);
+        for ((step, prior_evidence), (unverified, result)) in
+            steps.into_iter().zip(prior_evidence).zip(result)
+        {
+            let report = self.finish_step(
+                state,
+                claim_sent_at,
+                &step,
+                prior_evidence,
+                unverified,
+                result,
+            );
             if matches!(report.finished.result, AttemptResult::Done(..)) {
-                state.stats.record_completion(step.submitted_at, claimed_at(&step));
+                state
+                    .stats
+                    .record_completion(step.submitted_at, claimed_at(&step));
             }
             results.push(report);
         }
-        results::BatchReport { results, claim_sent_at }
+        results::BatchReport {
+            results,
+            claim_sent_at,
+        }
     }
 
     /// Updates the circuit breaker and the metrics from a batch's outcome.
@@ -322,10 +372,13 @@ impl ErasureLoop {
                     );
                     state.signals.check_rules.notify_one();
                 }
-                let no_response = || TargetError::new(FailureReason::Unreachable, "the target did not respond");
+                let no_response =
+                    || TargetError::new(FailureReason::Unreachable, "the target did not respond");
                 state.failure = Some(failure.cloned().unwrap_or_else(no_response));
                 let jitter = rand::rng().random();
-                state.breaker.record_failure(BootInstant::now(), outcome.breaker_fault(), jitter);
+                state
+                    .breaker
+                    .record_failure(BootInstant::now(), outcome.breaker_fault(), jitter);
             }
         }
         metrics.set_breaker_state(state.breaker.state());
@@ -348,9 +401,12 @@ impl ErasureLoop {
         }
         let failure = state.failure.clone();
         let summary = failure.as_ref().map(|t| (t.reason.as_str(), &*t.detail));
-        let call = self
-            .ledger
-            .report_target_health(&self.target.name, &self.region, summary, HEALTH_REPORT_TTL);
+        let call = self.ledger.report_target_health(
+            &self.target.name,
+            &self.region,
+            summary,
+            HEALTH_REPORT_TTL,
+        );
         match call.await {
             Ok(()) => state.reported = failure.map(|t| (t.reason, now)),
             Err(error) => {
@@ -374,7 +430,10 @@ impl ErasureLoop {
         result: ErasureResult,
     ) -> StepReport {
         // The claim time is derived from the lease expiry, so it is also by the ledger's clock.
-        let now = estimate_database_time(claimed_at(step), BootInstant::now().duration_since(claim_sent_at));
+        let now = estimate_database_time(
+            claimed_at(step),
+            BootInstant::now().duration_since(claim_sent_at),
+        );
         let context = StepContext {
             settling: step.settling,
             settle_time: u64::try_from(self.target.settle_seconds)
@@ -387,13 +446,22 @@ impl ErasureLoop {
         let has_unverified = !unverified.is_empty();
         let prior_evidence = merge_erasures(prior_evidence, unverified);
         let unverified_evidence = has_unverified.then(|| prior_evidence.clone());
-        let mut report = build_step_report(step, now, decide_outcome(&context, prior_evidence, result), unverified_evidence);
+        let mut report = build_step_report(
+            step,
+            now,
+            decide_outcome(&context, prior_evidence, result),
+            unverified_evidence,
+        );
         report.finished.rules_digest = Some(self.rules_digest.clone());
         match &report.finished.result {
             AttemptResult::Settle { after, .. } | AttemptResult::Retry { after, .. } => {
-                state.due_times.add(BootInstant::now().saturating_add(*after));
+                state
+                    .due_times
+                    .add(BootInstant::now().saturating_add(*after));
             }
-            AttemptResult::Release => state.due_times.add(BootInstant::now().saturating_add(RELEASED_POLL_DELAY)),
+            AttemptResult::Release => state
+                .due_times
+                .add(BootInstant::now().saturating_add(RELEASED_POLL_DELAY)),
             AttemptResult::Done(..) => {}
         }
         report

@@ -32,7 +32,10 @@ pub fn lost_response_evidence() -> Evidence {
 
 /// Merges `new_erasures`, oldest first, into the evidence from earlier attempts.
 #[must_use]
-pub fn merge_erasures(prior: Evidence, new_erasures: impl IntoIterator<Item = Evidence>) -> Evidence {
+pub fn merge_erasures(
+    prior: Evidence,
+    new_erasures: impl IntoIterator<Item = Evidence>,
+) -> Evidence {
     let prior_found = prior.found();
     let Evidence(mut fields) = prior;
     let mut erasures = match fields.remove(ERASED_KEY) {
@@ -98,8 +101,14 @@ mod tests {
     fn prior_evidence_without_found_counts_as_unknown() {
         for prior in [json!([{"rows": {"a": 0}}]), json!([{"unanswered": true}])] {
             let prior = Evidence(Map::from_iter([(ERASED_KEY.to_owned(), prior)]));
-            assert_eq!(merge_erasures(prior.clone(), [evidence_with_found(Some(false))]).found(), None);
-            assert_eq!(merge_erasures(prior, [evidence_with_found(Some(true))]).found(), Some(true));
+            assert_eq!(
+                merge_erasures(prior.clone(), [evidence_with_found(Some(false))]).found(),
+                None
+            );
+            assert_eq!(
+                merge_erasures(prior, [evidence_with_found(Some(true))]).found(),
+                Some(true)
+            );
         }
         assert_eq!(merge_erasures(Evidence::default(), []).found(), None);
     }

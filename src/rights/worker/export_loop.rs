@@ -11,22 +11,22 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, warn};
 
 use super::backoff;
+use super::batch_stats::BatchStatsRecorder;
 use super::breaker::{MAX_LOGIN_RETRY_INTERVAL, MAX_PROBE_INTERVAL};
+use super::chunk_writer::ChunkWriter;
 use super::clock::BootInstant;
+use super::decrypt::{decrypt_identifiers, decryption_failure};
 use super::lease::{self, LocalLease, while_held};
 use super::metrics::{Metrics, TargetMetrics};
-use super::decrypt::{decrypt_identifiers, decryption_failure};
-use super::batch_stats::BatchStatsRecorder;
-use super::chunk_writer::ChunkWriter;
 use super::renewal::{self, LEDGER_RETRY_DELAY};
-use super::results::{self, claimed_at, build_step_report, report_results, report_stats};
+use super::results::{self, build_step_report, claimed_at, report_results, report_stats};
 use super::rule_check::{RulesChecked, wait_for_first_check};
 use super::step_outcome::{StepOutcome, estimate_database_time};
 use super::wakeups::WakeupReceiver;
 use crate::log_fields::batch_span;
-use domicile_connectors::{Connector, TargetError, FailureReason, Subject};
-use domicile_ledger::model::{PrivacyRequestKind, FinalOutcome};
+use domicile_connectors::{Connector, FailureReason, Subject, TargetError};
 use domicile_ledger::encryption::Keyring;
+use domicile_ledger::model::{FinalOutcome, PrivacyRequestKind};
 use domicile_ledger::workflow_file::Target;
 use domicile_ledger::{ClaimedStep, Ledger, LedgerError};
 
@@ -125,7 +125,12 @@ impl ExportLoop {
     }
 
     /// Exports one data subject while renewing the lease, and records the result in the ledger.
-    async fn execute_step(&self, step: ClaimedStep, claim_sent_at: BootInstant, stats: &mut BatchStatsRecorder) {
+    async fn execute_step(
+        &self,
+        step: ClaimedStep,
+        claim_sent_at: BootInstant,
+        stats: &mut BatchStatsRecorder,
+    ) {
         let metrics = self.metrics.for_target(&self.target, &self.region);
         metrics.record_claim(1);
         let lease = LocalLease::new(claim_sent_at);
@@ -160,17 +165,31 @@ impl ExportLoop {
         };
         let delay = match &outcome {
             // One failed login for each waiting request could lock the account.
-            StepOutcome::Retry(failure) if failure.reason == FailureReason::Credentials => MAX_LOGIN_RETRY_INTERVAL,
+            StepOutcome::Retry(failure) if failure.reason == FailureReason::Credentials => {
+                MAX_LOGIN_RETRY_INTERVAL
+            }
             StepOutcome::Retry(failure) if failure.reason.is_target_wide() => MAX_PROBE_INTERVAL,
             _ => Duration::ZERO,
         };
         let now = estimate_database_time(claimed_at(&step), elapsed);
         let results = vec![build_step_report(&step, now, outcome, None)];
-        report_results(&self.ledger, results::BatchReport { results, claim_sent_at }, metrics).await;
+        report_results(
+            &self.ledger,
+            results::BatchReport {
+                results,
+                claim_sent_at,
+            },
+            metrics,
+        )
+        .await;
         self.sleep(delay).await;
     }
 
-    async fn export(&self, step: &ClaimedStep, metrics: TargetMetrics<'_>) -> Result<(), ExportError> {
+    async fn export(
+        &self,
+        step: &ClaimedStep,
+        metrics: TargetMetrics<'_>,
+    ) -> Result<(), ExportError> {
         let identifiers = decrypt_identifiers(&self.keys, step, PrivacyRequestKind::Access)?;
         let key = self
             .keys
@@ -187,7 +206,10 @@ impl ExportLoop {
             Err(TargetError::new(FailureReason::Timeout, message))
         });
         let result = match exported {
-            Ok(evidence) => writer.finish().await.map(|chunk_count| (chunk_count, evidence)),
+            Ok(evidence) => writer
+                .finish()
+                .await
+                .map(|chunk_count| (chunk_count, evidence)),
             Err(failure) => Err(failure),
         };
         let (chunk_count, evidence) = match result {
@@ -198,12 +220,19 @@ impl ExportLoop {
         if evidence.0.is_empty() {
             let message =
                 "the connector returned no evidence for the export; this is a bug in Domicile";
-            return Err(ExportError::Failed(TargetError::new(FailureReason::Protocol, message)));
+            return Err(ExportError::Failed(TargetError::new(
+                FailureReason::Protocol,
+                message,
+            )));
         }
         loop {
-            let completion = self
-                .ledger
-                .complete_export(step.step, step.lease, chunk_count, &evidence, &self.rules_digest);
+            let completion = self.ledger.complete_export(
+                step.step,
+                step.lease,
+                chunk_count,
+                &evidence,
+                &self.rules_digest,
+            );
             match completion.await {
                 Ok(true) => {
                     metrics.record_step_completed(&FinalOutcome::Exported, evidence.found());
@@ -218,7 +247,10 @@ impl ExportLoop {
                     let message = format!(
                         "failed to record the completed export: the ledger returned error {code}"
                     );
-                    return Err(ExportError::Failed(TargetError::new(FailureReason::Refused, message)));
+                    return Err(ExportError::Failed(TargetError::new(
+                        FailureReason::Refused,
+                        message,
+                    )));
                 }
                 // Retry until the lease expires, which cancels this future.
                 Err(error) => {

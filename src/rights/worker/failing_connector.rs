@@ -7,7 +7,7 @@
 use futures::future::{BoxFuture, ready};
 
 use domicile_connectors::{
-    SubjectResults, Connector, ExportWriter, TargetError, Presence, FailureReason, Residue, Subject,
+    Connector, ExportWriter, FailureReason, Presence, Residue, Subject, SubjectResults, TargetError,
 };
 use domicile_ledger::model::{Evidence, Finding};
 

@@ -52,7 +52,10 @@ impl LocalLease {
     /// Extends the lease after a renewal that was sent at `sent_at` succeeded. Never shortens the
     /// lease, and never revives an abandoned one.
     pub fn extend(&self, sent_at: BootInstant) {
-        let later_expiry = |expires_at: u64| (expires_at != ABANDONED && expires_at < local_expiry(sent_at)).then(|| local_expiry(sent_at));
+        let later_expiry = |expires_at: u64| {
+            (expires_at != ABANDONED && expires_at < local_expiry(sent_at))
+                .then(|| local_expiry(sent_at))
+        };
         // It is not an error if the expiry stays unchanged.
         let _ = self
             .expires_at
@@ -79,12 +82,17 @@ impl LocalLease {
 }
 
 fn local_expiry(sent_at: BootInstant) -> u64 {
-    sent_at.saturating_add(LEASE_DURATION.saturating_sub(CLOCK_DRIFT_MARGIN)).0
+    sent_at
+        .saturating_add(LEASE_DURATION.saturating_sub(CLOCK_DRIFT_MARGIN))
+        .0
 }
 
 /// Runs `work` while the lease is held. Once the lease ends, returns an error without polling
 /// `work` again.
-pub async fn while_held<T>(lease: &LocalLease, work: impl Future<Output = T>) -> Result<T, LeaseExpiredError> {
+pub async fn while_held<T>(
+    lease: &LocalLease,
+    work: impl Future<Output = T>,
+) -> Result<T, LeaseExpiredError> {
     let mut work = pin!(work);
     let mut timer = pin!(tokio::time::sleep(lease.remaining(BootInstant::now())));
     let mut abandoned = pin!(lease.abandoned.cancelled());

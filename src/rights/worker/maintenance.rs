@@ -107,7 +107,9 @@ async fn publish_workflow(ledger: &Ledger, workflow: &Workflow) -> Result<(), Le
     // First, because steps are claimed and requests can close as soon as the ledger knows the targets.
     ledger.track_responses(revision, workflow.has_desk).await?;
     ledger.publish_targets(revision, &workflow.targets).await?;
-    ledger.publish_accepted_omissions(revision, &workflow.accepted_omissions).await
+    ledger
+        .publish_accepted_omissions(revision, &workflow.accepted_omissions)
+        .await
 }
 
 /// Closes the requests whose keys the configuration declares as lost.

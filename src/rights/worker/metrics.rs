@@ -233,8 +233,16 @@ impl TargetMetrics<'_> {
     pub fn init(&self, residue: Option<Duration>) {
         self.set_breaker_state(BreakerState::Closed);
         // Export these counters as 0 from the start, so that alerts detect their first increase.
-        drop(self.metrics.probe_failures.get_or_create(&self.sink_labels()));
-        drop(self.metrics.resurrections.get_or_create(&self.sink_labels()));
+        drop(
+            self.metrics
+                .probe_failures
+                .get_or_create(&self.sink_labels()),
+        );
+        drop(
+            self.metrics
+                .resurrections
+                .get_or_create(&self.sink_labels()),
+        );
         drop(self.metrics.lease_losses.get_or_create(&self.sink_labels()));
         if let Some(residue) = residue {
             let labels = CopyLabels {
@@ -242,7 +250,10 @@ impl TargetMetrics<'_> {
                 copy_kind: "own",
             };
             let seconds = i64::try_from(residue.as_secs()).unwrap_or(i64::MAX);
-            self.metrics.residue_bound.get_or_create(&labels).set(seconds);
+            self.metrics
+                .residue_bound
+                .get_or_create(&labels)
+                .set(seconds);
         }
     }
 
@@ -259,7 +270,10 @@ impl TargetMetrics<'_> {
     pub fn record_claim(&self, steps: usize) {
         self.metrics.claims.get_or_create(&self.sink_labels()).inc();
         let steps = u64::try_from(steps).unwrap_or(u64::MAX);
-        self.metrics.steps_claimed.get_or_create(&self.sink_labels()).inc_by(steps);
+        self.metrics
+            .steps_claimed
+            .get_or_create(&self.sink_labels())
+            .inc_by(steps);
     }
 
     /// Records the duration and the outcome of a batch.
@@ -311,17 +325,26 @@ impl TargetMetrics<'_> {
 
     /// Counts a probe that could not determine whether the data is gone.
     pub fn record_probe_failure(&self) {
-        self.metrics.probe_failures.get_or_create(&self.sink_labels()).inc();
+        self.metrics
+            .probe_failures
+            .get_or_create(&self.sink_labels())
+            .inc();
     }
 
     /// Counts erased data that was found again.
     pub fn record_resurrection(&self) {
-        self.metrics.resurrections.get_or_create(&self.sink_labels()).inc();
+        self.metrics
+            .resurrections
+            .get_or_create(&self.sink_labels())
+            .inc();
     }
 
     /// Counts a batch that was aborted because its lease ended.
     pub fn record_lease_loss(&self) {
-        self.metrics.lease_losses.get_or_create(&self.sink_labels()).inc();
+        self.metrics
+            .lease_losses
+            .get_or_create(&self.sink_labels())
+            .inc();
     }
 
     /// Counts results that the ledger discarded because the lease was no longer held.
@@ -339,7 +362,10 @@ impl TargetMetrics<'_> {
             BreakerState::HalfOpen => 1,
             BreakerState::Open { .. } => 2,
         };
-        self.metrics.breaker_state.get_or_create(&self.sink_labels()).set(value);
+        self.metrics
+            .breaker_state
+            .get_or_create(&self.sink_labels())
+            .set(value);
     }
 
     pub fn record_ledger_error(&self, call: &'static str) {

@@ -38,7 +38,10 @@ pub async fn keep_renewing(
     loop {
         tokio::time::sleep(delay).await;
         let sent_at = BootInstant::now();
-        match ledger.renew_leases(held_leases, lease::LEASE_DURATION).await {
+        match ledger
+            .renew_leases(held_leases, lease::LEASE_DURATION)
+            .await
+        {
             Ok(renewed) if renewed.iter().all(|renewed| *renewed) => {
                 lease.extend(sent_at);
                 delay = lease::RENEW_INTERVAL;

@@ -18,7 +18,7 @@ use super::step_outcome::{StepOutcome, estimate_database_time};
 use crate::log_fields::RequestIds;
 use domicile_connectors::TargetError;
 use domicile_ledger::model::Evidence;
-use domicile_ledger::{ClaimedStep, FinishedStep, AttemptResult, Ledger, LedgerError, BatchStats};
+use domicile_ledger::{AttemptResult, BatchStats, ClaimedStep, FinishedStep, Ledger, LedgerError};
 
 /// How long to retry while the ledger is unavailable. This exceeds the lease duration, because a
 /// result is accepted until another worker claims the step.
@@ -75,8 +75,12 @@ pub fn build_step_report(
         StepOutcome::Done(outcome, evidence) => AttemptResult::Done(outcome, evidence),
         StepOutcome::Settle(after, erasure) => AttemptResult::Settle { after, erasure },
         StepOutcome::Retry(failure) => {
-            let remaining = Duration::try_from(step.deadline.duration_since(now)).unwrap_or_default();
-            retry(failure, backoff::delay_range(step.failures.saturating_add(1), remaining))
+            let remaining =
+                Duration::try_from(step.deadline.duration_since(now)).unwrap_or_default();
+            retry(
+                failure,
+                backoff::delay_range(step.failures.saturating_add(1), remaining),
+            )
         }
         StepOutcome::Defer(failure) => retry(failure, DEFER_DELAY),
         StepOutcome::Release => AttemptResult::Release,
@@ -124,7 +128,8 @@ pub async fn report_results(ledger: &Ledger, batch: BatchReport, metrics: Target
                 let elapsed = BootInstant::now().duration_since(claim_sent_at);
                 for (report, _) in part.iter().zip(accepted).filter(|(_, accepted)| *accepted) {
                     if let Some((submitted_at, claimed)) = report.propagation_times {
-                        let age = estimate_database_time(claimed, elapsed).duration_since(submitted_at);
+                        let age =
+                            estimate_database_time(claimed, elapsed).duration_since(submitted_at);
                         metrics.observe_propagation(Duration::try_from(age).unwrap_or_default());
                     }
                     if let AttemptResult::Done(outcome, evidence) = &report.finished.result {
@@ -170,7 +175,8 @@ fn log_results(part: &[StepReport], accepted: &[bool]) {
         let steps = part.iter().zip(accepted).filter(|(_, accepted)| **accepted);
         let steps = steps.map(|(report, _)| &report.finished);
         RequestIds(
-            steps.filter(move |report| predicate(&report.result))
+            steps
+                .filter(move |report| predicate(&report.result))
                 .map(|report| report.step.request),
         )
     };
@@ -182,7 +188,8 @@ fn log_results(part: &[StepReport], accepted: &[bool]) {
     if !settling.is_empty() {
         info!(request = %settling, "data verified as absent; a second verification is scheduled");
     }
-    let waiting = ids_where(|result| matches!(result, AttemptResult::Retry { .. } | AttemptResult::Release));
+    let waiting =
+        ids_where(|result| matches!(result, AttemptResult::Retry { .. } | AttemptResult::Release));
     if !waiting.is_empty() {
         debug!(request = %waiting, "step not completed; it will be retried");
     }

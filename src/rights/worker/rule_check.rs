@@ -16,16 +16,16 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
+use super::bisection::FailureScope;
 use super::breaker::MAX_LOGIN_RETRY_INTERVAL;
 use super::clock::BootInstant;
-use super::bisection::FailureScope;
+use super::maintenance;
 use super::metrics::Metrics;
 use super::step_outcome::failure_scope;
-use super::maintenance;
-use domicile_connectors::{Connector, TargetError, FailureReason};
+use domicile_connectors::{Connector, FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
 use domicile_ledger::workflow_file::Target;
-use domicile_ledger::{UPDATE_BATCH_SIZE, Ledger, LedgerError};
+use domicile_ledger::{Ledger, LedgerError, UPDATE_BATCH_SIZE};
 
 /// Approximate interval between checks. Unchanged findings are reported to the ledger again after
 /// this time.
@@ -56,7 +56,8 @@ const STARTUP_CHECKS: u32 = 2;
 /// Minimum intervals between immediate retries for a flapping target: the first for target-wide
 /// failures, the second for failures that a subject may have caused. Poison items must not be
 /// retried each time another subject succeeds.
-const RESCHEDULE_COOLDOWNS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+const RESCHEDULE_COOLDOWNS: (Duration, Duration) =
+    (Duration::from_secs(5), Duration::from_secs(300));
 
 /// Notifications between a target's erasure loop and its rule checker.
 #[derive(Debug, Default)]
@@ -153,7 +154,11 @@ impl RuleChecker {
                 reschedule_pending = !self.reschedule_failed_steps().await;
             }
             let up_to_date = !reschedule_pending && (reported.is_some() || !history.has_result);
-            let delay = if up_to_date { update.delay } else { MIN_CHECK_INTERVAL };
+            let delay = if up_to_date {
+                update.delay
+            } else {
+                MIN_CHECK_INTERVAL
+            };
             self.wait_for_next_check(delay.mul_f64(0.75 + rand::random::<f64>() / 4.0))
                 .await;
         }
@@ -162,9 +167,15 @@ impl RuleChecker {
     /// Reports the findings to the ledger, and returns whether the ledger accepted them.
     async fn report(&self, findings: &[Finding]) -> bool {
         let already_checked = *self.rules_checked.borrow();
-        for _ in 0..if already_checked { 1 } else { FIRST_REPORT_ATTEMPTS } {
+        for _ in 0..if already_checked {
+            1
+        } else {
+            FIRST_REPORT_ATTEMPTS
+        } {
             let (target, rules) = (&self.target.name, self.rules_digest.as_deref());
-            let call = self.ledger.report_findings(target, &self.region, rules, findings);
+            let call = self
+                .ledger
+                .report_findings(target, &self.region, rules, findings);
             match call.await {
                 Ok(true) => {
                     self.rules_checked.send_replace(true);
@@ -286,14 +297,23 @@ impl CheckHistory {
             Ok(findings) => {
                 let is_blocking = |finding: &&Finding| finding.severity == Severity::Blocking;
                 let is_resolved = |old: &Finding| !findings.contains(old);
-                let maybe_fixed = self.completed_checks < STARTUP_CHECKS || self.findings.iter().filter(is_blocking).any(is_resolved);
+                let maybe_fixed = self.completed_checks < STARTUP_CHECKS
+                    || self.findings.iter().filter(is_blocking).any(is_resolved);
                 let has_blocking = findings.iter().any(|finding| is_blocking(&finding));
                 self.completed_checks = self.completed_checks.saturating_add(1);
                 self.ignored_failure = false;
                 if !has_blocking {
                     self.failing_streak = 0;
                 }
-                (findings, maybe_fixed, if has_blocking { self.next_failing_interval() } else { CHECK_INTERVAL })
+                (
+                    findings,
+                    maybe_fixed,
+                    if has_blocking {
+                        self.next_failing_interval()
+                    } else {
+                        CHECK_INTERVAL
+                    },
+                )
             }
             // Ignore a single transient failure, such as a server restart.
             Err(failure) if !self.ignored_failure && is_transient(failure.reason) => {
@@ -316,7 +336,9 @@ impl CheckHistory {
     }
 
     fn next_failing_interval(&mut self) -> Duration {
-        let delay = MIN_CHECK_INTERVAL.saturating_mul(1 + self.failing_streak / CHECKS_PER_BACKOFF_STEP).min(MAX_FAILING_INTERVAL);
+        let delay = MIN_CHECK_INTERVAL
+            .saturating_mul(1 + self.failing_streak / CHECKS_PER_BACKOFF_STEP)
+            .min(MAX_FAILING_INTERVAL);
         self.failing_streak = self.failing_streak.saturating_add(1);
         delay
     }
@@ -330,7 +352,10 @@ fn is_transient(reason: FailureReason) -> bool {
         | FailureReason::Locked
         | FailureReason::StillThere
         | FailureReason::Protocol => true,
-        FailureReason::Credentials | FailureReason::Missing | FailureReason::Identifier | FailureReason::Refused => false,
+        FailureReason::Credentials
+        | FailureReason::Missing
+        | FailureReason::Identifier
+        | FailureReason::Refused => false,
     }
 }
 
@@ -356,46 +381,84 @@ mod tests {
         let missing = || finding(Severity::Blocking, "table a isn't there");
         let advice = || finding(Severity::Advice, "an index would help");
         for _ in 0..STARTUP_CHECKS {
-            assert_eq!(history.record(Ok(vec![missing()])), update(true, MIN_CHECK_INTERVAL));
+            assert_eq!(
+                history.record(Ok(vec![missing()])),
+                update(true, MIN_CHECK_INTERVAL)
+            );
         }
-        assert_eq!(history.record(Ok(vec![missing()])), update(false, MIN_CHECK_INTERVAL));
+        assert_eq!(
+            history.record(Ok(vec![missing()])),
+            update(false, MIN_CHECK_INTERVAL)
+        );
         let another = finding(Severity::Blocking, "table a lacks column b");
-        assert_eq!(history.record(Ok(vec![another])), update(true, MIN_CHECK_INTERVAL));
-        assert_eq!(history.record(Ok(vec![advice()])), update(true, CHECK_INTERVAL));
-        assert_eq!(history.record(Ok(Vec::new())), update(false, CHECK_INTERVAL));
+        assert_eq!(
+            history.record(Ok(vec![another])),
+            update(true, MIN_CHECK_INTERVAL)
+        );
+        assert_eq!(
+            history.record(Ok(vec![advice()])),
+            update(true, CHECK_INTERVAL)
+        );
+        assert_eq!(
+            history.record(Ok(Vec::new())),
+            update(false, CHECK_INTERVAL)
+        );
         // The problem persists for hours.
         for _ in 0..1_000 {
             history.record(Ok(vec![missing()]));
         }
-        assert_eq!(history.record(Ok(vec![missing()])), update(false, MAX_FAILING_INTERVAL));
+        assert_eq!(
+            history.record(Ok(vec![missing()])),
+            update(false, MAX_FAILING_INTERVAL)
+        );
         assert_eq!(history.record(Ok(Vec::new())), update(true, CHECK_INTERVAL));
-        assert_eq!(history.record(Ok(vec![missing()])), update(false, MIN_CHECK_INTERVAL));
+        assert_eq!(
+            history.record(Ok(vec![missing()])),
+            update(false, MIN_CHECK_INTERVAL)
+        );
     }
 
     #[test]
     fn persistent_check_failure_becomes_finding() {
         let mut history = CheckHistory::default();
-        let unreachable_target = || Err(TargetError::new(FailureReason::Unreachable, "nobody answers"));
+        let unreachable_target = || {
+            Err(TargetError::new(
+                FailureReason::Unreachable,
+                "nobody answers",
+            ))
+        };
         for _ in 0..STARTUP_CHECKS {
             history.record(Ok(Vec::new()));
         }
-        assert_eq!(history.record(unreachable_target()), update(false, MIN_CHECK_INTERVAL));
+        assert_eq!(
+            history.record(unreachable_target()),
+            update(false, MIN_CHECK_INTERVAL)
+        );
         assert_eq!(details(&history), [""; 0]);
-        assert_eq!(history.record(unreachable_target()), update(false, MIN_CHECK_INTERVAL));
+        assert_eq!(
+            history.record(unreachable_target()),
+            update(false, MIN_CHECK_INTERVAL)
+        );
         assert_eq!(details(&history), ["nobody answers"]);
         assert_eq!(history.record(Ok(Vec::new())), update(true, CHECK_INTERVAL));
 
         // Rejected credentials need an administrator, so they are reported immediately. Retries are
         // slow enough to avoid an account lockout.
         let refused = Err(TargetError::new(FailureReason::Credentials, "no password"));
-        assert_eq!(history.record(refused), update(false, MAX_LOGIN_RETRY_INTERVAL));
+        assert_eq!(
+            history.record(refused),
+            update(false, MAX_LOGIN_RETRY_INTERVAL)
+        );
         assert_eq!(details(&history), ["no password"]);
     }
 
     #[test]
     fn reschedule_cooldown_is_longer_if_subject_may_be_at_fault() {
         let ago = |seconds| Some(Duration::from_secs(seconds));
-        assert!(should_reschedule(FailureReason::Unreachable, None) && should_reschedule(FailureReason::Refused, None));
+        assert!(
+            should_reschedule(FailureReason::Unreachable, None)
+                && should_reschedule(FailureReason::Refused, None)
+        );
         assert!(should_reschedule(FailureReason::Unreachable, ago(6)));
         assert!(!should_reschedule(FailureReason::Refused, ago(6)));
         assert!(!should_reschedule(FailureReason::Unreachable, ago(1)));

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::bisection::FailureScope;
 use super::evidence::merge_evidence;
-use domicile_connectors::{TargetError, FailureReason, Residue};
+use domicile_connectors::{FailureReason, Residue, TargetError};
 use domicile_ledger::model::{Evidence, FinalOutcome};
 
 /// Classifies a failure by whether a single subject can have caused it.
@@ -25,9 +25,10 @@ use domicile_ledger::model::{Evidence, FinalOutcome};
 pub fn failure_scope(reason: FailureReason) -> FailureScope {
     match reason {
         // No subject can cause a missing table or a failed login.
-        FailureReason::Unreachable | FailureReason::Credentials | FailureReason::Missing | FailureReason::Protocol => {
-            FailureScope::Target
-        }
+        FailureReason::Unreachable
+        | FailureReason::Credentials
+        | FailureReason::Missing
+        | FailureReason::Protocol => FailureScope::Target,
         // One subject's ten million rows can cause a timeout, and one subject's value can be
         // rejected.
         FailureReason::Timeout
@@ -92,7 +93,11 @@ pub struct StepContext {
 
 /// Decides the outcome of a step. `prior_evidence` is the evidence from its earlier attempts.
 #[must_use]
-pub fn decide_outcome(context: &StepContext, prior_evidence: Evidence, result: ErasureResult) -> StepOutcome {
+pub fn decide_outcome(
+    context: &StepContext,
+    prior_evidence: Evidence,
+    result: ErasureResult,
+) -> StepOutcome {
     match result {
         ErasureResult::Failed(error) => StepOutcome::Retry(error),
         ErasureResult::TargetFailed(error) => StepOutcome::Defer(error),
@@ -103,7 +108,9 @@ pub fn decide_outcome(context: &StepContext, prior_evidence: Evidence, result: E
             residue_until,
             recheck_after,
         } => {
-            let settle_time = context.settle_time.filter(|_| !context.settling || erased.is_some());
+            let settle_time = context
+                .settle_time
+                .filter(|_| !context.settling || erased.is_some());
             let evidence = merge_evidence(prior_evidence, erased, probed);
             if let Some(after) = settle_time.max(recheck_after) {
                 return StepOutcome::Settle(after, evidence);
@@ -163,11 +170,13 @@ mod tests {
                 prop::option::of(arbitrary_timestamp()),
                 prop::option::of((1u64..100).prop_map(Duration::from_secs))
             )
-                .prop_map(|(erased, probed, residue_until, recheck_after)| ErasureResult::Absent {
-                    erased,
-                    probed,
-                    residue_until,
-                    recheck_after
+                .prop_map(|(erased, probed, residue_until, recheck_after)| {
+                    ErasureResult::Absent {
+                        erased,
+                        probed,
+                        residue_until,
+                        recheck_after,
+                    }
                 }),
             arbitrary_failure().prop_map(ErasureResult::Failed),
             arbitrary_failure().prop_map(ErasureResult::TargetFailed),

@@ -17,7 +17,11 @@ pub struct TargetDiff {
 /// Compares the running targets with the desired targets of `region`. An unchanged target keeps its
 /// loops, connections and circuit breaker state.
 #[must_use]
-pub fn diff_targets(running: &BTreeMap<String, Target>, desired: &[Target], region: &str) -> TargetDiff {
+pub fn diff_targets(
+    running: &BTreeMap<String, Target>,
+    desired: &[Target],
+    region: &str,
+) -> TargetDiff {
     let in_region: BTreeMap<&str, &Target> = desired
         .iter()
         .filter(|target| target.regions.iter().any(|r| r == region))
@@ -67,14 +71,18 @@ mod tests {
 
     fn arbitrary_targets() -> impl Strategy<Value = Vec<Target>> {
         prop::collection::vec(arbitrary_target(), 0..8).prop_map(|generated| {
-            let by_name: BTreeMap<_, _> = generated.into_iter().map(|t| (t.name.clone(), t)).collect();
+            let by_name: BTreeMap<_, _> =
+                generated.into_iter().map(|t| (t.name.clone(), t)).collect();
             by_name.into_values().collect()
         })
     }
 
     fn apply(running: &mut BTreeMap<String, Target>, diff: TargetDiff) {
         for name in diff.to_stop {
-            assert!(running.remove(&name).is_some(), "stopped a target that was not running");
+            assert!(
+                running.remove(&name).is_some(),
+                "stopped a target that was not running"
+            );
         }
         for target in diff.to_start {
             assert!(

@@ -28,7 +28,11 @@ impl WakeupSender {
     }
 
     /// Forwards notifications from the ledger's listener until `stop` is canceled.
-    pub async fn forward_notifications(self, listener: domicile_ledger::WorkListener, stop: CancellationToken) {
+    pub async fn forward_notifications(
+        self,
+        listener: domicile_ledger::WorkListener,
+        stop: CancellationToken,
+    ) {
         let forward = async {
             loop {
                 listener.notified().await;

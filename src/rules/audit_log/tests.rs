@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use jiff::ToSpan as _;
 use proptest::prelude::*;
 
+use super::export::{CheckpointSignature, ExportEntry, ExportHeader, ExportTrailer, to_json_line};
 use super::verify::{AuditLogVerifier, VerifiedAuditLog};
-use super::export::{ExportHeader, ExportTrailer, ExportEntry, CheckpointSignature, to_json_line};
 use super::*;
 use crate::residency::attestation::chain::{ChainError, TrustAnchors};
 use crate::residency::attestation::signing::{NamedKey, SigningKey};
@@ -143,7 +143,9 @@ fn verifies_growing_audit_log() {
         keys: BTreeSet::from([SigningKey::from_seed(2).public_key().id()]),
         ..anchors
     };
-    let message = verify_export(&ledger.export(), &wrong_key).unwrap_err().to_string();
+    let message = verify_export(&ledger.export(), &wrong_key)
+        .unwrap_err()
+        .to_string();
     assert!(
         message.contains("not one of the keys passed with --key"),
         "{message}"
@@ -237,7 +239,10 @@ fn reports_entries_lost_in_restore() {
         since: Some(head.clone()),
         ..TrustAnchors::default()
     };
-    assert_eq!(verify_export(&ledger.export(), &anchors).unwrap().entries, 11);
+    assert_eq!(
+        verify_export(&ledger.export(), &anchors).unwrap().entries,
+        11
+    );
 }
 
 #[test]
@@ -274,7 +279,10 @@ fn allows_purged_texts_only_after_retention_period() {
         signature: None,
     });
     let second = next_checkpoint(Some(&first), &head, OWNER, now()).unwrap();
-    assert_eq!((second.retention_months, second.retention_cutoff), (24, first.retention_cutoff));
+    assert_eq!(
+        (second.retention_months, second.retention_cutoff),
+        (24, first.retention_cutoff)
+    );
     assert_eq!(next_checkpoint(Some(&second), &head, OWNER, now()), None);
 }
 

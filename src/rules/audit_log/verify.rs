@@ -7,8 +7,10 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::export::{ExportHeader, ExportTrailer, ExportEntry, FORMAT, CheckpointSignature};
-use super::{GENESIS_HASH, Checkpoint, LostCheckpoint, PAYLOAD_TYPE, text_digest, entry_hash, months_before};
+use super::export::{CheckpointSignature, ExportEntry, ExportHeader, ExportTrailer, FORMAT};
+use super::{
+    Checkpoint, GENESIS_HASH, LostCheckpoint, PAYLOAD_TYPE, entry_hash, months_before, text_digest,
+};
 use crate::drill::reports::check_signing_key;
 use crate::residency::attestation::chain::{ChainError, TrustAnchors};
 
@@ -122,7 +124,10 @@ impl<'a> AuditLogVerifier<'a> {
 
     /// Verifies an entry against the previous one. Returns its timestamp and, if it is signed, its
     /// checkpoint.
-    fn verify_entry(&self, entry: &ExportEntry) -> Result<(Timestamp, Option<SignedCheckpoint>), String> {
+    fn verify_entry(
+        &self,
+        entry: &ExportEntry,
+    ) -> Result<(Timestamp, Option<SignedCheckpoint>), String> {
         let expected = self.entries.saturating_add(1);
         if entry.number != expected {
             return Err(format!(
@@ -153,7 +158,11 @@ impl<'a> AuditLogVerifier<'a> {
     }
 
     /// Verifies an entry's signature, and returns the checkpoint and the key ID.
-    fn verify_signature(&self, entry: &ExportEntry, signature: &Value) -> Result<SignedCheckpoint, String> {
+    fn verify_signature(
+        &self,
+        entry: &ExportEntry,
+        signature: &Value,
+    ) -> Result<SignedCheckpoint, String> {
         let signature = CheckpointSignature::deserialize(signature).map_err(|e| e.to_string())?;
         let key = signature.key.decode().map_err(|e| e.to_string())?;
         let checkpoint: Checkpoint = signature
@@ -163,7 +172,9 @@ impl<'a> AuditLogVerifier<'a> {
         let last = self.last_signed.as_ref();
         let keyid = &signature.key.keyid;
         check_signing_key(keyid, last.map(|(_, key)| key.as_str()), self.anchors)?;
-        if (&checkpoint.namespace, &checkpoint.workflow) != (&self.header.namespace, &self.header.workflow) {
+        if (&checkpoint.namespace, &checkpoint.workflow)
+            != (&self.header.namespace, &self.header.workflow)
+        {
             return Err(format!(
                 "the signature belongs to the audit log of workflow {}/{}",
                 checkpoint.namespace, checkpoint.workflow
@@ -190,7 +201,9 @@ impl<'a> AuditLogVerifier<'a> {
 
     /// Returns whether an entry's text was purged, which also removes its signature.
     fn is_purged(&self, number: u64) -> bool {
-        let found = self.purged.binary_search_by_key(&number, |(purged, _)| *purged);
+        let found = self
+            .purged
+            .binary_search_by_key(&number, |(purged, _)| *purged);
         found.is_ok()
     }
 
@@ -217,10 +230,14 @@ impl<'a> AuditLogVerifier<'a> {
                  audit log again, and check the operator's logs if it is still unsigned".to_owned());
         };
         if trailer.signed != checkpoint.number {
-            return file_error(format!("the signature of entry {} is missing", trailer.signed));
+            return file_error(format!(
+                "the signature of entry {} is missing",
+                trailer.signed
+            ));
         }
         let since = self.since_entry;
-        let unacknowledged = |loss: &&LostCheckpoint| since.is_none_or(|since| since < loss.resumed_at);
+        let unacknowledged =
+            |loss: &&LostCheckpoint| since.is_none_or(|since| since < loss.resumed_at);
         if let Some(loss) = checkpoint.losses.iter().find(unacknowledged) {
             return file_error(format!(
                 "entry {} with hash {}, signed at {}, is no longer in the audit log: entries were modified or removed, or the ledger was \
@@ -239,7 +256,9 @@ impl<'a> AuditLogVerifier<'a> {
                 ));
             }
         }
-        let cutoff = checkpoint.retention_cutoff.max(months_before(now, checkpoint.retention_months));
+        let cutoff = checkpoint
+            .retention_cutoff
+            .max(months_before(now, checkpoint.retention_months));
         let purged_early = |at: Timestamp| at.duration_since(cutoff) > RETENTION_TOLERANCE;
         if let Some((number, at)) = self.purged.iter().find(|(_, at)| purged_early(*at)) {
             return file_error(format!(

@@ -58,7 +58,9 @@ impl Holiday {
     pub fn is_observed_on(&self, date: Date) -> bool {
         let shifted_from = match date.weekday() {
             Weekday::Monday if self.weekend_shift != WeekendShift::Never => date.yesterday().ok(),
-            Weekday::Friday if self.weekend_shift == WeekendShift::NearestWeekday => date.tomorrow().ok(),
+            Weekday::Friday if self.weekend_shift == WeekendShift::NearestWeekday => {
+                date.tomorrow().ok()
+            }
             _ => None,
         };
         self.falls_on(date) || shifted_from.is_some_and(|weekend| self.falls_on(weekend))
@@ -106,8 +108,11 @@ pub struct BusinessCalendar {
 impl BusinessCalendar {
     #[must_use]
     pub fn is_business_day(&self, date: Date) -> bool {
-        let is_holiday =
-            !self.holidays.is_empty() && self.holidays.iter().all(|list| list.observed_on(date).is_some());
+        let is_holiday = !self.holidays.is_empty()
+            && self
+                .holidays
+                .iter()
+                .all(|list| list.observed_on(date).is_some());
         !self.weekend.contains(&date.weekday()) && !is_holiday
     }
 
@@ -139,7 +144,11 @@ impl BusinessCalendar {
 const WEEKEND: &[Weekday] = &[Weekday::Saturday, Weekday::Sunday];
 
 const fn holiday(name: &'static str, date: HolidayDate, weekend_shift: WeekendShift) -> Holiday {
-    Holiday { name, date, weekend_shift }
+    Holiday {
+        name,
+        date,
+        weekend_shift,
+    }
 }
 
 /// US federal holidays. One-off holidays declared by the president (a day of mourning, Christmas
@@ -148,7 +157,11 @@ pub static US_FEDERAL: HolidayList = HolidayList {
     name: "United States",
     citation: "5 U.S.C. 6103(a), (b); Executive Order 11582",
     days: &[
-        holiday("New Year's Day", HolidayDate::Fixed(1, 1), WeekendShift::NearestWeekday),
+        holiday(
+            "New Year's Day",
+            HolidayDate::Fixed(1, 1),
+            WeekendShift::NearestWeekday,
+        ),
         holiday(
             "Birthday of Martin Luther King, Jr.",
             HolidayDate::NthWeekday(1, Weekday::Monday, 3),
@@ -159,18 +172,46 @@ pub static US_FEDERAL: HolidayList = HolidayList {
             HolidayDate::NthWeekday(2, Weekday::Monday, 3),
             WeekendShift::Never,
         ),
-        holiday("Memorial Day", HolidayDate::LastWeekday(5, Weekday::Monday), WeekendShift::Never),
-        holiday("Juneteenth", HolidayDate::Fixed(6, 19), WeekendShift::NearestWeekday),
-        holiday("Independence Day", HolidayDate::Fixed(7, 4), WeekendShift::NearestWeekday),
-        holiday("Labor Day", HolidayDate::NthWeekday(9, Weekday::Monday, 1), WeekendShift::Never),
-        holiday("Columbus Day", HolidayDate::NthWeekday(10, Weekday::Monday, 2), WeekendShift::Never),
-        holiday("Veterans Day", HolidayDate::Fixed(11, 11), WeekendShift::NearestWeekday),
+        holiday(
+            "Memorial Day",
+            HolidayDate::LastWeekday(5, Weekday::Monday),
+            WeekendShift::Never,
+        ),
+        holiday(
+            "Juneteenth",
+            HolidayDate::Fixed(6, 19),
+            WeekendShift::NearestWeekday,
+        ),
+        holiday(
+            "Independence Day",
+            HolidayDate::Fixed(7, 4),
+            WeekendShift::NearestWeekday,
+        ),
+        holiday(
+            "Labor Day",
+            HolidayDate::NthWeekday(9, Weekday::Monday, 1),
+            WeekendShift::Never,
+        ),
+        holiday(
+            "Columbus Day",
+            HolidayDate::NthWeekday(10, Weekday::Monday, 2),
+            WeekendShift::Never,
+        ),
+        holiday(
+            "Veterans Day",
+            HolidayDate::Fixed(11, 11),
+            WeekendShift::NearestWeekday,
+        ),
         holiday(
             "Thanksgiving Day",
             HolidayDate::NthWeekday(11, Weekday::Thursday, 4),
             WeekendShift::Never,
         ),
-        holiday("Christmas Day", HolidayDate::Fixed(12, 25), WeekendShift::NearestWeekday),
+        holiday(
+            "Christmas Day",
+            HolidayDate::Fixed(12, 25),
+            WeekendShift::NearestWeekday,
+        ),
     ],
 };
 
@@ -181,20 +222,36 @@ pub static CALIFORNIA: HolidayList = HolidayList {
     name: "California",
     citation: "Gov. Code 6700, 6701; Civ. Code 7",
     days: &[
-        holiday("New Year's Day", HolidayDate::Fixed(1, 1), WeekendShift::SundayOnly),
+        holiday(
+            "New Year's Day",
+            HolidayDate::Fixed(1, 1),
+            WeekendShift::SundayOnly,
+        ),
         holiday(
             "Dr. Martin Luther King, Jr. Day",
             HolidayDate::NthWeekday(1, Weekday::Monday, 3),
             WeekendShift::Never,
         ),
-        holiday("Lincoln Day", HolidayDate::Fixed(2, 12), WeekendShift::SundayOnly),
+        holiday(
+            "Lincoln Day",
+            HolidayDate::Fixed(2, 12),
+            WeekendShift::SundayOnly,
+        ),
         holiday(
             "the third Monday in February",
             HolidayDate::NthWeekday(2, Weekday::Monday, 3),
             WeekendShift::Never,
         ),
-        holiday("Cesar Chavez Day", HolidayDate::Fixed(3, 31), WeekendShift::SundayOnly),
-        holiday("Genocide Remembrance Day", HolidayDate::Fixed(4, 24), WeekendShift::Never),
+        holiday(
+            "Cesar Chavez Day",
+            HolidayDate::Fixed(3, 31),
+            WeekendShift::SundayOnly,
+        ),
+        holiday(
+            "Genocide Remembrance Day",
+            HolidayDate::Fixed(4, 24),
+            WeekendShift::Never,
+        ),
         holiday(
             "the last Monday in May",
             HolidayDate::LastWeekday(5, Weekday::Monday),
@@ -208,20 +265,36 @@ pub static CALIFORNIA: HolidayList = HolidayList {
             HolidayDate::NthWeekday(9, Weekday::Monday, 1),
             WeekendShift::Never,
         ),
-        holiday("Admission Day", HolidayDate::Fixed(9, 9), WeekendShift::SundayOnly),
+        holiday(
+            "Admission Day",
+            HolidayDate::Fixed(9, 9),
+            WeekendShift::SundayOnly,
+        ),
         holiday(
             "Native American Day",
             HolidayDate::NthWeekday(9, Weekday::Friday, 4),
             WeekendShift::Never,
         ),
-        holiday("Columbus Day", HolidayDate::NthWeekday(10, Weekday::Monday, 2), WeekendShift::Never),
-        holiday("Veterans Day", HolidayDate::Fixed(11, 11), WeekendShift::NearestWeekday),
+        holiday(
+            "Columbus Day",
+            HolidayDate::NthWeekday(10, Weekday::Monday, 2),
+            WeekendShift::Never,
+        ),
+        holiday(
+            "Veterans Day",
+            HolidayDate::Fixed(11, 11),
+            WeekendShift::NearestWeekday,
+        ),
         holiday(
             "Thanksgiving Day",
             HolidayDate::NthWeekday(11, Weekday::Thursday, 4),
             WeekendShift::Never,
         ),
-        holiday("December 25", HolidayDate::Fixed(12, 25), WeekendShift::SundayOnly),
+        holiday(
+            "December 25",
+            HolidayDate::Fixed(12, 25),
+            WeekendShift::SundayOnly,
+        ),
     ],
 };
 

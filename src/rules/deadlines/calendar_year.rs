@@ -10,7 +10,7 @@ use jiff::tz::TimeZone;
 
 use domicile_api::rights_workflow::Regime;
 
-use super::compute_deadlines::{compute_deadlines, bundled_time_zone};
+use super::compute_deadlines::{bundled_time_zone, compute_deadlines};
 use super::regimes::{ALL_REGIMES, rules};
 use super::rules::{PrivacyRequestKind, RegimeRules};
 
@@ -18,9 +18,12 @@ use super::rules::{PrivacyRequestKind, RegimeRules};
 /// `regime_ids` is known and applicable.
 #[must_use]
 pub fn receipt_date(regime_ids: &[String], kind: PrivacyRequestKind, received: Timestamp) -> Date {
-    let regimes = ALL_REGIMES.iter().filter(|law| regime_ids.iter().any(|id| id == law.id));
+    let regimes = ALL_REGIMES
+        .iter()
+        .filter(|law| regime_ids.iter().any(|id| id == law.id));
     let regimes: Vec<Regime> = regimes.map(|law| law.regime).collect();
-    let governing = compute_deadlines(&regimes, kind, received).map(|deadlines| rules(deadlines.governing));
+    let governing =
+        compute_deadlines(&regimes, kind, received).map(|deadlines| rules(deadlines.governing));
     let zone = governing
         .ok()
         .and_then(|law| bundled_time_zone(law.zones.received_in).ok());
@@ -61,7 +64,11 @@ mod tests {
             ("us-ca-ccpa", "2026-12-04T07:59:59Z"),
             ("unheard-of", "2026-12-03T23:59:59Z"),
         ] {
-            let date = receipt_date(&[law.to_owned()], PrivacyRequestKind::Deletion, at.parse().unwrap());
+            let date = receipt_date(
+                &[law.to_owned()],
+                PrivacyRequestKind::Deletion,
+                at.parse().unwrap(),
+            );
             assert_eq!(date.to_string(), "2026-12-03", "{law}");
         }
     }

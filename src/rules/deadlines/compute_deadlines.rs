@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use super::calendar::FirstDay;
 use super::regimes::rules;
-use super::rules::{PrivacyRequestKind, Period, RegimeRules, DeletionScope, PeriodUnit};
+use super::rules::{DeletionScope, Period, PeriodUnit, PrivacyRequestKind, RegimeRules};
 use domicile_api::rights_workflow::Regime;
 
 /// The legal deadlines of a request.
@@ -65,9 +65,7 @@ pub enum DeadlineError {
     #[error("no regime is specified: specify at least one, because it determines the deadlines")]
     NoRegime,
     #[error("none of the specified regimes grants a right to {kind}: specify a regime that does")]
-    RightNotGranted {
-        kind: PrivacyRequestKind,
-    },
+    RightNotGranted { kind: PrivacyRequestKind },
     /// A deadline falls outside the supported date range.
     #[error(
         "failed to calculate the deadlines under {regime} from {received}: the date is out of range"
@@ -86,9 +84,7 @@ pub enum ExtensionError {
     #[error(
         "the deadline was already extended to {to} and can be extended only once: respond by that date"
     )]
-    AlreadyExtended {
-        to: Timestamp,
-    },
+    AlreadyExtended { to: Timestamp },
     #[error("the deadline cannot be extended under {regime}: respond by {answer_by}")]
     NotExtendable {
         regime: &'static str,
@@ -105,10 +101,7 @@ pub enum ExtensionError {
         "the extension notice is dated {notice}, which is in the future (the current time is {now}): notify the data subject first, then \
          record the extension"
     )]
-    NoticeInFuture {
-        notice: Timestamp,
-        now: Timestamp,
-    },
+    NoticeInFuture { notice: Timestamp, now: Timestamp },
     #[error(
         "the data subject was notified at {notice}, after the initial response period ended at {notice_by}. An extension is valid only \
          if the data subject is notified of it, with the reason, within the initial period. The response is overdue"
@@ -131,7 +124,10 @@ pub enum ExtensionError {
 
 /// Returns the rules of the regimes that grant a right to `kind`, deduplicated and in `Regime`
 /// order.
-pub(super) fn applicable_rules(regimes: &[Regime], kind: PrivacyRequestKind) -> Result<Vec<&'static RegimeRules>, DeadlineError> {
+pub(super) fn applicable_rules(
+    regimes: &[Regime],
+    kind: PrivacyRequestKind,
+) -> Result<Vec<&'static RegimeRules>, DeadlineError> {
     if regimes.is_empty() {
         return Err(DeadlineError::NoRegime);
     }
@@ -152,7 +148,11 @@ pub(super) fn applicable_rules(regimes: &[Regime], kind: PrivacyRequestKind) -> 
 /// With several regimes, the earliest of each deadline and the widest deletion scope apply. Regimes
 /// that grant no right to `kind` are ignored. Fails if no regime remains, or if a deadline would
 /// fall after the year 9999.
-pub fn compute_deadlines(regimes: &[Regime], kind: PrivacyRequestKind, received: Timestamp) -> Result<RequestDeadlines, DeadlineError> {
+pub fn compute_deadlines(
+    regimes: &[Regime],
+    kind: PrivacyRequestKind,
+    received: Timestamp,
+) -> Result<RequestDeadlines, DeadlineError> {
     let regimes = applicable_rules(regimes, kind)?;
     let per_regime = regimes
         .iter()
@@ -259,8 +259,14 @@ struct RegimeDeadlines {
 }
 
 impl RegimeDeadlines {
-    fn compute(rules: &'static RegimeRules, kind: PrivacyRequestKind, received: Timestamp) -> Result<Self, DeadlineError> {
-        let received_on = bundled_time_zone(rules.zones.received_in)?.to_datetime(received).date();
+    fn compute(
+        rules: &'static RegimeRules,
+        kind: PrivacyRequestKind,
+        received: Timestamp,
+    ) -> Result<Self, DeadlineError> {
+        let received_on = bundled_time_zone(rules.zones.received_in)?
+            .to_datetime(received)
+            .date();
         let ends_in = bundled_time_zone(rules.zones.ends_in)?;
         let period_end = |period: Period| {
             last_day(received_on, period)
@@ -297,7 +303,9 @@ pub(super) fn bundled_time_zone(name: &'static str) -> Result<TimeZone, Deadline
 pub(super) fn last_day(received: Date, period: Period) -> Option<Date> {
     let span = match period.unit {
         PeriodUnit::BusinessDays(calendar) => {
-            return calendar.nth_business_day(period.amount, received, period.first_day).ok();
+            return calendar
+                .nth_business_day(period.amount, received, period.first_day)
+                .ok();
         }
         PeriodUnit::CalendarDays => Span::new().days(period.amount),
         PeriodUnit::Months => Span::new().months(period.amount),
@@ -313,5 +321,7 @@ pub(super) fn last_day(received: Date, period: Period) -> Option<Date> {
 fn end_of_day(day: Date, zone: &TimeZone) -> Option<Timestamp> {
     let midnight = day.tomorrow().ok()?.at(0, 0, 0, 0);
     let next_day_start = zone.to_timestamp(midnight).ok()?;
-    next_day_start.checked_sub(SignedDuration::from_secs(1)).ok()
+    next_day_start
+        .checked_sub(SignedDuration::from_secs(1))
+        .ok()
 }

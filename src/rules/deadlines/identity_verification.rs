@@ -9,7 +9,10 @@ use domicile_api::rights_workflow::Regime;
 /// applies because one response must satisfy all regimes.
 ///
 /// Fails if no regime grants a right to `kind`.
-pub fn strictest_verification(regimes: &[Regime], kind: PrivacyRequestKind) -> Result<(Verification, Regime), DeadlineError> {
+pub fn strictest_verification(
+    regimes: &[Regime],
+    kind: PrivacyRequestKind,
+) -> Result<(Verification, Regime), DeadlineError> {
     applicable_rules(regimes, kind)?
         .iter()
         .map(|rules| (rules.verification.for_kind(kind), rules.regime))

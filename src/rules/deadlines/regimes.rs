@@ -14,7 +14,10 @@ mod europe;
 mod us_states;
 
 use super::calendar::FirstDay;
-use super::rules::{TimeLimit, ExtensionLimit, PrivacyRequestKind, Period, VerificationRule, RegimeRules, PeriodUnit, Verification, TimeZones};
+use super::rules::{
+    ExtensionLimit, Period, PeriodUnit, PrivacyRequestKind, RegimeRules, TimeLimit, TimeZones,
+    Verification, VerificationRule,
+};
 use domicile_api::rights_workflow::Regime;
 
 /// Returns the rules of a regime.
@@ -104,7 +107,12 @@ pub static ALL_REGIMES: [&RegimeRules; 38] = [
     &asia_pacific::TW_PDPA,
 ];
 
-const ALL_KINDS: &[PrivacyRequestKind] = &[PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+const ALL_KINDS: &[PrivacyRequestKind] = &[
+    PrivacyRequestKind::Deletion,
+    PrivacyRequestKind::Access,
+    PrivacyRequestKind::Correction,
+    PrivacyRequestKind::OptOut,
+];
 
 const fn after_receipt(amount: u16, unit: PeriodUnit) -> Period {
     Period {

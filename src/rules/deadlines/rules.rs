@@ -125,7 +125,9 @@ impl VerificationRule {
     pub fn for_kind(&self, kind: PrivacyRequestKind) -> Verification {
         match kind {
             PrivacyRequestKind::OptOut => self.opt_out,
-            PrivacyRequestKind::Deletion | PrivacyRequestKind::Access | PrivacyRequestKind::Correction => self.requests,
+            PrivacyRequestKind::Deletion
+            | PrivacyRequestKind::Access
+            | PrivacyRequestKind::Correction => self.requests,
         }
     }
 }
@@ -194,7 +196,8 @@ impl RegimeRules {
     /// Returns the time limit for responding to a request of this kind.
     #[must_use]
     pub fn response_limit(&self, kind: PrivacyRequestKind) -> TimeLimit {
-        self.override_for(kind).map_or(self.response, |kind_override| kind_override.response)
+        self.override_for(kind)
+            .map_or(self.response, |kind_override| kind_override.response)
     }
 
     #[must_use]
@@ -204,7 +207,9 @@ impl RegimeRules {
     }
 
     fn override_for(&self, kind: PrivacyRequestKind) -> Option<&'static KindOverride> {
-        self.overrides.iter().find(|kind_override| kind_override.kinds.contains(&kind))
+        self.overrides
+            .iter()
+            .find(|kind_override| kind_override.kinds.contains(&kind))
     }
 
     /// Returns the time limit for acknowledging a request of this kind, if there is one.
@@ -212,7 +217,9 @@ impl RegimeRules {
     pub fn acknowledgment_limit(&self, kind: PrivacyRequestKind) -> Option<TimeLimit> {
         match kind {
             PrivacyRequestKind::OptOut => None,
-            PrivacyRequestKind::Deletion | PrivacyRequestKind::Access | PrivacyRequestKind::Correction => self.acknowledgment,
+            PrivacyRequestKind::Deletion
+            | PrivacyRequestKind::Access
+            | PrivacyRequestKind::Correction => self.acknowledgment,
         }
     }
 }

@@ -16,7 +16,12 @@ use super::regimes::ALL_REGIMES;
 use super::rules::PrivacyRequestKind;
 use domicile_api::rights_workflow::Regime;
 
-const KINDS: [PrivacyRequestKind; 4] = [PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction, PrivacyRequestKind::OptOut];
+const KINDS: [PrivacyRequestKind; 4] = [
+    PrivacyRequestKind::Deletion,
+    PrivacyRequestKind::Access,
+    PrivacyRequestKind::Correction,
+    PrivacyRequestKind::OptOut,
+];
 
 fn all_regimes() -> Vec<Regime> {
     ALL_REGIMES.iter().map(|rules| rules.regime).collect()

@@ -21,7 +21,10 @@ pub fn affected_instances(
         FaultKind::ZoneLost => |e| e.zone.as_deref(),
         FaultKind::RegionLost => |e| e.region.as_deref(),
     };
-    let primary_location = instances.iter().find(|e| e.name == primary).and_then(location_of);
+    let primary_location = instances
+        .iter()
+        .find(|e| e.name == primary)
+        .and_then(location_of);
     let Some(primary_location) = primary_location else {
         return Err(format!(
             "the location of primary {primary} is not known yet"

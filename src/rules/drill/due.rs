@@ -21,7 +21,10 @@ pub fn next_due(
     start_window: SignedDuration,
     now: Timestamp,
 ) -> Result<Timestamp, String> {
-    let except: Vec<(Date, Date)> = except.iter().map(parse_day_range).collect::<Result<_, _>>()?;
+    let except: Vec<(Date, Date)> = except
+        .iter()
+        .map(parse_day_range)
+        .collect::<Result<_, _>>()?;
     let excluding_range = |at: Timestamp| {
         let day = at.to_zoned(TimeZone::UTC).date();
         let mut ranges = except.iter();

@@ -13,7 +13,10 @@ use kube::ResourceExt;
 
 use super::store_status::current_primary;
 use super::{RunEnd, affected_instances};
-use crate::whatif::{CommitStatus, FailureForecast, Voter, quorum_configuration, instance_name, healthy_voters, predict_failure};
+use crate::whatif::{
+    CommitStatus, FailureForecast, Voter, healthy_voters, instance_name, predict_failure,
+    quorum_configuration,
+};
 
 /// Returns a message that names the instances that could take over if the fault hit the primary
 /// now.
@@ -43,11 +46,15 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
     if fault.kind == FaultKind::HandOver {
         return Ok(message);
     }
-    let dead = config.data_voters().filter(|v| belongs_to_any(v, &affected));
+    let dead = config
+        .data_voters()
+        .filter(|v| belongs_to_any(v, &affected));
     let dead: BTreeSet<Voter> = dead.cloned().collect();
     match predict_failure(&config, &live_voters(store, &config), &dead) {
-        FailureForecast::Failover(_, CommitStatus::Acknowledged) | FailureForecast::PrimarySurvives(CommitStatus::Acknowledged) => Ok(message),
-        FailureForecast::Failover(_, CommitStatus::Blocked(_)) | FailureForecast::PrimarySurvives(CommitStatus::Blocked(_)) => {
+        FailureForecast::Failover(_, CommitStatus::Acknowledged)
+        | FailureForecast::PrimarySurvives(CommitStatus::Acknowledged) => Ok(message),
+        FailureForecast::Failover(_, CommitStatus::Blocked(_))
+        | FailureForecast::PrimarySurvives(CommitStatus::Blocked(_)) => {
             let advice = match store.spec.durability {
                 Durability::Required => ": add an instance, or set spec.durability to Preferred",
                 Durability::Preferred => "",
@@ -73,7 +80,8 @@ pub fn end_after_start_timeout(
     fault: &DrillFault,
     blockers: Vec<String>,
 ) -> RunEnd {
-    let targets_primary = current_primary(store).is_none_or(|primary| affected_instances(store, fault, primary).is_ok());
+    let targets_primary = current_primary(store)
+        .is_none_or(|primary| affected_instances(store, fault, primary).is_ok());
     match forecast(store, fault) {
         Err(reason) if targets_primary && !is_paused_or_deleting(store) => {
             let reasons: Vec<String> = std::iter::once(reason).chain(blockers).collect();

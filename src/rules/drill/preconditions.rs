@@ -14,8 +14,11 @@ use domicile_api::{PrivacyDataStore, PrivacyDataStoreStatus, RightsWorkflow, lab
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::store_status::{unready_instances, find_condition, current_primary, projected_late_requests, dependent_workflows, message_suffix, desired_instances};
 use super::affected_instances;
+use super::store_status::{
+    current_primary, dependent_workflows, desired_instances, find_condition, message_suffix,
+    projected_late_requests, unready_instances,
+};
 use crate::whatif::instance_name;
 
 /// No drill starts if a privacy request is due within this period.
@@ -62,7 +65,8 @@ pub fn start_blockers(
     };
     let mut blockers: Vec<String> = blackout_blocker(context.except, now).into_iter().collect();
     blockers.extend(health_blockers(store, status));
-    let affected = current_primary(store).map(|primary| affected_instances(store, context.fault, primary));
+    let affected =
+        current_primary(store).map(|primary| affected_instances(store, context.fault, primary));
     blockers.extend(affected.and_then(Result::err));
     blockers.extend(operation_blockers(store, status, context));
     blockers.extend(leftover_blockers(store, status, context));
@@ -115,7 +119,8 @@ fn health_blockers(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) ->
         .map(|e| format!("instance {} is not ready{}", e.name, message_suffix(e)))
         .collect();
     let leaving = status.instances.iter().filter(|e| e.leaving == Some(true));
-    blockers.extend(leaving.map(|e| format!("instance {} is being removed from the store", e.name)));
+    blockers
+        .extend(leaving.map(|e| format!("instance {} is being removed from the store", e.name)));
     if blockers.is_empty() {
         blockers.extend(sync_blockers(store, status));
     }
@@ -130,7 +135,11 @@ fn sync_blockers(store: &PrivacyDataStore, status: &PrivacyDataStoreStatus) -> V
             store.name_any()
         )];
     };
-    let sync_members: BTreeSet<&str> = config.sync_members.iter().map(|m| instance_name(m)).collect();
+    let sync_members: BTreeSet<&str> = config
+        .sync_members
+        .iter()
+        .map(|m| instance_name(m))
+        .collect();
     let standbys = status.instances.iter().map(|e| e.name.as_str());
     let standbys = standbys.filter(|name| Some(*name) != current_primary(store));
     standbys
@@ -207,7 +216,8 @@ fn backlog_blocker(workflow: &RightsWorkflow, now: Timestamp) -> Option<String> 
     let status = workflow.status.as_ref();
     let backlog_known = status.and_then(|s| find_condition(&s.conditions, BACKLOG_KNOWN));
     let backlog = status.and_then(|s| s.backlog.as_ref());
-    let Some(backlog) = backlog.filter(|_| backlog_known.is_some_and(|c| c.status == "True")) else {
+    let Some(backlog) = backlog.filter(|_| backlog_known.is_some_and(|c| c.status == "True"))
+    else {
         let detail = backlog_known.map_or_else(String::new, |c| format!(": {}", c.message));
         return Some(format!(
             "the request backlog of RightsWorkflow {name} is unknown{detail}"

@@ -9,7 +9,7 @@ use domicile_api::drill_record::DrillRecord;
 use serde::{Deserialize, Serialize};
 
 use crate::residency::attestation::chain::{
-    ChainError, TrustAnchors, ChainLink, check_all_keys_used, check_anchors, decode_keys,
+    ChainError, ChainLink, TrustAnchors, check_all_keys_used, check_anchors, decode_keys,
 };
 use crate::residency::attestation::signing::{Envelope, NamedKey, PublicKey};
 
@@ -58,7 +58,10 @@ pub struct VerifiedReport {
 
 /// Verifies all signatures, links, sequence numbers and keys in a file. Returns the first error
 /// found.
-pub fn verify_reports(file: &ReportFile, anchors: &TrustAnchors) -> Result<Vec<VerifiedReport>, ChainError> {
+pub fn verify_reports(
+    file: &ReportFile,
+    anchors: &TrustAnchors,
+) -> Result<Vec<VerifiedReport>, ChainError> {
     if file.format != FORMAT {
         return Err(ChainError::File(format!(
             "unsupported file format: expected {FORMAT}"
@@ -70,14 +73,16 @@ pub fn verify_reports(file: &ReportFile, anchors: &TrustAnchors) -> Result<Vec<V
     let keys = decode_keys(&file.keys)?;
     let mut verified: Vec<VerifiedReport> = Vec::new();
     for (index, envelope) in file.reports.iter().enumerate() {
-        let report = verify_report(envelope, &keys, verified.last(), anchors).map_err(|reason| {
-            let unverified = envelope.read_unverified_as::<DrillRecord>(PAYLOAD_TYPE);
-            ChainError::Entry {
-                index: index + 1,
-                declared_number: unverified.map_or_else(|_| "unknown".to_owned(), |r| r.number.to_string()),
-                reason,
-            }
-        })?;
+        let report =
+            verify_report(envelope, &keys, verified.last(), anchors).map_err(|reason| {
+                let unverified = envelope.read_unverified_as::<DrillRecord>(PAYLOAD_TYPE);
+                ChainError::Entry {
+                    index: index + 1,
+                    declared_number: unverified
+                        .map_or_else(|_| "unknown".to_owned(), |r| r.number.to_string()),
+                    reason,
+                }
+            })?;
         verified.push(report);
     }
     check_all_keys_used(&keys, verified.iter().map(|c| c.key_id.as_str()))?;
@@ -123,7 +128,11 @@ fn verify_report(
 }
 
 /// Checks that `key` may sign the entry that follows one signed with `previous_key`.
-pub(crate) fn check_signing_key(key: &str, previous_key: Option<&str>, anchors: &TrustAnchors) -> Result<(), String> {
+pub(crate) fn check_signing_key(
+    key: &str,
+    previous_key: Option<&str>,
+    anchors: &TrustAnchors,
+) -> Result<(), String> {
     if anchors.keys.contains(key) {
         return Ok(());
     }

@@ -8,8 +8,11 @@ use domicile_api::{FailoverDrillSpec, PrivacyDataStore, RightsWorkflow};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 
-use super::store_status::{unready_instances, all_instances_ready, residency_violation, current_primary, projected_late_requests, dependent_workflows, message_suffix};
-use super::{RunEnd, erasure_load, affected_instances};
+use super::store_status::{
+    all_instances_ready, current_primary, dependent_workflows, message_suffix,
+    projected_late_requests, residency_violation, unready_instances,
+};
+use super::{RunEnd, affected_instances, erasure_load};
 
 /// The time that the client has to reach its commit rate. The client normally fails earlier, with a
 /// more specific cause.
@@ -71,7 +74,10 @@ pub fn abort_reason(run: &RunSnapshot<'_>) -> Option<RunEnd> {
 fn measurement_failure(run: &RunSnapshot<'_>) -> Option<String> {
     let progress = run.progress;
     if progress.phase == ClientPhase::Failed {
-        let cause = progress.trouble.as_deref().unwrap_or("no cause was reported");
+        let cause = progress
+            .trouble
+            .as_deref()
+            .unwrap_or("no cause was reported");
         return Some(format!("the drill client failed: {cause}"));
     }
     if run.progress_age >= CLIENT_RESPONSE_TIMEOUT {
@@ -143,7 +149,9 @@ fn check_recovery(run: &RunSnapshot<'_>) -> Option<RunEnd> {
     let fault = &run.drill.fault;
     let affected = affected_instances(run.store, fault, injected.primary)
         .unwrap_or_else(|_| vec![injected.primary.to_owned()]);
-    let (targeted, others): (Vec<_>, Vec<_>) = unready.into_iter().partition(|e| affected.contains(&e.name));
+    let (targeted, others): (Vec<_>, Vec<_>) = unready
+        .into_iter()
+        .partition(|e| affected.contains(&e.name));
     let mut others = others.into_iter();
     if let Some(other) = others.find(|e| failed(e) || elapsed >= FAILOVER_TIMEOUT) {
         return Some(RunEnd::SafetyLimit(format!(
@@ -158,7 +166,8 @@ fn check_recovery(run: &RunSnapshot<'_>) -> Option<RunEnd> {
         return Some(RunEnd::NotSurvived(message));
     }
     let mut targeted = targeted.into_iter();
-    let targeted = targeted.find(|e| failed(e) || elapsed >= RECOVERY_TIMEOUT + fault_duration(run))?;
+    let targeted =
+        targeted.find(|e| failed(e) || elapsed >= RECOVERY_TIMEOUT + fault_duration(run))?;
     let minutes = elapsed.as_mins();
     Some(RunEnd::NotSurvived(format!(
         "instance {} has not recovered {minutes} minutes after the fault{}",

@@ -32,7 +32,8 @@ pub(super) fn unready_instances(store: &PrivacyDataStore) -> Vec<&InstanceStatus
         return Vec::new();
     };
     let instances = status.instances.iter();
-    instances.filter(|e| e.leaving != Some(true) && !is_serving(status, e))
+    instances
+        .filter(|e| e.leaving != Some(true) && !is_serving(status, e))
         .collect()
 }
 

@@ -7,10 +7,10 @@ use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-mod preconditions;
 mod due;
-mod forecast;
 mod erasure_load;
+mod forecast;
+mod preconditions;
 mod running;
 mod verdict;
 

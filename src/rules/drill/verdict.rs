@@ -5,8 +5,8 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::drill_progress::{ClientPhase, Progress};
 use domicile_api::failover_drill::{DrillExpectation, DrillMeasured, DrillVerdict};
 
-use super::store_status::{unready_instances, residency_violation, message_suffix};
 use super::erasure_load;
+use super::store_status::{message_suffix, residency_violation, unready_instances};
 
 /// How a run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,13 +54,16 @@ pub fn verdict(outcome: &DrillOutcome<'_>) -> (DrillVerdict, Vec<String>) {
         RunEnd::Completed if caveats.is_empty() => DrillVerdict::Passed,
         RunEnd::NeverStarted(_) => DrillVerdict::Skipped,
         RunEnd::Canceled(_) | RunEnd::SafetyLimit(_) => DrillVerdict::Stopped,
-        RunEnd::Completed | RunEnd::MeasurementFailed(_) | RunEnd::NotSurvived(_) | RunEnd::WriteOutage => {
-            DrillVerdict::Unclear
-        }
+        RunEnd::Completed
+        | RunEnd::MeasurementFailed(_)
+        | RunEnd::NotSurvived(_)
+        | RunEnd::WriteOutage => DrillVerdict::Unclear,
     };
     match outcome.end {
         RunEnd::NeverStarted(blockers) => reasons.extend(blockers.iter().cloned()),
-        RunEnd::Canceled(reason) | RunEnd::SafetyLimit(reason) | RunEnd::MeasurementFailed(reason) => {
+        RunEnd::Canceled(reason)
+        | RunEnd::SafetyLimit(reason)
+        | RunEnd::MeasurementFailed(reason) => {
             // A residency violation may already be among the failures.
             if !reasons.contains(reason) {
                 reasons.push(reason.clone());
@@ -78,7 +81,12 @@ pub fn verdict(outcome: &DrillOutcome<'_>) -> (DrillVerdict, Vec<String>) {
 /// Returns the confirmed failures.
 fn failures(outcome: &DrillOutcome<'_>) -> Vec<String> {
     let mut failures: Vec<String> = outcome.progress.map(commit_failures).unwrap_or_default();
-    failures.extend(outcome.progress.map(erasure_load::integrity_failures).unwrap_or_default());
+    failures.extend(
+        outcome
+            .progress
+            .map(erasure_load::integrity_failures)
+            .unwrap_or_default(),
+    );
     if outcome.faulted_primary.is_some() {
         failures.extend(residency_violation(outcome.store));
         failures.extend(rto_failure(outcome));
@@ -185,7 +193,10 @@ fn success_message(outcome: &DrillOutcome<'_>) -> String {
     let measured = measured.unwrap_or_default();
     let gap = format_seconds(measured.gap_millis);
     let primary = measured.primary.as_deref().unwrap_or("another instance");
-    let requests = outcome.progress.and_then(erasure_load::success_suffix).unwrap_or_default();
+    let requests = outcome
+        .progress
+        .and_then(erasure_load::success_suffix)
+        .unwrap_or_default();
     format!(
         "{primary} became primary, writes were interrupted for at most {gap} s, and none of the {} acknowledged commits was lost{requests}",
         measured.acknowledged

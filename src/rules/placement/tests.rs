@@ -42,7 +42,12 @@ fn spreads_sample_store_over_zones_and_regions() {
         node_in("us-west", "c"),
         node_in("us-east", "a"),
     ];
-    let placement = assign_slots(&[request("us-west", 2), request("us-east", 1)], &nodes, &[], None);
+    let placement = assign_slots(
+        &[request("us-west", 2), request("us-east", 1)],
+        &nodes,
+        &[],
+        None,
+    );
     let locations: Vec<_> = placement
         .assignments
         .iter()
@@ -108,7 +113,11 @@ fn primary_becomes_surplus_last() {
         .collect();
     let placement = assign_slots(&[request("r", 1)], &[node_in("r", "a")], &existing, Some(3));
     assert_eq!(
-        placement.assignments.iter().map(|p| p.slot).collect::<Vec<_>>(),
+        placement
+            .assignments
+            .iter()
+            .map(|p| p.slot)
+            .collect::<Vec<_>>(),
         [3]
     );
     assert_eq!(placement.surplus, [1, 2]);

@@ -66,7 +66,8 @@ pub fn admission_data<'a>(
         .collect();
     AdmissionData {
         permits,
-        nodes: (permitted_nodes.len() <= MAX_PUBLISHED_NODES).then(|| permitted_nodes.into_iter().collect()),
+        nodes: (permitted_nodes.len() <= MAX_PUBLISHED_NODES)
+            .then(|| permitted_nodes.into_iter().collect()),
     }
 }
 
@@ -209,8 +210,11 @@ mod tests {
         regions: &[Region],
         nodes: &[NodeFacts],
     ) -> ResidencyPolicy {
-        let AdmissionData { permits, nodes } =
-            admission_data(&ResidencyPermissions::resolve(&policy, regions), regions, nodes);
+        let AdmissionData { permits, nodes } = admission_data(
+            &ResidencyPermissions::resolve(&policy, regions),
+            regions,
+            nodes,
+        );
         ResidencyPolicy {
             status: Some(ResidencyPolicyStatus {
                 observed_generation: Some(1),
@@ -248,8 +252,15 @@ mod tests {
             p.status.as_ref().unwrap().nodes,
             Some(vec!["w1".to_owned()])
         );
-        assert_eq!(check_binding(&p, &binding_to("w1", Some("us-west-2"))), Ok(()));
-        assert_eq!(check_binding(&p, &binding_to("w1", None)), Ok(()), "before Kubernetes 1.35");
+        assert_eq!(
+            check_binding(&p, &binding_to("w1", Some("us-west-2"))),
+            Ok(())
+        );
+        assert_eq!(
+            check_binding(&p, &binding_to("w1", None)),
+            Ok(()),
+            "before Kubernetes 1.35"
+        );
         let error_for = |b| check_binding(&p, &b).unwrap_err();
         assert_eq!(
             error_for(binding_to("c1", Some("eu-1"))),
@@ -259,9 +270,11 @@ mod tests {
         // The label on the request cannot be trusted if the node is unverified, unlabeled or
         // missing.
         for node in ["liar", "mute", "not-there"] {
-            assert!(error_for(binding_to(node, Some("us-west-2"))).starts_with(&format!(
-                "node {node} is not verified to be in a region where ResidencyPolicy records"
-            )));
+            assert!(
+                error_for(binding_to(node, Some("us-west-2"))).starts_with(&format!(
+                    "node {node} is not verified to be in a region where ResidencyPolicy records"
+                ))
+            );
         }
         // The node was just relabeled: the status still lists it, but the request has the new
         // label.
@@ -309,7 +322,10 @@ mod tests {
             .collect();
         let p = with_status(policy(&[(Data::Standby, "west")]), &regions, &nodes);
         assert_eq!(p.status.as_ref().unwrap().nodes, None);
-        assert_eq!(check_binding(&p, &binding_to("n1", Some("us-west-2"))), Ok(()));
+        assert_eq!(
+            check_binding(&p, &binding_to("n1", Some("us-west-2"))),
+            Ok(())
+        );
         assert!(check_binding(&p, &binding_to("n1", None)).is_err());
     }
 

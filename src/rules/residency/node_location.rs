@@ -45,7 +45,10 @@ impl RegionMatch {
 /// Matches `node` against all Regions. A Region that is being deleted still counts and can make the
 /// result ambiguous. The caller decides whether to place new data there.
 #[must_use]
-pub fn locate_node<'a>(node: &NodeFacts, regions: impl IntoIterator<Item = &'a Region>) -> RegionMatch {
+pub fn locate_node<'a>(
+    node: &NodeFacts,
+    regions: impl IntoIterator<Item = &'a Region>,
+) -> RegionMatch {
     let mut matching: Vec<String> = regions
         .into_iter()
         .filter(|region| matches_region(&region.spec, node))
@@ -138,7 +141,10 @@ fn matches_region(region: &RegionSpec, node: &NodeFacts) -> bool {
 /// other Region can match a node with these labels. A Region defined only by provider ID could
 /// match any node.
 #[must_use]
-pub fn is_identified_by_labels<'a>(region: &Region, regions: impl IntoIterator<Item = &'a Region>) -> bool {
+pub fn is_identified_by_labels<'a>(
+    region: &Region,
+    regions: impl IntoIterator<Item = &'a Region>,
+) -> bool {
     let signals = &region.spec.nodes;
     let excludes = |other: &Region| {
         let mut other_labels = other.spec.nodes.labels.iter();
@@ -231,7 +237,10 @@ mod tests {
             region("a", None, Some("aws:///")),
         ];
         let location = locate_node(&node(Some("w"), Some("aws:///x")), &regions);
-        assert_eq!(location, RegionMatch::Ambiguous(vec!["a".into(), "b".into()]));
+        assert_eq!(
+            location,
+            RegionMatch::Ambiguous(vec!["a".into(), "b".into()])
+        );
         assert_eq!(location.region(), None);
     }
 
@@ -251,7 +260,10 @@ mod tests {
             RegionMatch::Unique("us".into())
         );
         let local_zone_node = at("us-east-1-qro-1a");
-        assert_eq!(locate_node(&local_zone_node, &regions), RegionMatch::Unmatched);
+        assert_eq!(
+            locate_node(&local_zone_node, &regions),
+            RegionMatch::Unmatched
+        );
         let mismatches: Vec<String> = check_signals(&regions[0].spec, &local_zone_node)
             .iter()
             .filter(|a| !a.matches)
@@ -285,11 +297,17 @@ mod tests {
         let by_provider = region("known", None, Some("aws:///"));
         let both = region("both", Some("w"), Some("aws:///"));
         assert!(is_identified_by_labels(&w, [&w, &e]));
-        assert!(!is_identified_by_labels(&w, [&w, &by_provider]), "the other Region may match the same node");
+        assert!(
+            !is_identified_by_labels(&w, [&w, &by_provider]),
+            "the other Region may match the same node"
+        );
         assert!(!is_identified_by_labels(&both, [&both]));
         let mut parent = w;
         parent.spec.nodes.except_labels = [("zone".to_owned(), vec!["abroad".to_owned()])].into();
-        assert!(!is_identified_by_labels(&parent, [&parent]), "some labeled nodes are excluded");
+        assert!(
+            !is_identified_by_labels(&parent, [&parent]),
+            "some labeled nodes are excluded"
+        );
         assert!(!is_identified_by_labels(&by_provider, [&by_provider]));
     }
 

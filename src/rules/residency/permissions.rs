@@ -169,7 +169,11 @@ impl ResidencyPermissions {
             return Ok(());
         }
         let permitted_by_policy = self.regions.get(&data).is_some_and(|r| r.contains(region));
-        if let Some(limit) = self.namespace_limit.as_ref().filter(|_| permitted_by_policy) {
+        if let Some(limit) = self
+            .namespace_limit
+            .as_ref()
+            .filter(|_| permitted_by_policy)
+        {
             // Name the policy that denies the region, not the one that permits it.
             return limit.check(data, region);
         }
@@ -327,7 +331,10 @@ mod tests {
             &regions,
         );
         assert!(p.permits(Data::Worker, "west") && !p.permits(Data::Worker, "east"));
-        assert_eq!(p.undefined_references().collect::<Vec<_>>(), ["jurisdiction FR"]);
+        assert_eq!(
+            p.undefined_references().collect::<Vec<_>>(),
+            ["jurisdiction FR"]
+        );
         assert_eq!(p.resolved_permits(&regions)[0].node_regions, ["west-1"]);
     }
 

@@ -5,7 +5,7 @@
 
 use kube::ResourceExt;
 
-use super::{NodeFacts, ResidencyPermissions, RegionMatch, locate_node};
+use super::{NodeFacts, RegionMatch, ResidencyPermissions, locate_node};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, RightsWorkflow};
@@ -90,7 +90,10 @@ pub fn store_violations<'a>(
 
 /// Returns a sorted message for each worker pool of `workflow` that `permissions` do not permit.
 #[must_use]
-pub fn workflow_violations(workflow: &RightsWorkflow, permissions: &ResidencyPermissions) -> Vec<String> {
+pub fn workflow_violations(
+    workflow: &RightsWorkflow,
+    permissions: &ResidencyPermissions,
+) -> Vec<String> {
     let name = format!(
         "{}/{}",
         workflow.namespace().unwrap_or_default(),
@@ -153,9 +156,7 @@ mod tests {
             store_violations(&store, &permissions, &regions, &nodes),
             [
                 format!("n/s: instance s-3 is on node c: {error}"),
-                format!(
-                    "n/s: instance s-4 is assigned to a region that is not permitted: {error}"
-                ),
+                format!("n/s: instance s-4 is assigned to a region that is not permitted: {error}"),
                 format!("n/s: spec.placement violates the policy: {error}"),
             ]
         );

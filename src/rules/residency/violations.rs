@@ -5,7 +5,7 @@
 //! several is [`Compliance::Unknown`]. So is a volume that no node can reach or whose affinity is
 //! unsupported. Nothing is stopped for an unknown location.
 
-use super::{NodeFacts, ResidencyPermissions, RegionMatch, locate_node};
+use super::{NodeFacts, RegionMatch, ResidencyPermissions, locate_node};
 use domicile_api::residency_policy::Data;
 use domicile_api::{Region, labels};
 
@@ -62,7 +62,10 @@ impl Requirement {
 
 /// Returns the nodes that match `affinity`, or `None` if it uses an unsupported operator.
 #[must_use]
-pub fn matching_nodes<'a>(affinity: &NodeAffinityTerms, nodes: &'a [NodeFacts]) -> Option<Vec<&'a NodeFacts>> {
+pub fn matching_nodes<'a>(
+    affinity: &NodeAffinityTerms,
+    nodes: &'a [NodeFacts],
+) -> Option<Vec<&'a NodeFacts>> {
     let mut matching = Vec::new();
     for node in nodes {
         let mut is_match = false;
@@ -147,7 +150,8 @@ impl ViolationFinder<'_> {
             let message = "the volume's node affinity uses an unsupported operator";
             return Compliance::Unknown(message.to_owned());
         };
-        let mut verdicts: Vec<Compliance> = nodes.iter().map(|n| self.evaluate_node(n, data)).collect();
+        let mut verdicts: Vec<Compliance> =
+            nodes.iter().map(|n| self.evaluate_node(n, data)).collect();
         // The most lenient verdict applies.
         verdicts.sort_by_key(|v| match v {
             Compliance::Within => 0,
@@ -241,9 +245,14 @@ mod tests {
             assert_eq!(on_node("x"), unknown("node x, which matches no Region"));
             assert!(matches!(on_node("gone"), Compliance::Unknown(_)));
 
-            let volume = |affinity: &NodeAffinityTerms| finder.check_volume(affinity, Data::Standby);
+            let volume =
+                |affinity: &NodeAffinityTerms| finder.check_volume(affinity, Data::Standby);
             assert_eq!(volume(&affinity_in("host", &["w"])), Compliance::Within);
-            assert!(volume(&affinity_in("host", &["c"])).into_violation().is_some());
+            assert!(
+                volume(&affinity_in("host", &["c"]))
+                    .into_violation()
+                    .is_some()
+            );
             assert_eq!(
                 volume(&affinity_in("host", &["c", "x"])),
                 unknown("node x, which matches no Region"),
@@ -281,11 +290,15 @@ mod tests {
             values: vec![value.into()],
         };
         let verified_label = requirement(labels::NODE_REGION, "west");
-        let pod_affinity = |region: &str| vec![vec![verified_label.clone(), requirement("region", region)]];
+        let pod_affinity =
+            |region: &str| vec![vec![verified_label.clone(), requirement("region", region)]];
         let w = node("w", "west");
         assert!(still_matches_affinity(&w, &pod_affinity("west")));
         assert!(!still_matches_affinity(&w, &pod_affinity("east")));
-        assert!(still_matches_affinity(&w, &vec![vec![verified_label]]), "by its providerID");
+        assert!(
+            still_matches_affinity(&w, &vec![vec![verified_label]]),
+            "by its providerID"
+        );
         assert!(!still_matches_affinity(&w, &Vec::new()), "placed by hand");
     }
 

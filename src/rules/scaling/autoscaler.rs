@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::scaling::LedgerTime;
+use crate::scaling::backlog::{BacklogError, BacklogSample, TargetQueue};
 use crate::scaling::estimates::Estimates;
-use crate::scaling::sample_filter::SampleFilter;
-use crate::scaling::backlog::{BacklogError, TargetQueue, BacklogSample};
 use crate::scaling::reason::{ScalingDriver, ScalingReason};
+use crate::scaling::sample_filter::SampleFilter;
 use crate::scaling::workers_by_region::workers_by_region;
 use crate::scaling::workers_needed::{
-    LateSteps, PAYOFF_FACTOR, WorkersNeeded, count_as_f64, late_steps, missed_deadlines, ceil_workers, workers_needed,
+    LateSteps, PAYOFF_FACTOR, WorkersNeeded, ceil_workers, count_as_f64, late_steps,
+    missed_deadlines, workers_needed,
 };
 
 /// A pool shrinks only to the highest need within this window, or within a worker's startup time if
@@ -160,9 +161,15 @@ impl Autoscaler {
     ///
     /// The need history is cleared, because it no longer justifies scaling down. An empty pool gets
     /// one worker after a delay, because requests may still be arriving.
-    fn hold_pools(&mut self, now: f64, error: BacklogError, pools: &[PoolState]) -> ScalingDecision {
+    fn hold_pools(
+        &mut self,
+        now: f64,
+        error: BacklogError,
+        pools: &[PoolState],
+    ) -> ScalingDecision {
         self.need_history.clear();
-        let needs_fallback = now - *self.unknown_since.get_or_insert(now) >= FALLBACK_WORKER_DELAY_SECS;
+        let needs_fallback =
+            now - *self.unknown_since.get_or_insert(now) >= FALLBACK_WORKER_DELAY_SECS;
         let keep = |pool: &PoolState| {
             let (workers, reason) = match clamp_to_limits(pool, pool.workers) {
                 0 if needs_fallback => (1, ScalingReason::FallbackWorker(error)),
@@ -192,32 +199,51 @@ impl Autoscaler {
     ) -> ScalingDecision {
         let window = STABILIZATION_WINDOW_SECS.max(settings.startup_time);
         let worker_overhead = settings.promptness.max(settings.startup_time + window);
-        self.estimates.observe_backlog(now, &mut sample, PAYOFF_FACTOR * worker_overhead);
-        let (by_region, drivers) = self.needs_by_region(now, &sample, pools, settings.startup_time, worker_overhead);
-        if self.need_history.back().is_some_and(|n| now - n.at > MAX_SAMPLE_GAP_SECS) {
+        self.estimates
+            .observe_backlog(now, &mut sample, PAYOFF_FACTOR * worker_overhead);
+        let (by_region, drivers) =
+            self.needs_by_region(now, &sample, pools, settings.startup_time, worker_overhead);
+        if self
+            .need_history
+            .back()
+            .is_some_and(|n| now - n.at > MAX_SAMPLE_GAP_SECS)
+        {
             self.need_history.clear();
         }
         // Keep one record from before the window, to show that the history covers all of it.
-        while self.need_history.get(1).is_some_and(|n| now - n.at >= window) {
+        while self
+            .need_history
+            .get(1)
+            .is_some_and(|n| now - n.at >= window)
+        {
             self.need_history.pop_front();
         }
         self.need_history.push_back(NeedRecord {
             at: now,
             by_region: by_region.clone(),
         });
-        let connection_limit = sample.connection_capacity.map(|connection_limit| connection_limit / settings.connections_per_worker.max(1));
+        let connection_limit = sample
+            .connection_capacity
+            .map(|connection_limit| connection_limit / settings.connections_per_worker.max(1));
         let mut headroom = connection_limit.map(|connection_limit| {
             let total_workers: u32 = pools.iter().map(|p| p.workers).sum();
             connection_limit.saturating_sub(total_workers)
         });
-        let forecast = self.forecast_deadlines(now, &sample, &cap_by_connections(pools, headroom), settings.startup_time);
+        let forecast = self.forecast_deadlines(
+            now,
+            &sample,
+            &cap_by_connections(pools, headroom),
+            settings.startup_time,
+        );
         let mut desired = Vec::new();
         for pool in pools {
             let needed = by_region.get(&pool.region).copied().unwrap_or(0);
             let driver = drivers.get(&pool.region).cloned().unwrap_or_default();
             let target_size = clamp_to_limits(pool, needed);
             let (workers, reason) = match target_size {
-                _ if is_within_tolerance(pool, target_size) => (pool.workers, sizing_reason(pool, needed, driver)),
+                _ if is_within_tolerance(pool, target_size) => {
+                    (pool.workers, sizing_reason(pool, needed, driver))
+                }
                 more if more > pool.workers => {
                     self.scale_up(now, pool, more, needed, &mut headroom, driver)
                 }
@@ -251,7 +277,9 @@ impl Autoscaler {
         worker_overhead: f64,
     ) -> (BTreeMap<String, u32>, BTreeMap<String, ScalingDriver>) {
         let need = |queue: &TargetQueue| {
-            let capacity = self.estimates.worker_capacity(now, queue, pools, startup_time);
+            let capacity = self
+                .estimates
+                .worker_capacity(now, queue, pools, startup_time);
             let load = self.estimates.average_load(queue);
             let mut need = workers_needed(queue, sample.at, capacity, load, worker_overhead);
             if queue.target_failing {
@@ -278,11 +306,19 @@ impl Autoscaler {
     }
 
     /// Forecasts the steps that will be late even at the maximum pool sizes.
-    fn forecast_deadlines(&self, now: f64, sample: &BacklogSample, pools: &[PoolState], startup_time: f64) -> DeadlineForecast {
+    fn forecast_deadlines(
+        &self,
+        now: f64,
+        sample: &BacklogSample,
+        pools: &[PoolState],
+        startup_time: f64,
+    ) -> DeadlineForecast {
         let mut forecast = DeadlineForecast::default();
         let mut earliest = f64::INFINITY;
         for queue in &sample.queues {
-            let capacity = self.estimates.worker_capacity(now, queue, pools, startup_time);
+            let capacity = self
+                .estimates
+                .worker_capacity(now, queue, pools, startup_time);
             let late = late_steps(queue, sample.at, capacity);
             for due in missed_deadlines(queue, sample.at, capacity) {
                 forecast.missed.push(MissedDeadline {
@@ -292,7 +328,8 @@ impl Autoscaler {
                 });
             }
             let until = late.scale_up_by.unwrap_or(f64::MAX);
-            let is_first = until < earliest || until == earliest && late.projected > forecast.late.projected;
+            let is_first =
+                until < earliest || until == earliest && late.projected > forecast.late.projected;
             if late.projected > 0 && is_first {
                 earliest = until;
                 forecast.target = Some(queue.target.clone());
@@ -347,17 +384,24 @@ impl Autoscaler {
         if elapsed < FAILOVER_HOLD_SECS {
             return Some(pool.workers);
         }
-        let ramp_step = self.ramp_steps.entry(pool.region.clone()).or_insert(RampStep {
-            since: now,
-            initial_workers: pool.workers,
-        });
+        let ramp_step = self
+            .ramp_steps
+            .entry(pool.region.clone())
+            .or_insert(RampStep {
+                since: now,
+                initial_workers: pool.workers,
+            });
         if now - ramp_step.since >= RAMP_STEP_SECS {
             *ramp_step = RampStep {
                 since: now,
                 initial_workers: pool.workers,
             };
         }
-        Some(ramp_step.initial_workers.saturating_add((ramp_step.initial_workers / 2).max(1)))
+        Some(
+            ramp_step
+                .initial_workers
+                .saturating_add((ramp_step.initial_workers / 2).max(1)),
+        )
     }
 
     /// Shrinks a pool to the highest need within the window, but not below `occupied`. Waits until
@@ -374,7 +418,10 @@ impl Autoscaler {
         let recent_need = self.need_history.iter();
         let recent_need = recent_need.filter_map(|n| n.by_region.get(&pool.region).copied());
         let has_region = |n: &NeedRecord| n.by_region.contains_key(&pool.region);
-        let covers_window = self.need_history.front().is_some_and(|n| now - n.at >= window)
+        let covers_window = self
+            .need_history
+            .front()
+            .is_some_and(|n| now - n.at >= window)
             && self.need_history.iter().all(has_region);
         let recent_need = if covers_window {
             recent_need.max().unwrap_or(needed)
@@ -399,7 +446,12 @@ impl Autoscaler {
 
 /// Returns how many of a pool's workers have work for the length of `window`. Stopping one of them
 /// saves nothing, because another worker would do its work later.
-fn occupied_workers(sample: &BacklogSample, pools: &[PoolState], pool: &PoolState, window: f64) -> u32 {
+fn occupied_workers(
+    sample: &BacklogSample,
+    pools: &[PoolState],
+    pool: &PoolState,
+    window: f64,
+) -> u32 {
     let occupied_by = |queue: &TargetQueue| {
         let duration = queue.step_duration.filter(|_| !queue.target_failing)?;
         let steps = count_as_f64(queue.due.iter().map(|d| d.steps).sum());

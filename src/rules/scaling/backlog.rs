@@ -124,7 +124,8 @@ impl BacklogSample {
             if !queue.due.is_sorted_by(|a, b| a.deadline <= b.deadline) {
                 return inconsistent("the deadlines are not sorted");
             }
-            let plausible = |d: &DueSteps| (d.deadline - self.at).abs() < MAX_DEADLINE_DISTANCE_SECS;
+            let plausible =
+                |d: &DueSteps| (d.deadline - self.at).abs() < MAX_DEADLINE_DISTANCE_SECS;
             if !queue.due.iter().all(plausible) {
                 return inconsistent("a deadline is more than 20 years in the past or future");
             }

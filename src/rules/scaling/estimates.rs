@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 
 use crate::scaling::autoscaler::PoolState;
-use crate::scaling::backlog::{TargetQueue, StepDuration, BacklogSample};
-use crate::scaling::workers_needed::{WorkerCapacity, DEFAULT_STEP_DURATION, count_as_f64, arrival_load};
+use crate::scaling::backlog::{BacklogSample, StepDuration, TargetQueue};
+use crate::scaling::workers_needed::{
+    DEFAULT_STEP_DURATION, WorkerCapacity, arrival_load, count_as_f64,
+};
 
 /// A region's workers that were requested but are not ready yet.
 #[derive(Clone, Copy, Debug, Default)]
@@ -36,7 +38,8 @@ impl Estimates {
             let workers = pool.workers.saturating_sub(pool.ready);
             let added = workers.saturating_sub(starting.workers);
             if added > 0 {
-                starting.requested_at += (now - starting.requested_at) * f64::from(added) / f64::from(workers);
+                starting.requested_at +=
+                    (now - starting.requested_at) * f64::from(added) / f64::from(workers);
             }
             starting.workers = workers;
         }
@@ -60,7 +63,11 @@ impl Estimates {
                 self.first_step_since.remove(&queue.target);
                 continue;
             }
-            let elapsed = now - *self.first_step_since.entry(queue.target.clone()).or_insert(now);
+            let elapsed = now
+                - *self
+                    .first_step_since
+                    .entry(queue.target.clone())
+                    .or_insert(now);
             let steps_per_worker = count_as_f64(queue.leased) / count_as_f64(busy.max(1) as u64);
             if elapsed > DEFAULT_STEP_DURATION.mean * steps_per_worker.max(1.0) {
                 queue.step_duration = Some(StepDuration {
@@ -78,7 +85,13 @@ impl Estimates {
 
     /// Returns the capacity of the pools that may serve `queue`. A worker that is overdue to be
     /// ready is assumed to need as long again as it is overdue.
-    pub fn worker_capacity(&self, now: f64, queue: &TargetQueue, pools: &[PoolState], startup_time: f64) -> WorkerCapacity {
+    pub fn worker_capacity(
+        &self,
+        now: f64,
+        queue: &TargetQueue,
+        pools: &[PoolState],
+        startup_time: f64,
+    ) -> WorkerCapacity {
         let mut capacity = WorkerCapacity {
             startup_time,
             ..WorkerCapacity::default()
@@ -93,7 +106,9 @@ impl Estimates {
             };
             let starting = pending.workers.min(pool.max - ready);
             capacity.starting = capacity.starting.saturating_add(starting);
-            let remaining = (startup_time - (now - pending.requested_at)).abs().max(startup_time / 10.0);
+            let remaining = (startup_time - (now - pending.requested_at))
+                .abs()
+                .max(startup_time / 10.0);
             let weight = f64::from(starting) / f64::from(capacity.starting.max(1));
             capacity.ready_in += (remaining - capacity.ready_in) * weight;
         }

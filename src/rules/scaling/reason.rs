@@ -12,9 +12,7 @@ pub enum ScalingDriver {
     /// The backlog is unknown.
     Unknown,
     /// There is work, and one worker can finish it in time.
-    LightLoad {
-        target: String,
-    },
+    LightLoad { target: String },
     /// The steps that are due by a deadline.
     Deadline {
         target: String,

@@ -34,13 +34,15 @@ impl SampleFilter {
             at: now,
             sample: sample.clone(),
         };
-        let check_after = |previous: &ReceivedSample| sample.validate_after(&previous.sample, now - previous.at);
+        let check_after =
+            |previous: &ReceivedSample| sample.validate_after(&previous.sample, now - previous.at);
         let failed_over = match self.accepted.as_ref().map(|last| (last, check_after(last))) {
             None => false,
             Some((last, Ok(()))) => sample.timeline > last.sample.timeline,
             Some((_, Err(error))) => {
                 let conflicting = self.conflicting.take();
-                let consistent = conflicting.filter(|(_, conflicting)| check_after(conflicting).is_ok());
+                let consistent =
+                    conflicting.filter(|(_, conflicting)| check_after(conflicting).is_ok());
                 let since = consistent.map_or(now, |(since, _)| since);
                 if now - since < ACCEPT_CONFLICT_AFTER_SECS {
                     self.conflicting = Some((since, received));

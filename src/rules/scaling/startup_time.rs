@@ -25,7 +25,8 @@ impl StartupTimeEstimator {
         if self.samples.len() == MAX_SAMPLES {
             self.samples.pop_front();
         }
-        self.samples.push_back(seconds.clamp(SAMPLE_BOUNDS_SECS.0, SAMPLE_BOUNDS_SECS.1));
+        self.samples
+            .push_back(seconds.clamp(SAMPLE_BOUNDS_SECS.0, SAMPLE_BOUNDS_SECS.1));
     }
 
     /// Returns the 90th percentile of the startup times. With fewer than ten samples, returns the

@@ -23,8 +23,9 @@ pub fn workers_by_region(
             .iter()
             .filter(|p| regions.contains(&p.region))
             .collect();
-        let count =
-            |assigned: &BTreeMap<String, u32>, pool: &PoolState| assigned.get(&pool.region).copied().unwrap_or(0);
+        let count = |assigned: &BTreeMap<String, u32>, pool: &PoolState| {
+            assigned.get(&pool.region).copied().unwrap_or(0)
+        };
         let current: u32 = eligible.iter().map(|p| count(&assigned, p)).sum();
         for missing in (1..=workers.saturating_sub(current)).rev() {
             let smallest = |limit: fn(&PoolState) -> u32| {

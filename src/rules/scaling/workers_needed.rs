@@ -2,7 +2,7 @@
 //! the maximum pool size.
 
 use crate::scaling::LedgerTime;
-use crate::scaling::backlog::{DueSteps, TargetQueue, StepDuration};
+use crate::scaling::backlog::{DueSteps, StepDuration, TargetQueue};
 use crate::scaling::reason::ScalingDriver;
 
 /// The step duration assumed until a step has completed. Almost all real steps are faster.
@@ -56,7 +56,10 @@ pub struct LateSteps {
 /// duration is at most its mean times the longest duration.
 fn work_secs(steps: u64, duration: StepDuration) -> f64 {
     let mean = count_as_f64(steps) * duration.mean;
-    mean + SAFETY_STD_DEVS * (mean * duration.longest).sqrt().min(mean.max(duration.longest))
+    mean + SAFETY_STD_DEVS
+        * (mean * duration.longest)
+            .sqrt()
+            .min(mean.max(duration.longest))
 }
 
 #[allow(clippy::cast_precision_loss)] // Step counts stay far below 2^52.
@@ -103,20 +106,29 @@ impl WorkerCapacity {
         let remaining_work = work - ready_capacity;
         let starting_capacity = f64::from(self.starting) * time_after_ready;
         if remaining_work <= starting_capacity {
-            return self.ready.saturating_add(ceil_workers(remaining_work / time_after_ready));
+            return self
+                .ready
+                .saturating_add(ceil_workers(remaining_work / time_after_ready));
         }
         let time_after_startup = time - self.startup_time;
         if time_after_startup <= 0.0 {
             return MAX_WORKERS;
         }
         let requested = self.ready.saturating_add(self.starting);
-        requested.saturating_add(ceil_workers((remaining_work - starting_capacity) / time_after_startup))
+        requested.saturating_add(ceil_workers(
+            (remaining_work - starting_capacity) / time_after_startup,
+        ))
     }
 }
 
 /// Returns the seconds within which work that is due in `time_left` seconds should be finished.
 /// Work that can no longer meet its deadline is done as fast as `worker_overhead` justifies.
-fn time_budget(time_left: f64, duration: StepDuration, startup_time: f64, worker_overhead: f64) -> f64 {
+fn time_budget(
+    time_left: f64,
+    duration: StepDuration,
+    startup_time: f64,
+    worker_overhead: f64,
+) -> f64 {
     let relaxed = time_left * TARGET_TIME_FRACTION - duration.longest - CONTROL_LOOP_MARGIN_SECS;
     let soonest = 2.0 * startup_time + CONTROL_LOOP_MARGIN_SECS;
     if relaxed >= soonest {
@@ -136,13 +148,24 @@ fn time_budget(time_left: f64, duration: StepDuration, startup_time: f64, worker
 /// seconds for which a worker is unproductive: while it starts, and while it idles before it is
 /// stopped.
 #[must_use]
-pub fn workers_needed(queue: &TargetQueue, at: LedgerTime, capacity: WorkerCapacity, load: f64, worker_overhead: f64) -> WorkersNeeded {
+pub fn workers_needed(
+    queue: &TargetQueue,
+    at: LedgerTime,
+    capacity: WorkerCapacity,
+    load: f64,
+    worker_overhead: f64,
+) -> WorkersNeeded {
     let duration = queue.step_duration.unwrap_or(DEFAULT_STEP_DURATION);
     let mut highest = WorkersNeeded::default();
     let mut steps = 0u64;
     for due in &queue.due {
         steps = steps.saturating_add(due.steps);
-        let time = time_budget(due.deadline - at, duration, capacity.startup_time, worker_overhead);
+        let time = time_budget(
+            due.deadline - at,
+            duration,
+            capacity.startup_time,
+            worker_overhead,
+        );
         let workers = capacity.workers_for(work_secs(steps, duration), time);
         let workers = workers.min(u32::try_from(steps).unwrap_or(u32::MAX));
         if workers > highest.workers {
@@ -186,7 +209,8 @@ fn workers_for_arrivals(queue: &TargetQueue, steps: u64, load: f64, worker_overh
     let new_work = open_work.min(count_as_f64(queue.recent_arrivals) * duration.mean);
     // With n workers the work takes new_work / n, so the nth worker saves new_work / n / (n - 1).
     let burst = (((1.0 + 4.0 * new_work / worker_overhead).sqrt() - 1.0) / 2.0).ceil();
-    let catch_up = (open_work / worker_overhead / PAYOFF_FACTOR).min((load / CATCH_UP_DIVISOR).max(1.0));
+    let catch_up =
+        (open_work / worker_overhead / PAYOFF_FACTOR).min((load / CATCH_UP_DIVISOR).max(1.0));
     let steady = (load + catch_up).floor();
     ceil_workers(burst.max(steady)).min(u32::try_from(steps).unwrap_or(u32::MAX))
 }
@@ -194,13 +218,18 @@ fn workers_for_arrivals(queue: &TargetQueue, steps: u64, load: f64, worker_overh
 /// Returns the number of workers that the last minute's arrivals keep busy.
 #[must_use]
 pub fn arrival_load(queue: &TargetQueue) -> f64 {
-    queue.step_duration
-        .map_or(0.0, |duration| count_as_f64(queue.recent_arrivals) / ARRIVAL_WINDOW_SECS * duration.mean)
+    queue.step_duration.map_or(0.0, |duration| {
+        count_as_f64(queue.recent_arrivals) / ARRIVAL_WINDOW_SECS * duration.mean
+    })
 }
 
 /// Returns the deadlines that will be missed even at the maximum pool size. Each comes with the
 /// number of late steps among all steps due by then.
-pub fn missed_deadlines(queue: &TargetQueue, at: LedgerTime, capacity: WorkerCapacity) -> impl Iterator<Item = DueSteps> {
+pub fn missed_deadlines(
+    queue: &TargetQueue,
+    at: LedgerTime,
+    capacity: WorkerCapacity,
+) -> impl Iterator<Item = DueSteps> {
     let duration = queue.step_duration.unwrap_or(DEFAULT_STEP_DURATION);
     let ready = capacity.ready.min(capacity.max);
     let additional = f64::from(capacity.max - ready);
@@ -213,12 +242,16 @@ pub fn missed_deadlines(queue: &TargetQueue, at: LedgerTime, capacity: WorkerCap
             return (steps > 0).then_some(DueSteps { deadline, steps });
         }
         let usable_time = time - duration.longest.min(time);
-        let done = f64::from(ready) * usable_time + additional * (usable_time - capacity.startup_time).max(0.0);
+        let done = f64::from(ready) * usable_time
+            + additional * (usable_time - capacity.startup_time).max(0.0);
         let missing = work_secs(steps, duration) - done;
         let late = (missing / duration.mean.max(f64::MIN_POSITIVE)).ceil();
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
         let late = (late as u64).clamp(1, steps.max(1));
-        (missing > 0.0 && steps > 0).then_some(DueSteps { deadline, steps: late })
+        (missing > 0.0 && steps > 0).then_some(DueSteps {
+            deadline,
+            steps: late,
+        })
     })
 }
 
@@ -231,7 +264,12 @@ pub fn late_steps(queue: &TargetQueue, at: LedgerTime, capacity: WorkerCapacity)
         overdue: past_due.map(|due| due.steps).sum(),
         ..LateSteps::default()
     };
-    let due_by = |due_by: LedgerTime| queue.due.iter().take_while(move |due| due.deadline <= due_by);
+    let due_by = |due_by: LedgerTime| {
+        queue
+            .due
+            .iter()
+            .take_while(move |due| due.deadline <= due_by)
+    };
     for due in missed_deadlines(queue, at, capacity).filter(|due| due.deadline > at) {
         // Overdue steps run first, so the late steps are the last ones in the queue.
         let total: u64 = due_by(due.deadline).map(|due| due.steps).sum();

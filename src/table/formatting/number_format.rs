@@ -262,7 +262,9 @@ mod tests {
             ("\"redacted\"", "4891", None),
             (";;;", "4891", None),
         ] {
-            let actual = displayed(CellKind::Number, stored, |c| NumberFormat::parse(code).apply(c));
+            let actual = displayed(CellKind::Number, stored, |c| {
+                NumberFormat::parse(code).apply(c)
+            });
             assert_eq!(actual.as_deref(), expected, "{code}");
         }
     }

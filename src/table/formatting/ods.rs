@@ -6,7 +6,7 @@ use std::ops::Range;
 use quick_xml::events::BytesStart;
 
 use super::number_format::apply_displayed_text;
-use super::xml::{Node, attribute, visit_elements, numeric_attribute, visit_nodes};
+use super::xml::{Node, attribute, numeric_attribute, visit_elements, visit_nodes};
 use super::{Cells, Formatting};
 use crate::SpreadsheetError;
 use crate::grid::{MAX_CELLS, MAX_COLUMNS, grid_too_large};

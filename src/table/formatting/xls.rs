@@ -8,8 +8,8 @@ use std::io::{Cursor, Read as _};
 use super::number_format::NumberFormat;
 use super::{CellStyle, Cells, Formatting};
 use crate::SpreadsheetError;
-use crate::grid::{MAX_CELLS, column_letters};
 use crate::file_format::SAVE_AS_HINT;
+use crate::grid::{MAX_CELLS, column_letters};
 
 const BOF_RECORD: u16 = 0x0809;
 const EOF_RECORD: u16 = 0x000a;
@@ -23,7 +23,14 @@ const XF_RECORD: u16 = 0x00e0;
 const MULRK_RECORD: u16 = 0x00bd;
 /// The record types of non-empty cells. Each record starts with the cell's row and column.
 const CELL_RECORDS: [u16; 8] = [
-    0x0006, MULRK_RECORD, 0x00d6, 0x00fd, 0x0203, 0x0204, 0x0205, 0x027e,
+    0x0006,
+    MULRK_RECORD,
+    0x00d6,
+    0x00fd,
+    0x0203,
+    0x0204,
+    0x0205,
+    0x027e,
 ];
 /// The hidden bit in a row's flags.
 const ROW_HIDDEN_FLAG: u16 = 0x20;
@@ -39,7 +46,10 @@ fn workbook_stream(bytes: &[u8]) -> Option<Vec<u8>> {
         .find(|name| file.is_stream(name))?;
     let mut contents = Vec::new();
     let stream = file.open_stream(name).ok()?;
-    stream.take(bytes.len() as u64).read_to_end(&mut contents).ok()?;
+    stream
+        .take(bytes.len() as u64)
+        .read_to_end(&mut contents)
+        .ok()?;
     Some(contents)
 }
 
@@ -52,7 +62,10 @@ fn read_u16(bytes: &[u8], offset: usize) -> Option<u16> {
 fn records(stream: &[u8], start: usize) -> impl Iterator<Item = (u16, &[u8])> {
     let mut offset = start;
     std::iter::from_fn(move || {
-        let (kind, length) = (read_u16(stream, offset)?, usize::from(read_u16(stream, offset + 2)?));
+        let (kind, length) = (
+            read_u16(stream, offset)?,
+            usize::from(read_u16(stream, offset + 2)?),
+        );
         let record = stream.get(offset + 4..offset + 4 + length)?;
         offset += 4 + length;
         Some((kind, record))
@@ -100,8 +113,10 @@ pub fn check_size(bytes: &[u8]) -> Result<(), SpreadsheetError> {
                 } else {
                     2
                 };
-                columns =
-                    columns.max(read_u16(record, last_column_offset).map_or(0, |column| usize::from(column) + 1));
+                columns = columns.max(
+                    read_u16(record, last_column_offset)
+                        .map_or(0, |column| usize::from(column) + 1),
+                );
             }
         }
         total_cells += rows * columns;
@@ -162,7 +177,9 @@ fn read_styles(stream: &[u8]) -> Vec<CellStyle> {
                 if struck_fonts.len() == 4 {
                     struck_fonts.push(false);
                 }
-                struck_fonts.push(read_u16(record, 2).is_some_and(|flags| flags & FONT_STRIKETHROUGH_FLAG != 0));
+                struck_fonts.push(
+                    read_u16(record, 2).is_some_and(|flags| flags & FONT_STRIKETHROUGH_FLAG != 0),
+                );
             }
             FORMAT_RECORD => {
                 let format = format_code(record, is_biff5).map(|code| NumberFormat::parse(&code));

@@ -7,7 +7,9 @@ use quick_xml::events::BytesStart;
 use zip::ZipArchive;
 
 use super::number_format::NumberFormat;
-use super::xml::{Node, attribute, visit_elements, find_part, bool_attribute, numeric_attribute, visit_nodes};
+use super::xml::{
+    Node, attribute, bool_attribute, find_part, numeric_attribute, visit_elements, visit_nodes,
+};
 use super::{CellStyle, Cells, Formatting, Position};
 use crate::grid::parse_column_letters;
 
@@ -45,7 +47,8 @@ pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatti
         match node {
             Node::Start(element) => match element.local_name().as_ref() {
                 "row" => {
-                    row_number = numeric_attribute(element, "r").unwrap_or(row_number.saturating_add(1));
+                    row_number =
+                        numeric_attribute(element, "r").unwrap_or(row_number.saturating_add(1));
                     next_column = 0;
                     if bool_attribute(element, "hidden") {
                         formatting.hidden_rows.insert(row_number.saturating_sub(1));
@@ -61,7 +64,10 @@ pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatti
                     current_cell = Some(position);
                     is_shared_string = !struck_strings.is_empty()
                         && attribute(element, "t").as_deref() == Some("s");
-                    if let Some(style) = styles.cells.get(numeric_attribute(element, "s").unwrap_or(0_usize)) {
+                    if let Some(style) = styles
+                        .cells
+                        .get(numeric_attribute(element, "s").unwrap_or(0_usize))
+                    {
                         formatting.apply_style(cells, position, style);
                     }
                 }
@@ -94,7 +100,10 @@ pub fn read_formatting(bytes: &[u8], sheet: &str, cells: &mut Cells) -> Formatti
 
 /// Returns the zero-based columns that a `col` element covers.
 fn column_range(element: &BytesStart<'_>) -> std::ops::Range<u32> {
-    match (numeric_attribute::<u32>(element, "min"), numeric_attribute::<u32>(element, "max")) {
+    match (
+        numeric_attribute::<u32>(element, "min"),
+        numeric_attribute::<u32>(element, "max"),
+    ) {
         // All columns after the last used one are often hidden together.
         (Some(min), Some(max)) if max < 16_384 => {
             min.saturating_sub(1)..max.min(min.saturating_add(100))
@@ -112,7 +121,10 @@ fn parse_reference(reference: &str) -> Option<Position> {
     let digits = reference.find(|c: char| c.is_ascii_digit())?;
     let (column, row) = reference.split_at(digits);
     let row: u32 = row.parse().ok()?;
-    Some((row.checked_sub(1)?, u32::try_from(parse_column_letters(column)?).ok()?))
+    Some((
+        row.checked_sub(1)?,
+        u32::try_from(parse_column_letters(column)?).ok()?,
+    ))
 }
 
 /// Returns the name of the part that holds a sheet.

@@ -25,7 +25,11 @@ pub fn find_part(archive: &ZipArchive<Cursor<&[u8]>>, part: &str) -> Option<Stri
 }
 
 /// Passes each node of a part to `visit`, until it returns false. Returns `None` if the part is missing or malformed.
-pub fn visit_nodes(bytes: &[u8], part: &str, mut visit: impl FnMut(Node<'_>) -> bool) -> Option<()> {
+pub fn visit_nodes(
+    bytes: &[u8],
+    part: &str,
+    mut visit: impl FnMut(Node<'_>) -> bool,
+) -> Option<()> {
     let mut archive = ZipArchive::new(Cursor::new(bytes)).ok()?;
     let name = find_part(&archive, part)?;
     let mut reader = Reader::from_reader(BufReader::new(archive.by_name(&name).ok()?));

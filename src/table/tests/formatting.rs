@@ -5,7 +5,7 @@ use std::io::{Cursor, Write as _};
 use super::workbooks::{SheetXml, relocated_xlsx, row_xml, styled_ods, xlsx};
 use super::{offered_choices, parse_with, row_summaries};
 use crate::ParsedSpreadsheet;
-use crate::settings::{RowAction, ImportSettings};
+use crate::settings::{ImportSettings, RowAction};
 
 const STRUCK_CHOICES: &str = "rows struck=leave-out, rows struck=file";
 
@@ -36,7 +36,9 @@ fn results_file(spreadsheet: &ParsedSpreadsheet) -> Vec<u8> {
 fn customer_sheet(cells: &[&str]) -> SheetXml {
     let rows = std::iter::once(&"Customer ID").chain(cells).zip(1..);
     SheetXml {
-        rows: rows.map(|(cell, number)| row_xml(number, &[cell])).collect(),
+        rows: rows
+            .map(|(cell, number)| row_xml(number, &[cell]))
+            .collect(),
         ..SheetXml::default()
     }
 }
@@ -56,8 +58,14 @@ fn xlsx_numbers_are_submitted_as_displayed() {
 
 #[test]
 fn rejects_predefined_percentage_format() {
-    let actual = customers(&parse_customer_list(&xlsx(&customer_sheet(&["#12#7"])), &[]));
-    assert!(actual[0].contains("displays a different value"), "{actual:?}");
+    let actual = customers(&parse_customer_list(
+        &xlsx(&customer_sheet(&["#12#7"])),
+        &[],
+    ));
+    assert!(
+        actual[0].contains("displays a different value"),
+        "{actual:?}"
+    );
 }
 
 #[test]
@@ -97,11 +105,17 @@ fn struck_through_xlsx_rows_need_a_decision() {
     sheet.rows += r#"<row r="4"><c r="A4" t="s"><v>0</v></c><c r="B4" s="5"/></row><row r="5"><c r="A5" t="s"><v>1</v></c></row>
         <row r="6"><c r="A6" t="inlineStr"><is><r><rPr><strike/></rPr><t>15</t></r></is></c></row>"#;
     let workbook = xlsx(&sheet);
-    assert_eq!(offered_choices(&parse_customer_list(&workbook, &[])), [STRUCK_CHOICES]);
+    assert_eq!(
+        offered_choices(&parse_customer_list(&workbook, &[])),
+        [STRUCK_CHOICES]
+    );
     let spreadsheet = parse_customer_list(&workbook, &["struck=leave-out"]);
     assert!(spreadsheet.ambiguities.is_empty());
     let struck = "struck through";
-    assert_eq!(customers(&spreadsheet), ["11", struck, "13", struck, struck]);
+    assert_eq!(
+        customers(&spreadsheet),
+        ["11", struck, "13", struck, struck]
+    );
     assert_eq!(
         customers(&parse_customer_list(&workbook, &["struck=file"])),
         ["11", "12", "13", "14", "15"]
@@ -132,9 +146,15 @@ fn results_keep_strikethrough_of_row_skipped_by_status() {
         &["B:*=leave-out"][..],
     ] {
         let first = results_file(&parse_customer_list(&workbook, decisions));
-        assert_eq!(offered_choices(&parse_customer_list(&first, &["B:*=file"])), question);
+        assert_eq!(
+            offered_choices(&parse_customer_list(&first, &["B:*=file"])),
+            question
+        );
         let second = results_file(&parse_customer_list(&first, &["B:*=leave-out"]));
-        assert_eq!(offered_choices(&parse_customer_list(&second, &["B:*=file"])), question);
+        assert_eq!(
+            offered_choices(&parse_customer_list(&second, &["B:*=file"])),
+            question
+        );
     }
 }
 
@@ -168,7 +188,11 @@ fn conditional_strikethrough_needs_confirmation() {
         offered_choices(&parse_customer_list(&struck, &["struck=leave-out"])),
         ["rows struck=file"]
     );
-    assert!(parse_customer_list(&struck, &["struck=file"]).ambiguities.is_empty());
+    assert!(
+        parse_customer_list(&struck, &["struck=file"])
+            .ambiguities
+            .is_empty()
+    );
 }
 
 #[test]
@@ -191,7 +215,10 @@ fn ods_numbers_and_strikethrough_are_read() {
         number(15, plain, r#"<text:p><text:span text:style-name="gone">15</text:span></text:p>"#),
     ];
     let workbook = styled_ods(styles, &rows.concat());
-    assert_eq!(offered_choices(&parse_customer_list(&workbook, &[])), [STRUCK_CHOICES]);
+    assert_eq!(
+        offered_choices(&parse_customer_list(&workbook, &[])),
+        [STRUCK_CHOICES]
+    );
     let struck = "struck through";
     assert_eq!(
         customers(&parse_customer_list(&workbook, &["struck=leave-out"])),
@@ -224,7 +251,10 @@ fn xls(cells: &[Vec<u8>]) -> Vec<u8> {
             &[&le_bytes(&[200, flags, 0, 400, 0, 0, 0, 0])],
         ));
     }
-    globals.extend(biff_record(0x041e, &[&le_bytes(&[164, 8]), b"\x0000000000"]));
+    globals.extend(biff_record(
+        0x041e,
+        &[&le_bytes(&[164, 8]), b"\x0000000000"],
+    ));
     let code: Vec<u16> = "\"№\"000000".encode_utf16().collect();
     globals.extend(biff_record(
         0x041e,
@@ -278,7 +308,10 @@ fn xls_numbers_and_strikethrough_are_read() {
         ],
     );
     let workbook = xls(&[number(1, 1, 4891.0), two_cells, number(3, 3, 12_345_678.0)]);
-    assert_eq!(offered_choices(&parse_customer_list(&workbook, &[])), [STRUCK_CHOICES]);
+    assert_eq!(
+        offered_choices(&parse_customer_list(&workbook, &[])),
+        [STRUCK_CHOICES]
+    );
     assert_eq!(
         customers(&parse_customer_list(&workbook, &["struck=leave-out"])),
         ["00004891", "№004721", "struck through"]

@@ -6,13 +6,17 @@ use domicile_rules::deadlines::rules::PrivacyRequestKind;
 use super::{offered_choices, test_workflow};
 use crate::grid::MAX_ROWS;
 use crate::results::{RowOutcome, outcomes_by_row};
-use crate::settings::{WorkflowContext, ImportSettings};
-use crate::{SpreadsheetError, ParsedSpreadsheet, parse_spreadsheet};
+use crate::settings::{ImportSettings, WorkflowContext};
+use crate::{ParsedSpreadsheet, SpreadsheetError, parse_spreadsheet};
 
 const DELETION: (&str, &str) = ("kind", "deletion");
 const RECEIVED: (&str, &str) = ("received", "2026-12-01");
 
-fn try_parse(text: &str, identifier: &str, choices: &[(&str, &str)]) -> Result<ParsedSpreadsheet, SpreadsheetError> {
+fn try_parse(
+    text: &str,
+    identifier: &str,
+    choices: &[(&str, &str)],
+) -> Result<ParsedSpreadsheet, SpreadsheetError> {
     let workflow = WorkflowContext {
         identifiers: vec![identifier.to_owned()],
         requirements: Vec::new(),
@@ -37,7 +41,10 @@ fn submitted_rows(table: &ParsedSpreadsheet) -> Vec<u32> {
 
 /// Returns the keys of the row groups that need a decision.
 fn undecided_groups(table: &ParsedSpreadsheet) -> Vec<&str> {
-    let choices = table.ambiguities.iter().flat_map(|ambiguity| &ambiguity.choices);
+    let choices = table
+        .ambiguities
+        .iter()
+        .flat_map(|ambiguity| &ambiguity.choices);
     choices
         .filter_map(|choice| choice.value.strip_suffix("=file"))
         .collect()
@@ -250,7 +257,10 @@ fn never_uses_or_suggests_agent_email_address() {
         ["column B=email"]
     );
     for header in ["From,On behalf of", "Email,Consumer email"] {
-        assert_eq!(offered_choices(&table(header)), ["column A=email, column B=email"]);
+        assert_eq!(
+            offered_choices(&table(header)),
+            ["column A=email, column B=email"]
+        );
     }
 }
 
@@ -276,7 +286,10 @@ fn suggests_date_column_but_not_current_date() {
 #[test]
 fn suggests_request_type_column_instead_of_single_type() {
     let text = "Email,Nature\na@b.example,Deletion\nb@b.example,Access\n";
-    assert_eq!(offered_choices(&parse(text, &[RECEIVED])), ["column B=kind"]);
+    assert_eq!(
+        offered_choices(&parse(text, &[RECEIVED])),
+        ["column B=kind"]
+    );
 }
 
 #[test]
@@ -284,7 +297,10 @@ fn message_is_submitted_and_survives_deduplication() {
     let row = "cm1@example.com,correction,2026-12-14";
     let message = |table: &ParsedSpreadsheet| {
         assert_eq!(submitted_rows(table), [2]);
-        table.requests()[0].1.to_gateway_body("operator", &[], test_workflow().now)["message"].clone()
+        table.requests()[0]
+            .1
+            .to_gateway_body("operator", &[], test_workflow().now)["message"]
+            .clone()
     };
     let text = format!("Email,Request,Received,Message\n{row},My surname is Lind not Lund\n");
     assert_eq!(message(&parse(&text, &[])), "My surname is Lind not Lund");

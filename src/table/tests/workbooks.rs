@@ -5,10 +5,10 @@ use std::io::{Cursor, Write as _};
 use zip::write::SimpleFileOptions;
 use zip::{ZipArchive, ZipWriter};
 
-use super::{offered_choices, expected_rows, parse, parse_with, row_summaries};
+use super::{expected_rows, offered_choices, parse, parse_with, row_summaries};
 use crate::grid::MAX_CELLS;
-use crate::settings::{WorkflowContext, ImportSettings};
 use crate::parse_spreadsheet;
+use crate::settings::{ImportSettings, WorkflowContext};
 use crate::workbook::check_uncompressed_size;
 
 /// The XML fragments of a test sheet.
@@ -191,17 +191,21 @@ fn merged_cell_applies_to_every_spanned_row() {
 
 #[test]
 fn requires_sheet_selection_when_several_have_data() {
-    let rows =
-        row_xml(1, &["customerId", "request", "received"]) + &row_xml(2, &["#1", "deletion", "2026-12-01"]);
+    let rows = row_xml(1, &["customerId", "request", "received"])
+        + &row_xml(2, &["#1", "deletion", "2026-12-01"]);
     let workbook = xlsx(&SheetXml {
         rows,
         extra_sheets: 1,
         ..SheetXml::default()
     });
-    let ambiguity = parse_spreadsheet(&workbook, &ImportSettings::default(), &super::test_workflow())
-        .err()
-        .unwrap()
-        .0;
+    let ambiguity = parse_spreadsheet(
+        &workbook,
+        &ImportSettings::default(),
+        &super::test_workflow(),
+    )
+    .err()
+    .unwrap()
+    .0;
     let sheets: Vec<&str> = ambiguity.choices.iter().map(|c| c.value.as_str()).collect();
     assert_eq!(sheets, ["People 1", "People 2"]);
     let settings = ImportSettings {

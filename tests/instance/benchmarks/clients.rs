@@ -10,10 +10,15 @@ use tokio::process::Command;
 
 use super::figures::{Figure, table};
 use super::write_results;
-use crate::fixture::pooler::{PLAIN_PGBOUNCER_HOST, PoolerClients, FailedStatement, POOLER_HOST, Pooler, start_plain_pgbouncer};
-use crate::fixture::writer::connect;
-use crate::fixture::{Fixture, Node, PASSWORD, PORT, postgres_bin_dir, wait_until, pids_with_children};
 use crate::failover;
+use crate::fixture::pooler::{
+    FailedStatement, PLAIN_PGBOUNCER_HOST, POOLER_HOST, Pooler, PoolerClients,
+    start_plain_pgbouncer,
+};
+use crate::fixture::writer::connect;
+use crate::fixture::{
+    Fixture, Node, PASSWORD, PORT, pids_with_children, postgres_bin_dir, wait_until,
+};
 use crate::pooler_failover::switch_over;
 
 /// With this interval, eight clients run about 200 statements per second.
@@ -28,7 +33,9 @@ async fn clients() {
     let pooler = Pooler::start(&fixture, 3, 20);
     let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
     wait_until("the pooler accepts clients", async || {
-        connect("s-pooler", fixture.address(POOLER_HOST), &ca).await.is_some()
+        connect("s-pooler", fixture.address(POOLER_HOST), &ca)
+            .await
+            .is_some()
     })
     .await;
     let mut results = measure_throughput(&fixture, nodes[primary].as_ref().unwrap())
@@ -63,8 +70,8 @@ async fn clients() {
             message,
         } in &failed
         {
-            let [started_at, failed_at] =
-                [started_at, failed_at].map(|at| at.saturating_duration_since(primary_lost_at).as_millis());
+            let [started_at, failed_at] = [started_at, failed_at]
+                .map(|at| at.saturating_duration_since(primary_lost_at).as_millis());
             println!("{run}: from {started_at} to {failed_at} ms: {message}");
         }
         println!(
@@ -86,7 +93,11 @@ async fn clients() {
 }
 
 /// Measures how long a session waits for an error when its primary is frozen.
-async fn measure_frozen_primary(fixture: &Fixture, nodes: &[Option<Node>], mut primary: usize) -> Figure {
+async fn measure_frozen_primary(
+    fixture: &Fixture,
+    nodes: &[Option<Node>],
+    mut primary: usize,
+) -> Figure {
     let mut samples = Vec::new();
     for _ in 0..5 {
         failover::reset_table(nodes, primary).await;
@@ -126,7 +137,9 @@ async fn measure_throughput(fixture: &Fixture, node: &Node) -> [Figure; 2] {
     let _pgbouncer = start_plain_pgbouncer(fixture, node);
     let ca = std::fs::read(fixture.path(1, "tls/ca.crt")).unwrap();
     wait_until("PgBouncer accepts clients", async || {
-        connect("s-pooler", fixture.address(PLAIN_PGBOUNCER_HOST), &ca).await.is_some()
+        connect("s-pooler", fixture.address(PLAIN_PGBOUNCER_HOST), &ca)
+            .await
+            .is_some()
     })
     .await;
     let load = [
@@ -139,15 +152,19 @@ async fn measure_throughput(fixture: &Fixture, node: &Node) -> [Figure; 2] {
     for _ in 0..3 {
         let direct_tps = pgbench(&direct, &load).await;
         let pooler_tps = pgbench(&fixture.address(POOLER_HOST).to_string(), &load).await;
-        let pgbouncer_tps = pgbench(&fixture.address(PLAIN_PGBOUNCER_HOST).to_string(), &load).await;
+        let pgbouncer_tps =
+            pgbench(&fixture.address(PLAIN_PGBOUNCER_HOST).to_string(), &load).await;
         println!(
             "transactions per second: {pooler_tps:.0} through the pooler, {pgbouncer_tps:.0} through plain PgBouncer, {direct_tps:.0} direct"
         );
         pooler_ratios.push(pooler_tps / direct_tps);
         pgbouncer_ratios.push(pgbouncer_tps / direct_tps);
     }
-    [("pooler/ratio", pooler_ratios), ("pgbouncer/ratio", pgbouncer_ratios)]
-        .map(|(name, ratios)| Figure::new(name, "times", &ratios).unwrap())
+    [
+        ("pooler/ratio", pooler_ratios),
+        ("pgbouncer/ratio", pgbouncer_ratios),
+    ]
+    .map(|(name, ratios)| Figure::new(name, "times", &ratios).unwrap())
 }
 
 /// Runs pgbench as the application over TLS and returns the transactions per second.

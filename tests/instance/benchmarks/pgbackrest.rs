@@ -9,7 +9,7 @@ use tokio::process::Command;
 
 use super::{BULK_LOAD_SQL, megabytes_per_second};
 use crate::fixture::{postgres_bin_dir, psql, wait_until};
-use crate::minio::{BUCKET, ACCESS_KEY_ID, Minio, PORT, SECRET_ACCESS_KEY};
+use crate::minio::{ACCESS_KEY_ID, BUCKET, Minio, PORT, SECRET_ACCESS_KEY};
 use crate::servers::temp_dir;
 
 const SERVER_PORT: u16 = 15450;
@@ -99,7 +99,8 @@ impl PgBackRest {
     }
 
     async fn sql(&self, sql: &str) -> String {
-        let conninfo = |dir: &Path| format!("host={} port={SERVER_PORT} user=postgres", dir.display());
+        let conninfo =
+            |dir: &Path| format!("host={} port={SERVER_PORT} user=postgres", dir.display());
         psql(&conninfo(self.dir.path()), sql).await.unwrap()
     }
 
@@ -110,7 +111,8 @@ impl PgBackRest {
         self.sql("SELECT pg_reload_conf()").await;
         let position = "SELECT pg_current_wal_lsn() - '0/0'";
         let start_lsn: u64 = self.sql(position).await.parse().unwrap();
-        self.sql(&format!("DROP TABLE IF EXISTS big; {BULK_LOAD_SQL}")).await;
+        self.sql(&format!("DROP TABLE IF EXISTS big; {BULK_LOAD_SQL}"))
+            .await;
         let last_segment = self.sql("SELECT pg_walfile_name(pg_switch_wal())").await;
         let end_lsn: u64 = self.sql(position).await.parse().unwrap();
         let push = format!("pgbackrest {} archive-push %p", self.arguments().join(" "));

@@ -10,8 +10,8 @@ use super::figures::Figure;
 use super::{BULK_LOAD_SQL, time_base_backup};
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
-use crate::restore::{BackupFixture, erase, erase_all, current_time_target};
-use crate::workflow_access::{request_access, table_access, consumers_access};
+use crate::restore::{BackupFixture, current_time_target, erase, erase_all};
+use crate::workflow_access::{consumers_access, request_access, table_access};
 
 /// Rounds in the store's history. Each round adds one customer and erases another.
 const ROUNDS: usize = 12;
@@ -33,7 +33,10 @@ pub async fn measure_resurrected_subjects(restores: usize) -> Figure {
         "CREATE TABLE customer (id text); INSERT INTO customer SELECT 'gone-' || g FROM generate_series(0, {ROUNDS}) g"
     );
     first.app_sql(&setup_sql).await.unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     let journal_sql = "SELECT count(*) FROM domicile.erased";
     wait_until("the erasure journal exists", async || {
         first.sql_in("app", journal_sql).await.is_ok()
@@ -74,7 +77,11 @@ pub async fn measure_resurrected_subjects(restores: usize) -> Figure {
         // Customers that were never erased must be restored.
         let kept = "SELECT count(*) FROM customer WHERE id LIKE 'kept-%'";
         let kept = node.app_sql(kept).await.unwrap();
-        assert_eq!(kept, (round + 1).to_string(), "{recovery_target:?}: {record:?}");
+        assert_eq!(
+            kept,
+            (round + 1).to_string(),
+            "{recovery_target:?}: {record:?}"
+        );
         let erased_sql = format!(
             "SELECT count(*) FROM customer WHERE id LIKE 'gone-%' AND id <> 'gone-{ROUNDS}'"
         );
@@ -95,11 +102,17 @@ async fn switch_over(fixture: &Fixture, nodes: &mut [Option<Node>; 2], primary: 
     nodes[primary] = Some(fixture.start(if primary == 0 { 1 } else { 2 }));
     let new_primary = nodes[next].as_ref().unwrap();
     wait_until("the standby is promoted", async || {
-        new_primary.sql("SELECT pg_is_in_recovery()").await.as_deref() == Ok("f")
+        new_primary
+            .sql("SELECT pg_is_in_recovery()")
+            .await
+            .as_deref()
+            == Ok("f")
             && new_primary.app_sql("SELECT 1").await.is_ok()
     })
     .await;
-    fixture.wait_for_ready(if primary == 0 { 1 } else { 2 }).await;
+    fixture
+        .wait_for_ready(if primary == 0 { 1 } else { 2 })
+        .await;
     next
 }
 
@@ -162,7 +175,10 @@ pub async fn measure_restore_time(runs: usize) -> Figure {
     node.app_sql("CREATE INDEX ON big (a); CREATE INDEX ON big (id)")
         .await
         .unwrap();
-    request_access(&fixture, consumers_access(vec![table_access("customer", true, &[])]));
+    request_access(
+        &fixture,
+        consumers_access(vec![table_access("customer", true, &[])]),
+    );
     let journal_sql = "SELECT count(*) FROM domicile.erased";
     wait_until("the erasure journal exists", async || {
         node.sql_in("app", journal_sql).await.is_ok()

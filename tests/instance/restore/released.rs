@@ -123,7 +123,8 @@ async fn assert_restores(archive: &[u8]) {
             bucket.put(name, content.clone()).await.unwrap();
         }
     }
-    let request = BackupFixture::restore_request(RecoveryTarget::Time(text(TARGET_ENTRY).parse().unwrap()));
+    let request =
+        BackupFixture::restore_request(RecoveryTarget::Time(text(TARGET_ENTRY).parse().unwrap()));
     let restored = backups
         .restore_with_key(&fixture, &request, &text(KEY_ENTRY))
         .await

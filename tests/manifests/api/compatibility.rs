@@ -174,7 +174,9 @@ fn compare_schemas(path: &str, old: &Value, new: &Value, findings: &mut Vec<Stri
     }
     for (inner, suffix) in [("items", "[]"), ("additionalProperties", "{}")] {
         match (old.get(inner), new.get(inner)) {
-            (Some(before), Some(after)) => compare_schemas(&format!("{path}{suffix}"), before, after, findings),
+            (Some(before), Some(after)) => {
+                compare_schemas(&format!("{path}{suffix}"), before, after, findings)
+            }
             (Some(_), None) => findings.push(format!("{path}{suffix}: is gone")),
             _ => {}
         }
@@ -190,7 +192,9 @@ fn pattern_accepts_all_of(new: &str, old: &str) -> bool {
     };
     let mut runner = TestRunner::deterministic();
     (0..500).all(|_| {
-        let text = strategy.new_tree(&mut runner).expect("a string that matches the pattern");
+        let text = strategy
+            .new_tree(&mut runner)
+            .expect("a string that matches the pattern");
         new.is_match(&text.current())
     })
 }
@@ -223,7 +227,11 @@ fn compare_bounds(path: &str, old: &Value, new: &Value, findings: &mut Vec<Strin
 }
 
 /// Returns the breaking changes between the released CRDs in `dir` and the current ones.
-fn breaking_changes_since_release(dir: &Path, plurals: &[&str], current_crds: &[Value]) -> anyhow::Result<BTreeSet<String>> {
+fn breaking_changes_since_release(
+    dir: &Path,
+    plurals: &[&str],
+    current_crds: &[Value],
+) -> anyhow::Result<BTreeSet<String>> {
     let mut found = BTreeSet::new();
     for plural in plurals {
         let file = dir.join(format!("domicile.dev_{plural}.yaml"));
@@ -233,7 +241,11 @@ fn breaking_changes_since_release(dir: &Path, plurals: &[&str], current_crds: &[
             .iter()
             .find(|crd| crd["metadata"]["name"] == old["metadata"]["name"])
             .with_context(|| format!("the CRD for {plural} was removed"))?;
-        found.extend(breaking_changes(&old, new).iter().map(|b| format!("{plural}: {b}")));
+        found.extend(
+            breaking_changes(&old, new)
+                .iter()
+                .map(|b| format!("{plural}: {b}")),
+        );
     }
     Ok(found)
 }
@@ -321,7 +333,9 @@ fn modified_crd(pointer: &str, value: Value) -> Value {
         Some(rest) if rest.starts_with('/') => rest.to_owned(),
         _ => format!("{SPEC_POINTER}{pointer}"),
     };
-    let (parent, key) = absolute_pointer.rsplit_once('/').expect("a pointer has a slash");
+    let (parent, key) = absolute_pointer
+        .rsplit_once('/')
+        .expect("a pointer has a slash");
     let parent = crd.pointer_mut(parent).expect("the parent exists");
     let parent = parent.as_object_mut().expect("the parent is an object");
     if value.is_null() {

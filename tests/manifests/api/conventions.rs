@@ -222,7 +222,8 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                     Some("atomic") => None,
                     Some("set") => (!is_scalar(items)).then(|| "a set has scalars only".to_owned()),
                     Some("map") => {
-                        let keys = SchemaNode::string_array(node.schema, "x-kubernetes-list-map-keys");
+                        let keys =
+                            SchemaNode::string_array(node.schema, "x-kubernetes-list-map-keys");
                         let required = SchemaNode::string_array(items, "required");
                         let is_valid_key = |key: &&str| {
                             required.contains(key) && is_scalar(&items["properties"][*key])
@@ -262,7 +263,8 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                     return None;
                 }
                 let Some(values) = node.schema.get("additionalProperties") else {
-                    return (!node.has_keyword("properties")).then(|| "it declares no fields".to_owned());
+                    return (!node.has_keyword("properties"))
+                        .then(|| "it declares no fields".to_owned());
                 };
                 if !node.has_keyword("maxProperties") {
                     Some("maxProperties is missing".to_owned())
@@ -280,10 +282,13 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                 if node.has_type("number") {
                     return Some("floats don't survive a round trip".to_owned());
                 }
-                let has_int_format = node.schema["format"] == "int32" || node.schema["format"] == "int64";
+                let has_int_format =
+                    node.schema["format"] == "int32" || node.schema["format"] == "int64";
                 let in_spec = node.path.contains(".spec.");
                 (node.has_type("integer")
-                    && !(has_int_format && node.has_keyword("minimum") && (node.has_keyword("maximum") || !in_spec)))
+                    && !(has_int_format
+                        && node.has_keyword("minimum")
+                        && (node.has_keyword("maximum") || !in_spec)))
                     .then(|| {
                         "format int32 or int64, minimum, and in a spec maximum are needed"
                             .to_owned()
@@ -306,7 +311,10 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                 ];
                 let plain_types = ["object", "array", "string", "integer", "number", "boolean"];
                 let kind = node.schema["type"].as_str().unwrap_or_default();
-                if let Some(forbidden) = forbidden_keywords.iter().find(|keyword| node.has_keyword(keyword)) {
+                if let Some(forbidden) = forbidden_keywords
+                    .iter()
+                    .find(|keyword| node.has_keyword(keyword))
+                {
                     Some(format!("{forbidden} is not allowed"))
                 } else {
                     (!plain_types.contains(&kind) && !node.is_int_or_string())
@@ -385,7 +393,8 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                 if node.schema["format"] == "duration" {
                     Some("use an integer with the unit in the name".to_owned())
                 } else if units.contains(&last_word.as_str()) {
-                    (!node.has_type("integer")).then(|| "a name with a unit is an integer".to_owned())
+                    (!node.has_type("integer"))
+                        .then(|| "a name with a unit is an integer".to_owned())
                 } else {
                     (duration_words.contains(&last_word.as_str()) && !node.has_type("object"))
                         .then(|| "the unit is missing in the name".to_owned())
@@ -476,8 +485,8 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                 if !node.validation_rules().any(is_transition_rule) {
                     return None;
                 }
-                let always_present =
-                    node.has_keyword("default") || node.property.is_some_and(|(_, required)| required);
+                let always_present = node.has_keyword("default")
+                    || node.property.is_some_and(|(_, required)| required);
                 let always_present = always_present || node.parent.is_none();
                 let correlated = !node.path.contains("[]") && !node.path.contains("{}");
                 (!always_present || !correlated)
@@ -507,7 +516,8 @@ fn conventions() -> Vec<(&'static str, ConventionCheck, Value)> {
                     });
                     is_object(block) && !required.contains(&block.as_str()) && has_rule
                 });
-                (!is_valid || !required.contains(&"type")).then(|| "the union is incomplete".to_owned())
+                (!is_valid || !required.contains(&"type"))
+                    .then(|| "the union is incomplete".to_owned())
             },
             json!({"type": "object", "required": ["type"], "properties": {
                 "type": {"type": "string", "enum": ["Disk", "Tape"], "description": "What it is kept on."},

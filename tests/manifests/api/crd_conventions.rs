@@ -64,7 +64,11 @@ fn crds_follow_api_conventions() {
     short_names.sort_unstable();
     let total = short_names.len();
     short_names.dedup();
-    assert_eq!(short_names.len(), total, "two kinds have the same short name");
+    assert_eq!(
+        short_names.len(),
+        total,
+        "two kinds have the same short name"
+    );
 }
 
 fn assert_status_conventions(kind: &str, status: &Value) {

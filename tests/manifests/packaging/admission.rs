@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use std::sync::LazyLock;
 
-use super::{parse_documents, find_object, file_names, read_repo_file, samples};
+use super::{file_names, find_object, parse_documents, read_repo_file, samples};
 
 /// A `ValidatingAdmissionPolicy` with its expressions compiled.
 pub(super) struct AdmissionPolicy {
@@ -106,7 +106,12 @@ fn execute(program: &Program, context: &Context<'_>) -> Cel {
 }
 
 /// Returns the placement policy's rejection message for a store, if any.
-fn placement_rejection(new: &Value, old: &Value, policy: &Value, namespace: &Value) -> Option<String> {
+fn placement_rejection(
+    new: &Value,
+    old: &Value,
+    policy: &Value,
+    namespace: &Value,
+) -> Option<String> {
     PLACEMENT_POLICY.evaluate(&[
         ("object", new),
         ("oldObject", old),
@@ -144,7 +149,10 @@ fn rejects_invalid_samples_with_documented_message() {
             .find(|o| o["kind"] == "PrivacyDataStore")
             .expect("a store");
         let ns = store["metadata"]["namespace"].as_str();
-        let ns = namespace_object(ns.unwrap_or_default(), &samples::namespace_labels(ns, &objects));
+        let ns = namespace_object(
+            ns.unwrap_or_default(),
+            &samples::namespace_labels(ns, &objects),
+        );
         assert_eq!(
             placement_rejection(store, &Value::Null, &policy, &ns),
             Some(samples::expected_message(&text)),
@@ -176,7 +184,10 @@ fn violating_sample() -> (Value, Value, Value) {
 #[test]
 fn accepts_sample_store() {
     let (store, policy, ns) = compliant_sample();
-    assert_eq!(placement_rejection(&store, &Value::Null, &policy, &ns), None);
+    assert_eq!(
+        placement_rejection(&store, &Value::Null, &policy, &ns),
+        None
+    );
 }
 
 #[test]
@@ -184,7 +195,10 @@ fn applies_only_policy_that_store_references() {
     let (store, mut policy, ns) = violating_sample();
     assert!(placement_rejection(&store, &Value::Null, &policy, &ns).is_some());
     policy["metadata"]["name"] = json!("another");
-    assert_eq!(placement_rejection(&store, &Value::Null, &policy, &ns), None);
+    assert_eq!(
+        placement_rejection(&store, &Value::Null, &policy, &ns),
+        None
+    );
 }
 
 /// A store that already violates its policy can still have its metadata updated, be fixed and be
@@ -195,16 +209,28 @@ fn allows_fixing_or_deleting_store_that_violates_policy() {
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!([]);
     new["metadata"]["labels"] = json!({ "a": "b" });
-    assert_eq!(placement_rejection(&new, &old, &policy, &ns), None, "metadata");
+    assert_eq!(
+        placement_rejection(&new, &old, &policy, &ns),
+        None,
+        "metadata"
+    );
     new["spec"]["failover"]["detectionSeconds"] = json!(9);
     assert!(
         placement_rejection(&new, &old, &policy, &ns).is_some(),
         "a spec change must fix the violation"
     );
     new["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-    assert_eq!(placement_rejection(&new, &old, &policy, &ns), None, "being deleted");
+    assert_eq!(
+        placement_rejection(&new, &old, &policy, &ns),
+        None,
+        "being deleted"
+    );
     let (fixed, ..) = compliant_sample();
-    assert_eq!(placement_rejection(&fixed, &old, &policy, &ns), None, "fixed");
+    assert_eq!(
+        placement_rejection(&fixed, &old, &policy, &ns),
+        None,
+        "fixed"
+    );
 }
 
 #[test]
@@ -271,7 +297,8 @@ fn rejection_message_is_one_line_of_at_most_5_kb() {
     store["spec"]["placement"] = (0..9)
         .map(|i| json!({ "region": format!("r{i}"), "instances": 1 }))
         .collect();
-    let message = placement_rejection(&store, &Value::Null, &policy, &ns).expect("the store is rejected");
+    let message =
+        placement_rejection(&store, &Value::Null, &policy, &ns).expect("the store is rejected");
     assert!(!message.contains('\n') && message.len() < 5000, "{message}");
     assert!(message.starts_with("region r0 is not permitted for Standby"));
 }
@@ -287,13 +314,15 @@ fn any_subset(candidates: &'static [&'static str]) -> impl Strategy<Value = Vec<
 
 fn any_permits() -> impl Strategy<Value = Vec<Permit>> {
     let permit = |data: Data| {
-        proptest::option::of((any_subset(&REGIONS), any_subset(&JURISDICTIONS))).prop_map(move |p| {
-            p.map(|(regions, jurisdictions)| Permit {
-                data,
-                regions,
-                jurisdictions,
-            })
-        })
+        proptest::option::of((any_subset(&REGIONS), any_subset(&JURISDICTIONS))).prop_map(
+            move |p| {
+                p.map(|(regions, jurisdictions)| Permit {
+                    data,
+                    regions,
+                    jurisdictions,
+                })
+            },
+        )
     };
     (
         permit(Data::Primary),
@@ -349,7 +378,9 @@ fn reconciled_policy(
         nodes: published.nodes,
         within: other_policies
             .iter()
-            .filter(|other| permissions.is_subset_of(&ResidencyPermissions::resolve(other, regions)))
+            .filter(|other| {
+                permissions.is_subset_of(&ResidencyPermissions::resolve(other, regions))
+            })
             .filter_map(|other| other.metadata.name.clone())
             .collect(),
         ..Default::default()

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::{parse_documents, kustomize, file_names, repo_path, read_repo_file};
+use super::{file_names, kustomize, parse_documents, read_repo_file, repo_path};
 
 /// Returns the Helm binary, or `None` if `DOMICILE_HELM` is unset. Panics if it is set but the
 /// binary does not run.
@@ -118,7 +118,8 @@ fn crds_are_templated_and_kept_on_uninstall() {
             "keep"
         );
     }
-    let without_crds = render_chart(&binary, &["crds.install=false"]).expect("the chart renders without CRDs");
+    let without_crds =
+        render_chart(&binary, &["crds.install=false"]).expect("the chart renders without CRDs");
     assert!(
         without_crds
             .iter()
@@ -148,7 +149,10 @@ fn toggles_add_and_remove_their_objects() {
         for kind in removed_kinds {
             assert!(defaults.iter().any(|o| o["kind"] == *kind), "{kind}");
             let rendered = render_chart(&binary, &[setting]).expect("a switch");
-            assert!(rendered.iter().all(|o| o["kind"] != *kind), "{setting}: {kind}");
+            assert!(
+                rendered.iter().all(|o| o["kind"] != *kind),
+                "{setting}: {kind}"
+            );
         }
     }
     let unguarded = render_chart(&binary, &["admission.guardNodeLabels=false"]).expect("a switch");
@@ -159,7 +163,8 @@ fn toggles_add_and_remove_their_objects() {
     assert!(has(&unguarded, "domicile-node-stamp") && has(&unguarded, "domicile-binding"));
     // Off by default: on clusters where kubelets set their own region and zone, this policy would
     // prevent nodes from joining.
-    let guarded = render_chart(&binary, &["admission.guardNodeRegistration=true"]).expect("a switch");
+    let guarded =
+        render_chart(&binary, &["admission.guardNodeRegistration=true"]).expect("a switch");
     let name = "domicile-node-registration";
     assert!(has(&guarded, name) && !has(&defaults, name));
     // With drills disabled, the operator lacks the role for them and is configured accordingly.
@@ -303,8 +308,16 @@ fn rendered_output_has_no_template_syntax_and_sets_namespaces() {
         ];
         let kind = object["kind"].as_str().unwrap_or_default();
         if !cluster_scoped.contains(&kind) && !kind.starts_with("ValidatingAdmission") {
-            assert_eq!(object["metadata"]["namespace"], "y", "{}", object_key(&object));
+            assert_eq!(
+                object["metadata"]["namespace"],
+                "y",
+                "{}",
+                object_key(&object)
+            );
         }
     }
-    assert!(read_repo_file("charts/domicile/templates/NOTES.txt").contains("config/samples/10-regions.yaml"));
+    assert!(
+        read_repo_file("charts/domicile/templates/NOTES.txt")
+            .contains("config/samples/10-regions.yaml")
+    );
 }

@@ -37,7 +37,11 @@ fn alerts_and_dashboards_use_only_documented_metrics() {
         for alert in load_alerts(group) {
             let expression = alert["expr"].as_str().expect("an expression");
             assert!(expression.contains(prefix), "{alert}");
-            assert_eq!(undocumented_metrics(expression, &page), Vec::<String>::new(), "{alert}");
+            assert_eq!(
+                undocumented_metrics(expression, &page),
+                Vec::<String>::new(),
+                "{alert}"
+            );
         }
         let dashboard = read_repo_file(&format!("charts/domicile/files/dashboards/{group}.json"));
         let dashboard: Value = serde_json::from_str(&dashboard).expect("a dashboard is JSON");
@@ -54,7 +58,10 @@ fn alerts_and_dashboards_use_only_documented_metrics() {
         }
     }
     for name in ["rights_no_such_thing", "domicile_no_such_thing"] {
-        assert_eq!(undocumented_metrics(&format!("sum({name}_total)"), &page), [name]);
+        assert_eq!(
+            undocumented_metrics(&format!("sum({name}_total)"), &page),
+            [name]
+        );
     }
 }
 

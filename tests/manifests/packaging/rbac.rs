@@ -270,7 +270,11 @@ fn operator_permissions() -> Permissions {
     let cluster_role = find_object(&objects, "ClusterRole", "domicile-operator");
     let drills_role = find_object(&objects, "ClusterRole", "domicile-operator-drills");
     let namespace_role = find_object(&objects, "Role", "domicile-operator");
-    permissions_of([cluster_role, drills_role, namespace_role].into_iter().flat_map(role_rules))
+    permissions_of(
+        [cluster_role, drills_role, namespace_role]
+            .into_iter()
+            .flat_map(role_rules),
+    )
 }
 
 #[test]
@@ -345,7 +349,10 @@ fn no_role_has_wildcards_or_allows_escalation() {
             rule_count += 1;
             for key in ["apiGroups", "resources", "verbs"] {
                 assert!(strings(&rule[key]).count() > 0, "{rule}");
-                assert!(strings(&rule[key]).all(|text| !text.contains('*')), "{rule}");
+                assert!(
+                    strings(&rule[key]).all(|text| !text.contains('*')),
+                    "{rule}"
+                );
             }
             for verb in ["escalate", "impersonate"] {
                 assert!(strings(&rule["verbs"]).all(|v| v != verb), "{rule}");
@@ -401,7 +408,9 @@ fn chart_and_config_have_same_commented_rbac_rules() {
             let end = rules.find("\n---").or_else(|| rules.find("\n{{- end }}"));
             rules[..end.expect("the end of the role")].to_owned()
         };
-        let chart = extract_rules(&read_repo_file(&format!("charts/domicile/templates/{file}.yaml")));
+        let chart = extract_rules(&read_repo_file(&format!(
+            "charts/domicile/templates/{file}.yaml"
+        )));
         assert_eq!(chart, extract_rules(&config), "{file}");
         let lines: Vec<&str> = chart.lines().collect();
         for pair in lines

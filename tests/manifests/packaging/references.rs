@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{parse_documents, file_names, read_repo_file};
+use super::{file_names, parse_documents, read_repo_file};
 
 /// Returns the kind that the field at `path` references, if any.
 fn referenced_kind(path: &[&str]) -> Option<&'static str> {
@@ -22,7 +22,11 @@ fn referenced_kind(path: &[&str]) -> Option<&'static str> {
     }
 }
 
-fn visit_leaves<'a>(schema: &'a Value, path: &mut Vec<&'a str>, visit: &mut impl FnMut(&[&'a str])) {
+fn visit_leaves<'a>(
+    schema: &'a Value,
+    path: &mut Vec<&'a str>,
+    visit: &mut impl FnMut(&[&'a str]),
+) {
     if let Some(properties) = schema["properties"].as_object() {
         for (name, schema) in properties {
             path.push(name);
@@ -41,9 +45,7 @@ fn kustomize_config_lists_every_name_reference() {
     let mut crd_references = BTreeSet::new();
     for file in file_names("crds", ".yaml") {
         for crd in parse_documents(&read_repo_file(&format!("crds/{file}"))) {
-            let referrer = crd["spec"]["names"]["kind"]
-                .as_str()
-                .expect("a kind");
+            let referrer = crd["spec"]["names"]["kind"].as_str().expect("a kind");
             let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
             visit_leaves(
                 &schema["properties"]["spec"],

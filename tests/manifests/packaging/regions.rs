@@ -87,10 +87,14 @@ fn with_status(object: &Value, snapshot: &ClusterSnapshot) -> Value {
     let mut object = object.clone();
     for write in plan(snapshot, Timestamp::UNIX_EPOCH) {
         let status = match write {
-            TopologyWrite::RegionStatus(name, status) if object["metadata"]["name"] == name.as_str() => {
+            TopologyWrite::RegionStatus(name, status)
+                if object["metadata"]["name"] == name.as_str() =>
+            {
                 serde_json::to_value(status)
             }
-            TopologyWrite::PolicyStatus(name, status) if object["metadata"]["name"] == name.as_str() => {
+            TopologyWrite::PolicyStatus(name, status)
+                if object["metadata"]["name"] == name.as_str() =>
+            {
                 serde_json::to_value(status)
             }
             _ => continue,
@@ -118,7 +122,10 @@ fn records_policy() -> Value {
 
 /// Returns the rejection message, if any, for applying a merge patch to the Region `west`.
 fn region_change_rejection(patch: &Value) -> Option<String> {
-    let old = with_status(&west_region(), &cluster_snapshot(&west_region(), &records_policy()));
+    let old = with_status(
+        &west_region(),
+        &cluster_snapshot(&west_region(), &records_policy()),
+    );
     let mut new = old.clone();
     json_patch::merge(&mut new, patch);
     REGION_CHANGE_POLICY.evaluate(&[("object", &new), ("oldObject", &old)])
@@ -141,7 +148,10 @@ fn rejects_mistyped_label_and_names_affected_stores() {
         region_change_rejection(&patch)
     };
     assert_eq!(confirmed("3"), None);
-    assert!(confirmed("2").is_some(), "the confirmation is for an earlier generation");
+    assert!(
+        confirmed("2").is_some(),
+        "the confirmation is for an earlier generation"
+    );
 }
 
 #[test]
@@ -176,9 +186,11 @@ fn checks_every_node_criterion_and_admits_harmless_changes() {
         nodes(json!({ "exceptLabels": { ZONE_LABEL: ["us-west-2-lax-1a"] } })),
         None
     );
-    let jurisdictions = |codes: &[&str]| region_change_rejection(&json!({ "spec": { "jurisdictions": codes } }));
+    let jurisdictions =
+        |codes: &[&str]| region_change_rejection(&json!({ "spec": { "jurisdictions": codes } }));
     assert_eq!(jurisdictions(&["US", "US-WA"]), None);
-    let message = jurisdictions(&["US-OR"]).expect("the standby is permitted only through jurisdiction US");
+    let message =
+        jurisdictions(&["US-OR"]).expect("the standby is permitted only through jurisdiction US");
     assert!(
         message.contains("a policy permits them in this Region only through jurisdiction US"),
         "{message}"
@@ -191,7 +203,10 @@ fn checks_every_node_criterion_and_admits_harmless_changes() {
 
 #[test]
 fn rejects_region_that_overlaps_nodes_in_use_by_another() {
-    let existing = with_status(&west_region(), &cluster_snapshot(&west_region(), &records_policy()));
+    let existing = with_status(
+        &west_region(),
+        &cluster_snapshot(&west_region(), &records_policy()),
+    );
     let new = |nodes: Value| {
         let new = object("Region", "copied", &json!({ "nodes": nodes }));
         REGION_OVERLAP_POLICY.evaluate(&[
@@ -200,7 +215,8 @@ fn rejects_region_that_overlaps_nodes_in_use_by_another() {
             ("params", &existing),
         ])
     };
-    let message = new(json!({ "labels": { REGION_LABEL: "us-west-2" } })).expect("the new Region matches the same nodes");
+    let message = new(json!({ "labels": { REGION_LABEL: "us-west-2" } }))
+        .expect("the new Region matches the same nodes");
     assert!(
         message.starts_with("Region copied would also match nodes of Region west on which stores run (ns/consumers). A node that matches"),
         "{message}"
@@ -210,7 +226,10 @@ fn rejects_region_that_overlaps_nodes_in_use_by_another() {
         "one zone of two"
     );
     assert!(new(json!({ "providerIDPrefix": "aws:///" })).is_some());
-    assert_eq!(new(json!({ "labels": { REGION_LABEL: "us-west-1" } })), None);
+    assert_eq!(
+        new(json!({ "labels": { REGION_LABEL: "us-west-1" } })),
+        None
+    );
     assert_eq!(new(json!({ "providerIDPrefix": "aws:///us-west-1" })), None);
     let excepted = json!({ "labels": { REGION_LABEL: "us-west-2" }, "exceptLabels": { ZONE_LABEL: ["us-west-2a", "us-west-2b"] } });
     assert_eq!(new(excepted), None);
@@ -224,7 +243,10 @@ fn rejects_region_that_overlaps_nodes_in_use_by_another() {
 
 #[test]
 fn narrowing_policy_warns_and_names_affected_stores() {
-    let old = with_status(&records_policy(), &cluster_snapshot(&west_region(), &records_policy()));
+    let old = with_status(
+        &records_policy(),
+        &cluster_snapshot(&west_region(), &records_policy()),
+    );
     let narrowed = |permits: Value| {
         let mut new = old.clone();
         new["spec"]["permits"] = permits;

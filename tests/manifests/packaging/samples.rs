@@ -10,13 +10,13 @@ use domicile::api::{
 };
 use domicile::operator::store::observe::{ObservedState, ObservedStorageClass};
 use domicile::operator::store::validate;
-use domicile::rules::residency::binding::{self, PodBinding, POD_KINDS};
+use domicile::rules::residency::binding::{self, POD_KINDS, PodBinding};
 use domicile::rules::residency::{NodeFacts, ResidencyPermissions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{parse_documents, kustomize, file_names, read_repo_file};
+use super::{file_names, kustomize, parse_documents, read_repo_file};
 
 /// Deserializes a value, and panics if a field is lost in a round trip.
 fn parse_strict<T: DeserializeOwned + Serialize>(value: &Value) -> T {
@@ -35,7 +35,9 @@ fn assert_fields_preserved(path: &str, before: &Value, after: &Value) {
                 assert_fields_preserved(
                     &path,
                     value,
-                    after.get(key).unwrap_or_else(|| panic!("{path} is no field")),
+                    after
+                        .get(key)
+                        .unwrap_or_else(|| panic!("{path} is no field")),
                 );
             }
         }
@@ -57,14 +59,20 @@ fn assert_parses_strictly(object: &Value) {
         "BackupLocation" => drop(parse_strict::<BackupLocation>(object)),
         "FailoverDrill" => drop(parse_strict::<FailoverDrill>(object)),
         "Pod" => drop(parse_strict::<k8s_openapi::api::core::v1::Pod>(object)),
-        "Namespace" => drop(parse_strict::<k8s_openapi::api::core::v1::Namespace>(object)),
+        "Namespace" => drop(parse_strict::<k8s_openapi::api::core::v1::Namespace>(
+            object,
+        )),
         "Secret" => drop(parse_strict::<k8s_openapi::api::core::v1::Secret>(object)),
         "Service" => drop(parse_strict::<k8s_openapi::api::core::v1::Service>(object)),
         "ServiceAccount" => drop(parse_strict::<k8s_openapi::api::core::v1::ServiceAccount>(
             object,
         )),
-        "Deployment" => drop(parse_strict::<k8s_openapi::api::apps::v1::Deployment>(object)),
-        "RoleBinding" => drop(parse_strict::<k8s_openapi::api::rbac::v1::RoleBinding>(object)),
+        "Deployment" => drop(parse_strict::<k8s_openapi::api::apps::v1::Deployment>(
+            object,
+        )),
+        "RoleBinding" => drop(parse_strict::<k8s_openapi::api::rbac::v1::RoleBinding>(
+            object,
+        )),
         other => panic!("unexpected sample kind {other}"),
     }
 }
@@ -148,7 +156,8 @@ pub fn operator_rejection(
 pub fn namespace_labels(namespace: Option<&str>, objects: &[Value]) -> BTreeMap<String, String> {
     let mut candidates = kustomize("config/samples");
     candidates.extend_from_slice(objects);
-    candidates.iter()
+    candidates
+        .iter()
         .find(|o| o["kind"] == "Namespace" && o["metadata"]["name"].as_str() == namespace)
         .and_then(|o| serde_json::from_value(o["metadata"]["labels"].clone()).ok())
         .unwrap_or_default()
@@ -227,9 +236,11 @@ fn samples_have_no_unknown_fields() {
 #[test]
 #[should_panic(expected = ".spec.storage.sise is no field")]
 fn detects_unknown_field() {
-    let text =
-        read_repo_file("config/samples/30-privacy-data-store.yaml").replace("size:", "size: 1Gi\n    sise:");
-    parse_documents(&text).iter().for_each(assert_parses_strictly);
+    let text = read_repo_file("config/samples/30-privacy-data-store.yaml")
+        .replace("size:", "size: 1Gi\n    sise:");
+    parse_documents(&text)
+        .iter()
+        .for_each(assert_parses_strictly);
 }
 
 #[test]
@@ -265,7 +276,10 @@ fn sample_store_complies_with_policy() {
     );
     let labels = namespace_labels(store.metadata.namespace.as_deref(), &[]);
     assert_eq!(labels["pod-security.kubernetes.io/enforce"], "restricted");
-    assert_eq!(operator_rejection(&store, Some(&policy), None, &regions, labels), None);
+    assert_eq!(
+        operator_rejection(&store, Some(&policy), None, &regions, labels),
+        None
+    );
 }
 
 /// Keeps the messages quoted in the samples in sync with the code.
@@ -293,7 +307,10 @@ fn invalid_samples_are_rejected_with_quoted_message() {
         );
         let objects = parse_documents(&text);
         if text.contains("Rejected by admission when the pod is bound") {
-            assert_eq!(pod_rejection(&objects[0], &policy, &regions), Some(expected));
+            assert_eq!(
+                pod_rejection(&objects[0], &policy, &regions),
+                Some(expected)
+            );
             continue;
         }
         let store: PrivacyDataStore = objects_of_kind(&objects, "PrivacyDataStore").remove(0);

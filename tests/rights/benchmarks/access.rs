@@ -42,7 +42,10 @@ pub async fn measure_latency(subject_count: u32) -> [Figure; 2] {
         }
     }
     let remaining = stack.shutdown().await;
-    assert!(remaining.iter().all(|remaining| *remaining > 0), "{remaining:?}");
+    assert!(
+        remaining.iter().all(|remaining| *remaining > 0),
+        "{remaining:?}"
+    );
     let p99 = hundredth(&samples, 99).unwrap();
     [
         Figure::new("access/latency", "s", &samples).unwrap(),

@@ -9,7 +9,7 @@ use domicile::ledger::model::Identifiers;
 
 use super::figures::Figure;
 use super::systems::{BATCH_SIZE, SystemKind};
-use crate::connectors::suite::{is_absent, test_subject, as_subjects};
+use crate::connectors::suite::{as_subjects, is_absent, test_subject};
 use crate::servers::temp_dir;
 
 /// Returns the connector's throughput as a multiple of the baseline's. The two alternate, so that
@@ -19,8 +19,14 @@ pub async fn measure_ratio(kind: &SystemKind, runs: usize) -> Figure {
     let system = kind.start(credentials.path()).await;
     let identifiers: Vec<Identifiers> = (0..kind.subject_count).map(test_subject).collect();
     let (target, missing_dir) = (system.target(), Path::new("/nonexistent"));
-    let connector =
-        build_connector(&target, missing_dir, credentials.path(), "x", ConnectorLimits::default()).unwrap();
+    let connector = build_connector(
+        &target,
+        missing_dir,
+        credentials.path(),
+        "x",
+        ConnectorLimits::default(),
+    )
+    .unwrap();
     let mut samples = Vec::new();
     // The first run warms up connections and query plans and is not counted.
     for run in 0..=runs {

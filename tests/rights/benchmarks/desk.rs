@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
-use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind};
-use domicile::ledger::{Ledger, EncryptedSubmission};
+use domicile::ledger::model::{Identifiers, PrivacyRequestKind, Submission};
+use domicile::ledger::{EncryptedSubmission, Ledger};
 use domicile::rules::deadlines::compute_deadlines;
 use domicile::shared::postgres::tls_client_config;
 use jiff::{Timestamp, ToSpan as _, Unit};
@@ -17,10 +17,10 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::figures::{Figure, hundredth, table};
-use super::{is_selected, write_results, env_or};
-use crate::desk::fixture::{new_desk, read_only_user};
+use super::{env_or, is_selected, write_results};
 use crate::desk::browser::driver::Browser;
 use crate::desk::browser::scenario::{DeskServer, sample_targets};
+use crate::desk::fixture::{new_desk, read_only_user};
 use crate::ledger::fixture::{PostgresFixture, new_deletion};
 use crate::ledger::ledger_fixture::LedgerFixture;
 use crate::ledger::{REGION, absent_result};
@@ -39,7 +39,11 @@ const PAGE_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 async fn seed_requests(fixture: &LedgerFixture, open: u32) {
     for offset in (0..open).step_by(BATCH_SIZE as usize) {
         let batch = encrypted_submissions(fixture, offset..open.min(offset + BATCH_SIZE));
-        fixture.gateway.submit(&batch, &sample_targets()).await.unwrap();
+        fixture
+            .gateway
+            .submit(&batch, &sample_targets())
+            .await
+            .unwrap();
     }
     let vacuum = "VACUUM ANALYZE ledger.request, ledger.step, ledger.closed";
     fixture.superuser.batch_execute(vacuum).await.unwrap();
@@ -61,9 +65,13 @@ fn encrypted_submissions(fixture: &LedgerFixture, numbers: Range<u32>) -> Vec<En
                 identifiers: Identifiers::from_iter([("email", format!("{n}@mail.example"))]),
                 ..new_deletion("")
             };
-            let clocks = compute_deadlines(&filing.regimes, filing.kind, filing.received_at).unwrap();
+            let clocks =
+                compute_deadlines(&filing.regimes, filing.kind, filing.received_at).unwrap();
             let (acknowledge_by, answer_by) = (clocks.acknowledge_by, clocks.answer_by);
-            fixture.keyring.encrypt_submission(&filing, acknowledge_by, answer_by).unwrap()
+            fixture
+                .keyring
+                .encrypt_submission(&filing, acknowledge_by, answer_by)
+                .unwrap()
         })
         .collect()
 }
@@ -71,7 +79,11 @@ fn encrypted_submissions(fixture: &LedgerFixture, numbers: Range<u32>) -> Vec<En
 fn http_client() -> reqwest::Client {
     let tls = tls_client_config(Some(TestCa::new().pem.as_bytes()), None).unwrap();
     let client = reqwest::Client::builder().tls_backend_preconfigured(tls);
-    client.no_proxy().timeout(PAGE_LOAD_TIMEOUT).build().unwrap()
+    client
+        .no_proxy()
+        .timeout(PAGE_LOAD_TIMEOUT)
+        .build()
+        .unwrap()
 }
 
 /// Measures the milliseconds until the server has delivered the start page, and until Chromium's
@@ -116,18 +128,32 @@ async fn measure_first_page(open: u32, runs: usize) -> Vec<Figure> {
 /// Measures submission throughput relative to a ledger that does not write the desk's search
 /// hashes. The two ledgers alternate, because both slow down as they grow.
 async fn measure_submission_ratio(runs: usize) -> Figure {
-    let (with_search, without_search) = (LedgerFixture::with_targets(&sample_targets()).await, LedgerFixture::with_targets(&sample_targets()).await);
+    let (with_search, without_search) = (
+        LedgerFixture::with_targets(&sample_targets()).await,
+        LedgerFixture::with_targets(&sample_targets()).await,
+    );
     let disable_search = "CREATE RULE nothing AS ON INSERT TO ledger.mention DO INSTEAD NOTHING";
-    without_search.superuser.batch_execute(disable_search).await.unwrap();
+    without_search
+        .superuser
+        .batch_execute(disable_search)
+        .await
+        .unwrap();
     let mut ratios = Vec::new();
     for run in 0..u32::try_from(runs).unwrap() {
         let mut elapsed = [Duration::ZERO; 2];
-        for (fixture, elapsed) in [&with_search, &without_search].into_iter().zip(&mut elapsed) {
+        for (fixture, elapsed) in [&with_search, &without_search]
+            .into_iter()
+            .zip(&mut elapsed)
+        {
             for batch in 0..10 {
                 let offset = (run * 10 + batch) * BATCH_SIZE;
                 let submissions = encrypted_submissions(fixture, offset..offset + BATCH_SIZE);
                 let started_at = Instant::now();
-                fixture.gateway.submit(&submissions, &sample_targets()).await.unwrap();
+                fixture
+                    .gateway
+                    .submit(&submissions, &sample_targets())
+                    .await
+                    .unwrap();
                 *elapsed += started_at.elapsed();
             }
         }
@@ -162,7 +188,9 @@ impl FailoverPair<'_> {
     async fn fail_over(&mut self) {
         let (primary, standby) = self.primary_and_standby();
         primary.kill();
-        let client = connect(&standby.superuser_config("postgres")).await.unwrap();
+        let client = connect(&standby.superuser_config("postgres"))
+            .await
+            .unwrap();
         let promoted = client.query_one("SELECT pg_promote()", &[]).await.unwrap();
         assert!(promoted.get::<_, bool>(0));
         std::fs::remove_dir_all(primary.data_dir()).unwrap();
@@ -179,7 +207,9 @@ impl FailoverPair<'_> {
 /// Claims and finishes steps until `stop` is set, ignoring ledger errors.
 async fn run_worker(worker: Ledger, target: String, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
-        let claimed = worker.claim_erasures(&target, REGION, "bench", 100, LEASE_DURATION).await;
+        let claimed = worker
+            .claim_erasures(&target, REGION, "bench", 100, LEASE_DURATION)
+            .await;
         let claimed = claimed.unwrap_or_default();
         if claimed.is_empty() {
             // The ledger is unavailable or has no work.
@@ -209,7 +239,8 @@ async fn measure_availability(open: u32, kills: u32) -> Vec<Figure> {
     let (name, stop) = (role("w", Role::Worker), Arc::new(AtomicBool::new(false)));
     let mut workers = JoinSet::new();
     for system in sample_targets() {
-        let worker = Ledger::new(&database, &name, &fixture.postgres.path(&name), 2, "bench").unwrap();
+        let worker =
+            Ledger::new(&database, &name, &fixture.postgres.path(&name), 2, "bench").unwrap();
         workers.spawn(run_worker(worker, system.name, stop.clone()));
     }
     let request_id = fixture.superuser.query_one(
@@ -277,7 +308,9 @@ async fn load_pages(
                 Err(e) => Err(e),
             };
             match text {
-                Ok(text) if text.contains("</html>") => Ok(started_at.elapsed().as_secs_f64() * 1e3),
+                Ok(text) if text.contains("</html>") => {
+                    Ok(started_at.elapsed().as_secs_f64() * 1e3)
+                }
                 Ok(_) => Err("truncated page".to_owned()),
                 Err(e) => Err(e.without_url().to_string()),
             }

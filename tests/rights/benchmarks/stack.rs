@@ -11,8 +11,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::systems::{self, BenchmarkSystem};
-use crate::gateway::fixture::{GatewayFixture, RunningGateway, WORKFLOW};
 use crate::gateway::client::GatewayClient;
+use crate::gateway::fixture::{GatewayFixture, RunningGateway, WORKFLOW};
 use crate::servers::{WAIT_TIMEOUT, temp_dir};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -76,7 +76,10 @@ impl BenchmarkStack {
     /// Inserts records for `subject` into every system, each with `text` as its payload.
     pub async fn seed(&self, subject: &Identifiers, text: &str) {
         let subjects = std::slice::from_ref(subject);
-        let inserts = self.systems.iter().map(|system| system.seed(subjects, text));
+        let inserts = self
+            .systems
+            .iter()
+            .map(|system| system.seed(subjects, text));
         futures::future::join_all(inserts).await;
     }
 
@@ -89,10 +92,14 @@ impl BenchmarkStack {
         state: &str,
     ) -> (String, Value, Duration) {
         let identifier = |name: &str| subject.values(name)[0].clone();
-        let identifiers = json!({"customerId": identifier("customerId"), "email": identifier("email")});
+        let identifiers =
+            json!({"customerId": identifier("customerId"), "email": identifier("email")});
         let body = json!({"kind": kind, "identifiers": identifiers});
         let started_at = Instant::now();
-        let path = format!("/v1/requests/{}", self.client.submit(None, &body).await.id());
+        let path = format!(
+            "/v1/requests/{}",
+            self.client.submit(None, &body).await.id()
+        );
         loop {
             let response = self.client.get(&path).await.body;
             if response["state"] == state {

@@ -2,7 +2,7 @@
 //! contains.
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{Connector, Presence, FailureReason};
+use domicile::connectors::{Connector, FailureReason, Presence};
 use mongodb::bson::doc;
 use serde_json::json;
 

@@ -7,8 +7,8 @@ use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::mysql::MariaDbFixture;
-use super::postgres::{PostgresFixture, WORKER_ROLE, row_counts, postgres_with_schema};
-use super::suite::{ExportItem, erase, erase_ok, export_ok, identifiers, assert_absent};
+use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, row_counts};
+use super::suite::{ExportItem, assert_absent, erase, erase_ok, export_ok, identifiers};
 
 enum SqlFixture {
     PostgreSql(Box<PostgresFixture>),
@@ -92,7 +92,9 @@ async fn omissions(connector: &dyn Connector) -> Vec<String> {
 /// Returns `table:value` for the `label` column of each exported row, sorted.
 fn exported_labels(items: &[ExportItem], label: &str) -> Vec<String> {
     let records = items.iter().filter_map(|item| match item {
-        ExportItem::Record(table, record) => Some(format!("{table}:{}", record.get(label)?.as_str()?)),
+        ExportItem::Record(table, record) => {
+            Some(format!("{table}:{}", record.get(label)?.as_str()?))
+        }
         ExportItem::File(..) => None,
     });
     let mut labels: Vec<String> = records.collect();
@@ -132,7 +134,9 @@ async fn rejects_join_against_foreign_key() {
             let findings = connector.check().await.unwrap();
             let is_rejection = |f: &_| matches!(f, Finding { severity: Severity::Blocking, detail, .. } if detail.contains(remedy));
             assert!(findings.iter().any(is_rejection), "{findings:?}");
-            let failure = erase(&*connector, &customers_by_id(&["1"])).await.unwrap_err();
+            let failure = erase(&*connector, &customers_by_id(&["1"]))
+                .await
+                .unwrap_err();
             assert!(failure.detail.contains(remedy), "{failure}");
         }
         assert_eq!(
@@ -162,11 +166,14 @@ async fn rejects_join_on_auto_increment_key_without_foreign_key() {
             json!({"table": "address", "follow": {"id": "customer"}}),
         ] {
             let connector = server.connector(&json!([customer_rule(), invalid_rule]));
-            let failure = erase(&*connector, &customers_by_id(&["1"])).await.unwrap_err();
+            let failure = erase(&*connector, &customers_by_id(&["1"]))
+                .await
+                .unwrap_err();
             assert!(failure.detail.contains("other data subjects"), "{failure}");
         }
         assert_eq!(server.column_values("address", "street").await, "Bo Una");
-        let shared_key = json!([customer_rule(), {"table": "profile", "where": {"id": "customerId"}}]);
+        let shared_key =
+            json!([customer_rule(), {"table": "profile", "where": {"id": "customerId"}}]);
         erase_ok(&*server.connector(&shared_key), &customers_by_id(&["1"])).await;
         assert_eq!(server.column_values("profile", "nickname").await, "Bo");
     }
@@ -206,7 +213,10 @@ async fn erases_shared_row_with_last_subject_that_references_it() {
             assert_absent(&*connector, &batch, &evidence).await;
 
             for batch in &batches {
-                assert_eq!(server.column_values("address", "street").await, "Bo Flat Office");
+                assert_eq!(
+                    server.column_values("address", "street").await,
+                    "Bo Flat Office"
+                );
                 assert_eq!(server.column_values("directions", "hint").await, "Bo Flat");
                 erase_ok(&*connector, &customers_by_id(batch)).await;
             }
@@ -229,7 +239,9 @@ async fn concurrent_erasures_do_not_both_keep_a_shared_row() {
         let erase_with_retry = async |connector: &dyn Connector, id: i32| {
             let subject = customers_by_id(&[&id.to_string()]);
             crate::servers::wait_until("the erasure succeeds", async || {
-                erase(connector, &subject).await.is_ok_and(|results| results[0].is_ok())
+                erase(connector, &subject)
+                    .await
+                    .is_ok_and(|results| results[0].is_ok())
             })
             .await;
         };
@@ -264,7 +276,9 @@ async fn mariadb_rejects_referenced_by_if_foreign_keys_may_be_hidden() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mariadb_reports_unlisted_table_that_blocks_deletion() {
-    let server = SqlFixture::MariaDb(Box::new(MariaDbFixture::with_schema(&[], ADDRESS_SCHEMA).await));
+    let server = SqlFixture::MariaDb(Box::new(
+        MariaDbFixture::with_schema(&[], ADDRESS_SCHEMA).await,
+    ));
     let mut rules = vec![json!({"table": "address", "where": {"street": "street"}})];
     let connector = server.connector(&json!(rules));
     assert_eq!(
@@ -419,7 +433,9 @@ async fn rejects_join_against_partition_foreign_key_to_unlisted_table() {
     ));
     let payment = json!({"table": "payment", "follow": {"rental_id": "customer"}});
     let connector = server.connector(&json!([customer_rule(), payment]));
-    let failure = erase(&*connector, &customers_by_id(&["1"])).await.unwrap_err();
+    let failure = erase(&*connector, &customers_by_id(&["1"]))
+        .await
+        .unwrap_err();
     assert!(
         failure.detail.contains("refers to rental, not to customer"),
         "{failure}"

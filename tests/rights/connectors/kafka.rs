@@ -20,7 +20,9 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::kafka_client::{KafkaTestClient, PARTITION_COUNT, record};
-use super::suite::{CANARY, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold};
+use super::suite::{
+    CANARY, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
+};
 use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
 
@@ -47,9 +49,7 @@ pub fn topic(name: &str, key: Option<&str>) -> Topic {
 fn libs_dir() -> PathBuf {
     let hint = "DOMICILE_TEST_KAFKA names no folder with Kafka 4: `make soak` fetches one by Maven; or unpack the archive of \
                    kafka.apache.org, and name its folder";
-    let dir: PathBuf = std::env::var_os("DOMICILE_TEST_KAFKA")
-        .expect(hint)
-        .into();
+    let dir: PathBuf = std::env::var_os("DOMICILE_TEST_KAFKA").expect(hint).into();
     let libs = dir.join("libs");
     assert!(libs.exists(), "{hint}");
     libs
@@ -156,8 +156,14 @@ impl KafkaServer {
         wait_until("Kafka is ready", async || {
             let exit_status = self.process.lock().unwrap().as_mut().unwrap().try_wait();
             let log = || std::fs::read_to_string(self.dir.path().join("log"));
-            assert!(exit_status.unwrap().is_none(), "Kafka exited:{}", log().unwrap());
-            self.client().create_topic("mails", &COMPACTED_TOPIC_CONFIG).await
+            assert!(
+                exit_status.unwrap().is_none(),
+                "Kafka exited:{}",
+                log().unwrap()
+            );
+            self.client()
+                .create_topic("mails", &COMPACTED_TOPIC_CONFIG)
+                .await
         })
         .await;
     }
@@ -221,13 +227,21 @@ impl KafkaFixture {
         }
     }
 
-    pub fn connector_for_target(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
+    pub fn connector_for_target(
+        &self,
+        target: &Target,
+        limits: ConnectorLimits,
+    ) -> Box<dyn Connector> {
         let (no_tls_dir, credentials_dir) = (Path::new("/nonexistent"), self.credentials.path());
         build_connector(target, no_tls_dir, credentials_dir, "x", limits).unwrap()
     }
 
     /// Returns a connector for the given topics instead of the suite's.
-    pub fn connector_for_topics(&self, topics: &[Topic], limits: ConnectorLimits) -> Box<dyn Connector> {
+    pub fn connector_for_topics(
+        &self,
+        topics: &[Topic],
+        limits: ConnectorLimits,
+    ) -> Box<dyn Connector> {
         self.write_credentials("other", PASSWORD);
         let target = self.target("other", SaslMechanism::ScramSha256, false, topics);
         self.connector_for_target(&target, limits)
@@ -254,7 +268,12 @@ impl TargetFixture for KafkaFixture {
         let ca = TestCa::new();
         let server = KafkaServer::start(&ca).await;
         for topic in ["profiles", "kept"] {
-            assert!(server.client().create_topic(topic, &COMPACTED_TOPIC_CONFIG).await);
+            assert!(
+                server
+                    .client()
+                    .create_topic(topic, &COMPACTED_TOPIC_CONFIG)
+                    .await
+            );
         }
         let fixture = Self {
             server,
@@ -315,7 +334,10 @@ impl TargetFixture for KafkaFixture {
         let mut count = 0;
         for (topic, key) in record_keys(subject) {
             let latest = self.server.client().latest_values(topic).await;
-            count += latest.keys().filter(|(_, record_key)| *record_key == key).count();
+            count += latest
+                .keys()
+                .filter(|(_, record_key)| *record_key == key)
+                .count();
         }
         count
     }
@@ -386,9 +408,16 @@ impl TargetFixture for KafkaFixture {
         let client = self.server.client();
         let [_, _, (topic_name, key)] = record_keys(subject);
         client
-            .produce(topic_name, 1, &[record(&key, Some(b"x"))], Compression::None)
+            .produce(
+                topic_name,
+                1,
+                &[record(&key, Some(b"x"))],
+                Compression::None,
+            )
             .await;
-        client.set_topic_config(topic_name, "max.message.bytes", Some("1")).await;
+        client
+            .set_topic_config(topic_name, "max.message.bytes", Some("1"))
+            .await;
     }
 
     async fn unblock_erasure(&self, _: &Identifiers) {
@@ -422,7 +451,11 @@ impl TargetFixture for KafkaFixture {
             match fault {
                 // Allow the worker only READ (3) and DESCRIBE_CONFIGS (10).
                 InjectedFault::ReadOnly => client.grant_operations(topic, &[3, 10]).await,
-                InjectedFault::LimitReached => client.set_topic_config(topic, "max.message.bytes", Some("1")).await,
+                InjectedFault::LimitReached => {
+                    client
+                        .set_topic_config(topic, "max.message.bytes", Some("1"))
+                        .await
+                }
                 InjectedFault::DiskFull | InjectedFault::Busy => return false,
             }
         }
@@ -434,7 +467,11 @@ impl TargetFixture for KafkaFixture {
         for topic in ["profiles", "mails"] {
             match fault {
                 InjectedFault::ReadOnly => client.grant_operations(topic, &[4]).await,
-                InjectedFault::LimitReached => client.set_topic_config(topic, "max.message.bytes", None).await,
+                InjectedFault::LimitReached => {
+                    client
+                        .set_topic_config(topic, "max.message.bytes", None)
+                        .await
+                }
                 InjectedFault::DiskFull | InjectedFault::Busy => {}
             }
         }

@@ -112,8 +112,10 @@ impl KafkaTestClient {
         let request = DeleteTopicsRequest::default()
             .with_topic_names(vec![TopicName(str_bytes(name))])
             .with_timeout_ms(30_000);
-        let response: DeleteTopicsResponse =
-            self.send_request(ApiKey::DeleteTopics, 3, &request).await.unwrap();
+        let response: DeleteTopicsResponse = self
+            .send_request(ApiKey::DeleteTopics, 3, &request)
+            .await
+            .unwrap();
         assert_eq!(response.responses[0].error_code, 0);
     }
 
@@ -149,7 +151,10 @@ impl KafkaTestClient {
                 .with_permission_type(3)
         });
         let request = CreateAclsRequest::default().with_creations(acls.collect());
-        let response: CreateAclsResponse = self.send_request(ApiKey::CreateAcls, 2, &request).await.unwrap();
+        let response: CreateAclsResponse = self
+            .send_request(ApiKey::CreateAcls, 2, &request)
+            .await
+            .unwrap();
         assert!(
             response.results.iter().all(|r| r.error_code == 0),
             "{response:?}"
@@ -157,7 +162,13 @@ impl KafkaTestClient {
     }
 
     /// Produces one batch of records to a partition, retrying until the partition has a leader.
-    pub async fn produce(&self, topic: &str, partition: i32, records: &[Record], compression: Compression) {
+    pub async fn produce(
+        &self,
+        topic: &str,
+        partition: i32,
+        records: &[Record],
+        compression: Compression,
+    ) {
         let records: Vec<Record> = (0..)
             .zip(records)
             .map(|(number, record)| Record {
@@ -183,7 +194,10 @@ impl KafkaTestClient {
             .with_timeout_ms(30_000)
             .with_topic_data(vec![data]);
         wait_until("the partition accepts records", async || {
-            let response: ProduceResponse = self.send_request(ApiKey::Produce, 9, &request).await.unwrap();
+            let response: ProduceResponse = self
+                .send_request(ApiKey::Produce, 9, &request)
+                .await
+                .unwrap();
             let code = response.responses[0].partition_responses[0].error_code;
             // Error codes 3, 5 and 6: the topic is so new that the broker does not know it or has
             // no leader for it yet.
@@ -208,12 +222,16 @@ impl KafkaTestClient {
                     .with_topic(TopicName(str_bytes(topic)))
                     .with_partitions(vec![fetch]);
                 let request = FetchRequest::default().with_topics(vec![fetch]);
-                let response: FetchResponse = self.send_request(ApiKey::Fetch, 11, &request).await.unwrap();
+                let response: FetchResponse = self
+                    .send_request(ApiKey::Fetch, 11, &request)
+                    .await
+                    .unwrap();
                 let partition_data = response.responses[0].partitions[0].clone();
                 if partition_data.error_code != 0 || offset >= partition_data.high_watermark {
                     break;
                 }
-                let batches = RecordBatchDecoder::decode_all(&mut partition_data.records.unwrap()).unwrap();
+                let batches =
+                    RecordBatchDecoder::decode_all(&mut partition_data.records.unwrap()).unwrap();
                 for record in batches.into_iter().flat_map(|batch| batch.records) {
                     offset = record.offset + 1;
                     let key = (partition, record.key.unwrap());

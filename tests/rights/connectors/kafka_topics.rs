@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use domicile::api::rights_targets::{SaslMechanism, Topic};
-use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason};
+use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence};
 use domicile::ledger::model::{Evidence, Finding, Severity};
 use jiff::{SignedDuration, Timestamp};
 use kafka_protocol::protocol::StrBytes;
@@ -15,7 +15,8 @@ use serde_json::json;
 use super::kafka::{COMPACTED_TOPIC_CONFIG, KafkaFixture, topic};
 use super::kafka_client::{KafkaTestClient, record};
 use super::suite::{
-    TEST_LIMITS, ExportItem, TargetFixture, erase, erase_ok, export_ok, identifiers, is_absent, test_subject, probe, assert_absent,
+    ExportItem, TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers,
+    is_absent, probe, test_subject,
 };
 use crate::servers::{TestCa, wait_until};
 
@@ -62,11 +63,19 @@ async fn supports_sasl_and_tls_and_reports_missing_acls() {
     let tls_target = fixture.target("events", SaslMechanism::Plain, true, &topics);
     let ca_file = fixture.credentials.path().join("events/ca.crt");
     std::fs::write(&ca_file, TestCa::new().pem).unwrap();
-    let failure = erase(&*fixture.connector_for_target(&tls_target, TEST_LIMITS), &subjects).await;
+    let failure = erase(
+        &*fixture.connector_for_target(&tls_target, TEST_LIMITS),
+        &subjects,
+    )
+    .await;
     assert_eq!(failure.unwrap_err().reason, FailureReason::Credentials);
     // Without a CA certificate, the connector sends nothing.
     std::fs::remove_file(&ca_file).unwrap();
-    let failure = erase(&*fixture.connector_for_target(&tls_target, TEST_LIMITS), &subjects).await;
+    let failure = erase(
+        &*fixture.connector_for_target(&tls_target, TEST_LIMITS),
+        &subjects,
+    )
+    .await;
     assert!(failure.unwrap_err().detail.contains("ca.crt"));
 
     // Grant READ (3, which implies DESCRIBE) first, then DESCRIBE_CONFIGS (10), and finally WRITE
@@ -80,7 +89,10 @@ async fn supports_sasl_and_tls_and_reports_missing_acls() {
     client.grant_operations("profiles", &[3, 10]).await;
     assert_eq!(finding_severities(&*connector).await, [Severity::Blocking]);
     let results = erase(&*connector, &subjects).await.unwrap();
-    assert_eq!(results[0].as_ref().unwrap_err().reason, FailureReason::Refused);
+    assert_eq!(
+        results[0].as_ref().unwrap_err().reason,
+        FailureReason::Refused
+    );
     assert_eq!(
         probe(&*connector, &subjects, &[]).await.unwrap(),
         [Ok(Presence::Present)]
@@ -111,7 +123,9 @@ async fn validates_erasure_method_against_cleanup_policy() {
     let without_identifier = [identifiers(&[("somethingElse", "x")])];
     let evidence = erase_ok(&*connector, &without_identifier).await;
     assert_eq!(evidence[0].found(), None);
-    let presences = probe(&*connector, &without_identifier, &evidence).await.unwrap();
+    let presences = probe(&*connector, &without_identifier, &evidence)
+        .await
+        .unwrap();
     let residue = remaining_residue(presences[0].as_ref().unwrap());
     assert!(residue > HOUR * 48 && residue <= HOUR * 49, "{residue:?}");
     assert!(finding_severities(&*connector).await.is_empty());
@@ -121,7 +135,10 @@ async fn validates_erasure_method_against_cleanup_policy() {
         let failure = erase(&*connector, &subjects).await.unwrap_err();
         assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains(expected_detail), "{failure}");
-        assert_eq!(probe(&*connector, &subjects, &[]).await.unwrap_err(), failure);
+        assert_eq!(
+            probe(&*connector, &subjects, &[]).await.unwrap_err(),
+            failure
+        );
         assert_eq!(connector.check().await.unwrap()[0].detail, failure.detail);
     };
     assert_rejected(topic("forever", None), "retains records indefinitely").await;
@@ -131,13 +148,15 @@ async fn validates_erasure_method_against_cleanup_policy() {
     assert_rejected(topic("clicks", Some("{customerId}")), "is not compacted").await;
     // Looking up a topic must not auto-create it.
     for _ in 0..2 {
-        let connector = fixture.connector_for_topics(&[topic("nowhere", Some("{email}"))], TEST_LIMITS);
+        let connector =
+            fixture.connector_for_topics(&[topic("nowhere", Some("{email}"))], TEST_LIMITS);
         let failure = erase(&*connector, &subjects).await.unwrap_err();
         assert_eq!(failure.reason, FailureReason::Missing);
     }
 
     // Without `max.compaction.lag.ms`, the time of compaction is unknown.
-    let connector = fixture.connector_for_topics(&[topic("compacted", Some("{email}"))], TEST_LIMITS);
+    let connector =
+        fixture.connector_for_topics(&[topic("compacted", Some("{email}"))], TEST_LIMITS);
     assert_eq!(finding_severities(&*connector).await, [Severity::Advice]);
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(false));
@@ -165,7 +184,11 @@ async fn reports_idle_partitions() {
     // The evidence states the assumption that the topic keeps receiving writes.
     let subjects = [test_subject(1)];
     let evidence = erase_ok(&*connector, &subjects).await;
-    match probe(&*connector, &subjects, &evidence).await.unwrap().remove(0) {
+    match probe(&*connector, &subjects, &evidence)
+        .await
+        .unwrap()
+        .remove(0)
+    {
         Ok(Presence::Absent { evidence, .. }) => {
             let assumed = evidence.0["assumed"].as_str().unwrap();
             assert!(assumed.contains("continues to receive writes"), "{assumed}");
@@ -192,7 +215,8 @@ fn dir_contains(dir: &Path, needle: &[u8]) -> bool {
         let is_index = path
             .extension()
             .is_some_and(|e| e == "index" || e == "timeindex");
-        path.is_dir() && dir_contains(&path, needle) || !is_index && std::fs::read(&path).is_ok_and(has_needle)
+        path.is_dir() && dir_contains(&path, needle)
+            || !is_index && std::fs::read(&path).is_ok_and(has_needle)
     })
 }
 
@@ -213,18 +237,27 @@ async fn compaction_removes_erased_records_from_segment_files() {
     let payload = b"word-of-person-1";
     let data_dir = fixture.server.dir.path().join("data");
     client
-        .produce("changes", 1, &[record(key, Some(payload))], Compression::None)
+        .produce(
+            "changes",
+            1,
+            &[record(key, Some(payload))],
+            Compression::None,
+        )
         .await;
     assert!(dir_contains(&data_dir, payload));
     let connector = fixture.connector_for_topics(&[topic("changes", Some("{email}"))], TEST_LIMITS);
     let evidence = erase_ok(&*connector, &subjects).await;
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
-    assert!(remaining_residue(presences[0].as_ref().unwrap()) <= HOUR + SignedDuration::from_secs(1));
+    assert!(
+        remaining_residue(presences[0].as_ref().unwrap()) <= HOUR + SignedDuration::from_secs(1)
+    );
     // A topic is compacted only while other producers keep writing to it.
     let elapsed = wait_until("no segment file contains the subject's data", async || {
         // Segments roll based on record timestamps.
         let other = [record("other", Some(b"x"))];
-        client.produce("changes", 1, &other, Compression::None).await;
+        client
+            .produce("changes", 1, &other, Compression::None)
+            .await;
         !dir_contains(&data_dir, payload) && !dir_contains(&data_dir, key.as_bytes())
     })
     .await;
@@ -249,7 +282,8 @@ async fn exports_and_erases_all_value_types_and_compression_codecs() {
     let ada = test_subject(1);
     let key = &ada.values("email")[0];
     let mut json_record = record(key, Some(br#"{"a": 1}"#));
-    json_record.headers
+    json_record
+        .headers
         .insert(StrBytes::from_static_str("from"), Some("é".into()));
     let connector = fixture.connector_for_topics(&[topic("mails", Some("{email}"))], TEST_LIMITS);
     for compression in [
@@ -302,7 +336,9 @@ async fn tombstones_every_partition_if_topic_scan_times_out() {
     let subjects = [test_subject(1), test_subject(2)];
     let key = &subjects[0].values("email")[0];
     let records = [record(key, Some(b"x"))];
-    client.produce("mails", 0, &records, Compression::None).await;
+    client
+        .produce("mails", 0, &records, Compression::None)
+        .await;
     let no_scan_budget = ConnectorLimits {
         bisection: Duration::ZERO,
         ..TEST_LIMITS
@@ -318,7 +354,9 @@ async fn tombstones_every_partition_if_topic_scan_times_out() {
             .all(|e| e.0["tombstones"]["mails"] == 3 && e.found().is_none())
     );
     assert_absent(&*connector, &subjects, &evidence).await;
-    client.produce("mails", 1, &records, Compression::None).await;
+    client
+        .produce("mails", 1, &records, Compression::None)
+        .await;
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     assert!(
         presences[0] == Ok(Presence::Present) && is_absent(&presences[1]),
@@ -333,7 +371,9 @@ async fn tombstones_every_partition_if_topic_scan_times_out() {
         client.create_topic("mails", &COMPACTED_TOPIC_CONFIG).await
     })
     .await;
-    client.produce("mails", 1, &records, Compression::None).await;
+    client
+        .produce("mails", 1, &records, Compression::None)
+        .await;
     produce_filler(&client, "mails", Compression::None).await;
     let others: Vec<Record> = (0..10).map(|n| record(&n.to_string(), None)).collect();
     client.produce("mails", 1, &others, Compression::None).await;

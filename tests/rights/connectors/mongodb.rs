@@ -18,7 +18,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use super::suite::{CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, with_withhold};
+use super::suite::{
+    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
+    with_withhold,
+};
 use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
 
@@ -118,7 +121,10 @@ impl MongoServer {
             result.is_ok()
         })
         .await;
-        wait_until("the server is the primary", async || self.is_primary().await).await;
+        wait_until("the server is the primary", async || {
+            self.is_primary().await
+        })
+        .await;
     }
 
     pub async fn is_primary(&self) -> bool {
@@ -196,7 +202,10 @@ impl MongoDbFixture {
     }
 
     pub fn url(&self, password: &str) -> String {
-        format!("mongodb://eraser:{password}@{}/{DATABASE}", self.primary_host())
+        format!(
+            "mongodb://eraser:{password}@{}/{DATABASE}",
+            self.primary_host()
+        )
     }
 
     pub fn database(&self) -> Database {
@@ -223,7 +232,10 @@ impl MongoDbFixture {
 
     async fn wait_for_primary(&self) {
         let member = self.members.lock().unwrap().remove(0);
-        wait_until("the server is the primary", async || member.is_primary().await).await;
+        wait_until("the server is the primary", async || {
+            member.is_primary().await
+        })
+        .await;
         self.members.lock().unwrap().insert(0, member);
     }
 
@@ -234,7 +246,10 @@ impl MongoDbFixture {
         let address = self.subnet.address(u8::try_from(index + 1).unwrap());
         let member = start_member(address.to_string(), self.credentials.path());
         let host = member.host();
-        let config = self.admin_database().run_command(doc! {"replSetGetConfig": 1}).await;
+        let config = self
+            .admin_database()
+            .run_command(doc! {"replSetGetConfig": 1})
+            .await;
         let mut config = config.unwrap().get_document("config").unwrap().clone();
         let version = config.get_i32("version").unwrap();
         config.insert("version", version + 1);
@@ -250,7 +265,10 @@ impl MongoDbFixture {
         self.admin_database().run_command(command).await.unwrap();
         self.members.lock().unwrap().push(member);
         wait_until("the member has joined", async || {
-            let status = self.admin_database().run_command(doc! {"replSetGetStatus": 1}).await;
+            let status = self
+                .admin_database()
+                .run_command(doc! {"replSetGetStatus": 1})
+                .await;
             let status = status.unwrap();
             let members = status.get_array("members").unwrap();
             members.iter().all(|member| {
@@ -358,7 +376,10 @@ impl TargetFixture for MongoDbFixture {
         let mut count = 0;
         for (collection, filter) in [
             ("orders", doc! {"customerId": {"$eq": &id}}),
-            ("mails", doc! {"to.address": {"$eq": first_value(subject, "email")}}),
+            (
+                "mails",
+                doc! {"to.address": {"$eq": first_value(subject, "email")}},
+            ),
             ("invoices", doc! {"customer.id": {"$eq": &id}}),
             (
                 "accounts",
@@ -519,7 +540,10 @@ impl TargetFixture for MongoDbFixture {
     }
 
     async fn modify_subject(&self, subject: &Identifiers) -> bool {
-        let (customer_id, increment) = (stored_bson(first_value(subject, "customerId")), doc! {"$inc": {"item": 1}});
+        let (customer_id, increment) = (
+            stored_bson(first_value(subject, "customerId")),
+            doc! {"$inc": {"item": 1}},
+        );
         let orders = self.collection("orders");
         orders
             .update_many(doc! {"customerId": customer_id}, increment)

@@ -9,7 +9,9 @@ use mongodb::bson::{Document, doc};
 use serde_json::{Value, json};
 
 use super::mongodb::{MongoDbFixture, target};
-use super::suite::{ExportItem, TargetFixture, erase, erase_ok, export_ok, identifiers, probe, assert_absent};
+use super::suite::{
+    ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers, probe,
+};
 
 /// Builds a rule that removes the matching elements from `array`, or deletes the document if
 /// `array` is empty.
@@ -68,14 +70,22 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
     let mut clearing = rule("chat", "members", "");
     clearing.clear_fields = vec!["members".into()];
     let rules = vec![rule("household", "members.email", ""), clearing];
-    let findings = fixture.connector_for_target(&target(rules)).check().await.unwrap();
+    let findings = fixture
+        .connector_for_target(&target(rules))
+        .check()
+        .await
+        .unwrap();
     for (object, expected_detail) in [
         ("household.members", "deletes the whole document"),
         ("chat.members", "clears the whole array"),
     ] {
         let mut findings = findings.iter();
-        let findings = findings.find(|f| f.about.as_deref() == Some(object)).unwrap();
-        assert!(findings.severity == Severity::Omission && findings.detail.contains(expected_detail));
+        let findings = findings
+            .find(|f| f.about.as_deref() == Some(object))
+            .unwrap();
+        assert!(
+            findings.severity == Severity::Omission && findings.detail.contains(expected_detail)
+        );
         assert!(!findings.detail.contains("canary"), "{findings:?}");
     }
 
@@ -134,9 +144,11 @@ async fn supports_nested_arrays_and_unusual_field_names() {
         "größere Teams.members.e-mail.main one",
         "größere Teams.members",
     );
-    let connector = fixture.connector_for_target(&target(vec![rule("Teams of 2024", field, array)]));
+    let connector =
+        fixture.connector_for_target(&target(vec![rule("Teams of 2024", field, array)]));
     assert!(
-        connector.check()
+        connector
+            .check()
             .await
             .unwrap()
             .iter()
@@ -193,7 +205,12 @@ async fn only_filter_keeps_other_types_with_same_id() {
         findings.iter().all(|f| f.severity == Severity::Advice),
         "{findings:?}"
     );
-    let subjects = [batch_with_email("5"), batch_with_email("6"), batch_with_email("7")].concat();
+    let subjects = [
+        batch_with_email("5"),
+        batch_with_email("6"),
+        batch_with_email("7"),
+    ]
+    .concat();
     let evidence = erase_ok(&*connector, &subjects[..1]).await;
     assert_eq!(
         evidence[0].0["documents"],
@@ -229,12 +246,16 @@ async fn keeps_elements_that_are_appended_concurrently() {
         .insert_one(doc! {"_id": 1, "members": []})
         .await
         .unwrap();
-    let connector = fixture.connector_for_target(&target(vec![rule("rooms", "members", "members")]));
+    let connector =
+        fixture.connector_for_target(&target(vec![rule("rooms", "members", "members")]));
     let writer_rooms = rooms.clone();
     let writer = tokio::spawn(async move {
         for n in 0..100 {
             let update = doc! {"$push": {"members": {"$each": [ADA, format!("guest {n}")]}}};
-            writer_rooms.update_one(doc! {"_id": 1}, update).await.unwrap();
+            writer_rooms
+                .update_one(doc! {"_id": 1}, update)
+                .await
+                .unwrap();
         }
     });
     while !writer.is_finished() {
@@ -246,6 +267,8 @@ async fn keeps_elements_that_are_appended_concurrently() {
     erase_and_verify(&*connector, &batch_with_email(ADA)).await;
     let room = all_documents(&fixture, "rooms").await.remove(0);
     assert_eq!(room.get_array("members").unwrap().len(), 100);
-    let presences = probe(&*connector, &batch_with_email("guest 7"), &[]).await.unwrap();
+    let presences = probe(&*connector, &batch_with_email("guest 7"), &[])
+        .await
+        .unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
 }

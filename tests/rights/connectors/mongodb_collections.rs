@@ -2,7 +2,7 @@
 //! members, TLS and sharding.
 
 use domicile::api::rights_targets::CollectionErasure;
-use domicile::connectors::{Presence, FailureReason};
+use domicile::connectors::{FailureReason, Presence};
 use domicile::ledger::model::{Evidence, Finding, Identifiers, Severity};
 use mongodb::bson::{Binary, Bson, Decimal128, Uuid, doc, oid::ObjectId, uuid::UuidRepresentation};
 use mongodb::options::{Tls, TlsOptions};
@@ -10,9 +10,12 @@ use mongodb::{Client, options::ClientOptions};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::mongodb::{DATABASE, MongoServer, MongoDbFixture, new_connector, rules, target, write_url};
+use super::mongodb::{
+    DATABASE, MongoDbFixture, MongoServer, new_connector, rules, target, write_url,
+};
 use super::suite::{
-    ExportItem, TargetFixture, erase, erase_ok, export_ok, identifiers, is_absent, test_subject, probe, assert_absent,
+    ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers, is_absent,
+    probe, test_subject,
 };
 use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -31,9 +34,20 @@ fn customer(id: &str) -> [Identifiers; 1] {
 
 /// Probes the first subject, asserts that it is absent with a residue period, and returns the
 /// evidence.
-async fn expect_absent(connector: &dyn domicile::connectors::Connector, subjects: &[Identifiers]) -> Evidence {
-    match probe(connector, subjects, &[]).await.unwrap().remove(0).unwrap() {
-        Presence::Absent { evidence, residue_until: bounded } => {
+async fn expect_absent(
+    connector: &dyn domicile::connectors::Connector,
+    subjects: &[Identifiers],
+) -> Evidence {
+    match probe(connector, subjects, &[])
+        .await
+        .unwrap()
+        .remove(0)
+        .unwrap()
+    {
+        Presence::Absent {
+            evidence,
+            residue_until: bounded,
+        } => {
             assert!(bounded.is_some(), "the oplog retains erased data");
             evidence
         }
@@ -117,7 +131,11 @@ async fn erases_special_collections_and_rejects_views() {
     let now = mongodb::bson::DateTime::now();
     for name in ["capped", "measured", "folded"] {
         let documents = ["zoe", "zoé", "Zoe"].map(|c| doc! {"c": c, "at": now});
-        fixture.collection(name).insert_many(documents).await.unwrap();
+        fixture
+            .collection(name)
+            .insert_many(documents)
+            .await
+            .unwrap();
         let c = fixture.connector_for_target(&target(vec![customer_id_rule(name)]));
         let evidence = erase_ok(&*c, &customer("zoe")).await;
         assert_eq!(evidence[0].0["documents"][name], 1);
@@ -193,8 +211,16 @@ async fn check_reports_errors_omissions_and_advice() {
     fixture.database().aggregate(pipeline).await.unwrap();
     let mut misspelled = customer_id_rule("orders");
     misspelled.fields = [("custmerId".into(), "customerId".into())].into();
-    let flawed_target = target(vec![misspelled, customer_id_rule("many"), customer_id_rule("nowhere")]);
-    let findings = fixture.connector_for_target(&flawed_target).check().await.unwrap();
+    let flawed_target = target(vec![
+        misspelled,
+        customer_id_rule("many"),
+        customer_id_rule("nowhere"),
+    ]);
+    let findings = fixture
+        .connector_for_target(&flawed_target)
+        .check()
+        .await
+        .unwrap();
     assert_eq!(
         severity_of(&findings, "custmerId"),
         Some(&Severity::Omission),
@@ -205,7 +231,11 @@ async fn check_reports_errors_omissions_and_advice() {
         Some(&Severity::Advice),
         "{findings:?}"
     );
-    assert_eq!(severity_of(&findings, "nowhere"), Some(&Severity::Blocking), "{findings:?}");
+    assert_eq!(
+        severity_of(&findings, "nowhere"),
+        Some(&Severity::Blocking),
+        "{findings:?}"
+    );
 
     let reader = doc! {"createUser": "reader", "pwd": "secret", "roles": ["read", {"role": "read", "db": "local"}]};
     fixture.database().run_command(reader).await.unwrap();
@@ -213,12 +243,19 @@ async fn check_reports_errors_omissions_and_advice() {
     write_url(fixture.credentials.path(), &url);
     let read_only = fixture.connector();
     let findings = read_only.check().await.unwrap();
-    assert_eq!(severity_of(&findings, "readWrite"), Some(&Severity::Blocking), "{findings:?}");
+    assert_eq!(
+        severity_of(&findings, "readWrite"),
+        Some(&Severity::Blocking),
+        "{findings:?}"
+    );
     let failure = erase(&*read_only, &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     assert_eq!(fixture.dump_contents().await, before);
     // With read access to the oplog, the connector reports how far back the oplog reaches.
-    assert_eq!(expect_absent(&*read_only, &[test_subject(2)]).await.0["oplogDays"], 1);
+    assert_eq!(
+        expect_absent(&*read_only, &[test_subject(2)]).await.0["oplogDays"],
+        1
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -232,7 +269,10 @@ async fn waits_for_majority_and_reports_secondaries() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_absent(&*connector, &subjects, &evidence).await;
     let caught_up = json!({"showIt": 1, "awayOrBehind": 0});
-    assert_eq!(expect_absent(&*connector, &subjects).await.0["secondaries"], caught_up);
+    assert_eq!(
+        expect_absent(&*connector, &subjects).await.0["secondaries"],
+        caught_up
+    );
 
     fixture.seed(&subjects[0]).await;
     fixture.members.lock().unwrap()[1].signal(Signal::SIGSTOP);
@@ -274,19 +314,33 @@ async fn exports_subject_documents() {
     };
     let id: i64 = subject.values("customerId")[0].parse().unwrap();
     assert_eq!(records_in("orders").len(), 2);
-    assert!(records_in("orders").iter().any(|order| order["customerId"] == id));
-    assert_eq!(records_in("mails")[0]["to"][1]["address"], subject.values("email")[0]);
+    assert!(
+        records_in("orders")
+            .iter()
+            .any(|order| order["customerId"] == id)
+    );
+    assert_eq!(
+        records_in("mails")[0]["to"][1]["address"],
+        subject.values("email")[0]
+    );
     // Documents that an erasure keeps and only clears are exported too.
     assert_eq!(
         records_in("invoices")[0]["customer"],
         json!({"id": id, "name": "somebody"})
     );
-    assert_eq!(records_in("accounts")[0]["_id"], subject.values("account")[0]);
+    assert_eq!(
+        records_in("accounts")[0]["_id"],
+        subject.values("account")[0]
+    );
     assert_eq!(items.len(), 5);
     assert_eq!(MongoDbFixture::removed_count(&evidence), 5);
     // A document that matches two rules is exported once.
     let overlapping_rules = [rules(), vec![customer_id_rule("orders"), rules().remove(0)]].concat();
-    let (_, deduplicated) = export_ok(&*fixture.connector_for_target(&target(overlapping_rules)), &subject).await;
+    let (_, deduplicated) = export_ok(
+        &*fixture.connector_for_target(&target(overlapping_rules)),
+        &subject,
+    )
+    .await;
     assert_eq!(deduplicated.len(), 5);
 }
 
@@ -314,7 +368,9 @@ async fn connects_to_standalone_server_with_custom_ca() {
     let server = MongoServer::start("mongod", address, &options);
     let url = format!("mongodb://{}/{DATABASE}?tls=true", server.host());
     let mut options = ClientOptions::parse(&url).await.unwrap();
-    options.tls = Some(Tls::Enabled(TlsOptions::builder().ca_file_path(ca_file).build()));
+    options.tls = Some(Tls::Enabled(
+        TlsOptions::builder().ca_file_path(ca_file).build(),
+    ));
     let shop = Client::with_options(options).unwrap().database(DATABASE);
     let documents = shop.collection("any");
     wait_until("the server accepts writes", async || {
@@ -339,7 +395,11 @@ async fn connects_to_standalone_server_with_custom_ca() {
 async fn erases_from_every_shard() {
     let (subnet, credentials) = (Subnet::new(), temp_dir());
     let address = |host| subnet.address(host).to_string();
-    let config = MongoServer::start("mongod", address(1), &["--configsvr", "--replSet", "config"]);
+    let config = MongoServer::start(
+        "mongod",
+        address(1),
+        &["--configsvr", "--replSet", "config"],
+    );
     let shards = [(2, "one"), (3, "two")].map(|(host, name)| {
         let options = ["--shardsvr", "--replSet", name];
         (name, MongoServer::start("mongod", address(host), &options))
@@ -371,7 +431,11 @@ async fn erases_from_every_shard() {
             .database(DATABASE)
             .collection::<mongodb::bson::Document>("any");
         assert!(
-            shard_collection.count_documents(doc! {"c": 1}).await.unwrap() > 0,
+            shard_collection
+                .count_documents(doc! {"c": 1})
+                .await
+                .unwrap()
+                > 0,
             "{name}"
         );
     }

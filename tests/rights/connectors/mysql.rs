@@ -22,7 +22,8 @@ use tokio::sync::{MappedMutexGuard, Mutex as AsyncMutex, MutexGuard};
 use super::postgres::rule;
 use super::redis::write_url;
 use super::suite::{
-    CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
+    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
+    secret_document, with_withhold,
 };
 use crate::servers::{TestCa, temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -100,7 +101,8 @@ const MYSQL_DIR_ENV: &str = "DOMICILE_TEST_MYSQL";
 /// Returns a command that runs the `mysqld` of Oracle MySQL.
 fn mysqld_command() -> Command {
     let install_dir = std::env::var_os(MYSQL_DIR_ENV);
-    let install_dir = PathBuf::from(install_dir.expect("DOMICILE_TEST_MYSQL: a folder with bin/mysqld"));
+    let install_dir =
+        PathBuf::from(install_dir.expect("DOMICILE_TEST_MYSQL: a folder with bin/mysqld"));
     let mut command = Command::new(install_dir.join("bin/mysqld"));
     let base = format!("--basedir={}", install_dir.display());
     command.args(["--no-defaults", &base, "--innodb-redo-log-capacity=8M"]);
@@ -121,7 +123,10 @@ fn template_dir(is_mysql: bool) -> &'static Path {
             let mut command = Command::new("mariadb-install-db");
             command
                 .args(["--no-defaults", "--skip-test-db", "--skip-name-resolve"])
-                .args(["--auth-root-authentication-method=normal", MARIADB_REDO_LOG_ARG]);
+                .args([
+                    "--auth-root-authentication-method=normal",
+                    MARIADB_REDO_LOG_ARG,
+                ]);
             command
         };
         let output = command
@@ -235,7 +240,10 @@ impl MySqlServer {
         *self.process.lock().unwrap() =
             Some(child.expect("mariadbd: install the package mariadb-server"));
         *self.admin_conn.lock().await = None;
-        wait_until("the server accepts connections", async || self.connect().await.is_ok()).await;
+        wait_until("the server accepts connections", async || {
+            self.connect().await.is_ok()
+        })
+        .await;
     }
 
     /// Returns a command that runs the `mariadb` client as `root`.
@@ -349,7 +357,14 @@ impl<const IS_MYSQL: bool> MySqlFamilyFixture<IS_MYSQL> {
 
     pub fn connector_for_target(&self, target: &Target) -> Box<dyn Connector> {
         let no_tls_dir = Path::new("/nonexistent");
-        build_connector(target, no_tls_dir, self.credentials.path(), "x", TEST_LIMITS).unwrap()
+        build_connector(
+            target,
+            no_tls_dir,
+            self.credentials.path(),
+            "x",
+            TEST_LIMITS,
+        )
+        .unwrap()
     }
 }
 
@@ -377,13 +392,19 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
         self.server.execute(widen).await;
         let set_column = "UPDATE Profiles SET Bio = ? WHERE Account = ?";
         self.server
-            .execute_with_params(set_column, &[&SECRET.repeat(repeats), &first_value(subject, "account")])
+            .execute_with_params(
+                set_column,
+                &[&SECRET.repeat(repeats), &first_value(subject, "account")],
+            )
             .await;
         let set_nested_field = "UPDATE invoices SET address = ? WHERE customer_id = ?";
         self.server
             .execute_with_params(
                 set_nested_field,
-                &[&secret_document(repeats), &first_value(subject, "customerId")],
+                &[
+                    &secret_document(repeats),
+                    &first_value(subject, "customerId"),
+                ],
             )
             .await;
         &["Profiles.Bio", "shop.invoices.address.pin"]
@@ -569,7 +590,9 @@ impl<const IS_MYSQL: bool> TargetFixture for MySqlFamilyFixture<IS_MYSQL> {
     }
 
     async fn drop_referenced_object(&self) -> Option<String> {
-        self.server.execute("RENAME TABLE messages TO letters").await;
+        self.server
+            .execute("RENAME TABLE messages TO letters")
+            .await;
         Some("messages".into())
     }
 

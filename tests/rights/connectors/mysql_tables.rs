@@ -2,12 +2,12 @@
 //! durability and binary log retention.
 
 use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
-use domicile::connectors::{Presence, FailureReason};
+use domicile::connectors::{FailureReason, Presence};
 use domicile::ledger::model::{Identifiers, Severity};
 
 use super::mysql::{MariaDbFixture, target};
-use super::postgres::{rule, row_counts};
-use super::suite::{erase, erase_ok, identifiers, is_absent, test_subject, probe, assert_absent};
+use super::postgres::{row_counts, rule};
+use super::suite::{assert_absent, erase, erase_ok, identifiers, is_absent, probe, test_subject};
 
 fn batch_with(name: &str, value: &str) -> [Identifiers; 1] {
     [identifiers(&[(name, value)])]
@@ -44,7 +44,10 @@ async fn keeps_rows_that_are_equal_only_by_collation_or_coercion() {
     let evidence = erase_ok(&*connector, &batch_with("mail", "ada")).await;
     assert_eq!(row_counts(&evidence[0]), ["a 2"]);
     assert_eq!(
-        fixture.server.query_column("SELECT id FROM a ORDER BY id").await,
+        fixture
+            .server
+            .query_column("SELECT id FROM a ORDER BY id")
+            .await,
         ["1", "3", "4"]
     );
     assert_absent(&*connector, &batch_with("mail", "ada"), &evidence).await;
@@ -71,9 +74,15 @@ async fn keeps_rows_that_are_equal_only_by_collation_or_coercion() {
     // The server converts characters outside the column's character set to question marks.
     let connector = fixture.connector_for_rules(vec![rule("c", "mail", "mail", &[])]);
     erase_ok(&*connector, &batch_with("mail", "😀")).await;
-    assert_eq!(fixture.server.query_column("SELECT count(*) FROM c").await, ["3"]);
+    assert_eq!(
+        fixture.server.query_column("SELECT count(*) FROM c").await,
+        ["3"]
+    );
     erase_ok(&*connector, &batch_with("mail", "é")).await;
-    assert_eq!(fixture.server.query_column("SELECT count(*) FROM c").await, ["2"]);
+    assert_eq!(
+        fixture.server.query_column("SELECT count(*) FROM c").await,
+        ["2"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +95,8 @@ async fn numbers_are_compared_by_their_value() {
          INSERT INTO b VALUES (900719925474099.30), (900719925474099.31), (12), (0)",
     )
     .await;
-    let connector = fixture.connector_for_rules(vec![rule("a", "id", "id", &[]), rule("b", "id", "id", &[])]);
+    let connector =
+        fixture.connector_for_rules(vec![rule("a", "id", "id", &[]), rule("b", "id", "id", &[])]);
     for (id, expected) in [
         ("18446744073709551615", vec!["a 1"]),
         ("900719925474099.3", vec!["b 1"]),
@@ -126,7 +136,8 @@ async fn applies_configured_comparison_mode() {
         // Unicode lowercases `İ` to two code points, but MariaDB does not.
         (ComparisonMode::AnyCase, "İnci@x", 3),
     ] {
-        let connector = fixture.connector_for_rules(vec![with_comparison(rule("a", "v", "v", &[]), mode)]);
+        let connector =
+            fixture.connector_for_rules(vec![with_comparison(rule("a", "v", "v", &[]), mode)]);
         let batch = batch_with("v", identifier);
         let evidence = erase_ok(&*connector, &batch).await;
         let count = fixture
@@ -148,7 +159,9 @@ async fn clears_columns_of_kept_rows() {
     .await;
     let replacements = [("mail", "gone-{random}@x.example"), ("born", "1900-01-01")];
     let clearing_rule = TableErasure {
-        clear_with: replacements.map(|(c, w)| (c.to_owned(), w.to_owned())).into(),
+        clear_with: replacements
+            .map(|(c, w)| (c.to_owned(), w.to_owned()))
+            .into(),
         ..rule("a", "owner", "id", &["mail", "born", "note"])
     };
     let c = fixture.connector_for_rules(vec![clearing_rule]);
@@ -185,7 +198,9 @@ async fn enum_columns_are_set_to_a_label() {
     let subject = batch_with("id", "7");
     // The server would accept the first two values, but store a different label.
     for invalid in ["DELETED", "2", "gone", "{random}"] {
-        let failure = erase(&*connector_for_label(invalid), &subject).await.unwrap_err();
+        let failure = erase(&*connector_for_label(invalid), &subject)
+            .await
+            .unwrap_err();
         assert!(failure.detail.contains("is not a label"), "{failure}");
     }
     for (label, position) in [("deleted", "2"), (r"it's, a\b", "3")] {
@@ -193,7 +208,10 @@ async fn enum_columns_are_set_to_a_label() {
         let evidence = erase_ok(&*connector, &subject).await;
         assert_absent(&*connector, &subject, &evidence).await;
         let positions_sql = "SELECT CAST(status + 0 AS CHAR) FROM a ORDER BY id";
-        assert_eq!(fixture.server.query_column(positions_sql).await, [position, "1"]);
+        assert_eq!(
+            fixture.server.query_column(positions_sql).await,
+            [position, "1"]
+        );
     }
 }
 
@@ -237,7 +255,10 @@ async fn follows_references_and_clears_those_of_other_subjects() {
     let evidence = erase_ok(&*c, &batch).await;
     assert_absent(&*c, &batch, &evidence).await;
     let remaining_sql = "SELECT CONCAT_WS(' ', 'm', id, sender, reply_to) FROM message UNION ALL SELECT CONCAT_WS(' ', 'p', id) FROM picture";
-    assert_eq!(fixture.server.query_column(remaining_sql).await, ["m 12 2", "p 2"]);
+    assert_eq!(
+        fixture.server.query_column(remaining_sql).await,
+        ["m 12 2", "p 2"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -251,7 +272,10 @@ async fn erases_large_row_set_in_chunks() {
     let connector = fixture.connector_for_rules(vec![rule("a", "owner", "id", &[])]);
     let evidence = erase_ok(&*connector, &batch_with("id", "7")).await;
     assert_eq!(row_counts(&evidence[0]), ["a 45000"]);
-    assert_eq!(fixture.server.query_column("SELECT owner FROM a").await, ["8"]);
+    assert_eq!(
+        fixture.server.query_column("SELECT owner FROM a").await,
+        ["8"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -285,7 +309,10 @@ async fn rejects_tables_whose_erasure_cannot_be_verified() {
         assert_eq!(findings[0].severity, Severity::Blocking);
     }
     assert_eq!(
-        fixture.server.query_column("SELECT id FROM unique_one").await,
+        fixture
+            .server
+            .query_column("SELECT id FROM unique_one")
+            .await,
         ["1"]
     );
     let connector = fixture.connector_for_rules(vec![rule("unique_one", "id", "id", &[])]);
@@ -314,12 +341,17 @@ async fn residue_period_includes_binary_log_retention() {
     let connector = fixture.connector_for_target(&target("shop", vec![rule("a", "id", "id", &[])]));
     let batch = batch_with("id", "1");
     let evidence = erase_ok(&*connector, &batch).await;
-    let presence = probe(&*connector, &batch, &evidence).await.unwrap().remove(0);
+    let presence = probe(&*connector, &batch, &evidence)
+        .await
+        .unwrap()
+        .remove(0);
     let Ok(Presence::Absent { residue_until, .. }) = presence else {
         panic!("{presence:?}");
     };
     let days = |residue_until: Option<jiff::Timestamp>| {
-        let remaining = residue_until.unwrap().duration_since(jiff::Timestamp::now());
+        let remaining = residue_until
+            .unwrap()
+            .duration_since(jiff::Timestamp::now());
         (remaining.as_hours() + 1) / 24
     };
     // The rotation interval is unknown, so the connector assumes 30 days.
@@ -330,8 +362,15 @@ async fn residue_period_includes_binary_log_retention() {
         .await;
     // A global privilege applies only to new sessions.
     let connector = fixture.connector_for_target(&target("shop", vec![rule("a", "id", "id", &[])]));
-    let presence = probe(&*connector, &batch, &evidence).await.unwrap().remove(0);
-    let Ok(Presence::Absent { residue_until, evidence }) = presence else {
+    let presence = probe(&*connector, &batch, &evidence)
+        .await
+        .unwrap()
+        .remove(0);
+    let Ok(Presence::Absent {
+        residue_until,
+        evidence,
+    }) = presence
+    else {
         panic!("{presence:?}");
     };
     assert_eq!(days(residue_until), 99 + 2 * 33, "{evidence:?}");
@@ -354,7 +393,9 @@ async fn probe_waits_until_commit_is_flushed() {
     let fixture = MariaDbFixture::with_schema(&["innodb-flush-log-at-trx-commit=0"], schema).await;
     let connector = fixture.connector_for_rules(vec![rule("a", "id", "id", &[])]);
     let evidence = erase_ok(&*connector, &batch_with("id", "1")).await;
-    let presences = probe(&*connector, &batch_with("id", "1"), &evidence).await.unwrap();
+    let presences = probe(&*connector, &batch_with("id", "1"), &evidence)
+        .await
+        .unwrap();
     assert!(
         matches!(presences[0], Ok(Presence::NotDurable { .. })),
         "{presences:?}"
@@ -373,11 +414,23 @@ async fn probe_rejects_different_server() {
     let rules = || vec![rule("a", "id", "customerId", &[])];
     let subjects = [test_subject(1)];
     let evidence = erase_ok(&*original.connector_for_rules(rules()), &subjects).await;
-    assert_absent(&*original.connector_for_rules(rules()), &subjects, &evidence).await;
-    let presences = probe(&*replacement.connector_for_rules(rules()), &subjects, &evidence)
-        .await
-        .unwrap();
-    assert_eq!(presences[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
+    assert_absent(
+        &*original.connector_for_rules(rules()),
+        &subjects,
+        &evidence,
+    )
+    .await;
+    let presences = probe(
+        &*replacement.connector_for_rules(rules()),
+        &subjects,
+        &evidence,
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        presences[0].as_ref().unwrap_err().reason,
+        FailureReason::Protocol
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -393,11 +446,16 @@ async fn rejects_partially_visible_primary_key() {
     for sql in restrict_grants.split("; ") {
         fixture.server.execute(sql).await;
     }
-    let connector = fixture.connector_for_rules(vec![rule("member", "mail", "mail", &["mail", "name"])]);
-    let failure = erase(&*connector, &batch_with("mail", "a@x")).await.unwrap_err();
+    let connector =
+        fixture.connector_for_rules(vec![rule("member", "mail", "mail", &["mail", "name"])]);
+    let failure = erase(&*connector, &batch_with("mail", "a@x"))
+        .await
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("SELECT on the table"), "{failure}");
-    let names = fixture.server.query_column("SELECT name FROM member ORDER BY 1");
+    let names = fixture
+        .server
+        .query_column("SELECT name FROM member ORDER BY 1");
     assert_eq!(names.await, ["a", "b", "c"]);
 }
 

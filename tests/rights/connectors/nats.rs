@@ -16,7 +16,10 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::redis::write_url;
-use super::suite::{TEST_LIMITS, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold};
+use super::suite::{
+    ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, secret_document,
+    with_withhold,
+};
 use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
 
@@ -116,7 +119,10 @@ impl NatsServer {
         };
         let before = reload_count();
         self.signal(Signal::SIGHUP);
-        wait_until("the configuration is reloaded", async || reload_count() > before).await;
+        wait_until("the configuration is reloaded", async || {
+            reload_count() > before
+        })
+        .await;
     }
 
     pub async fn is_ready(&self) -> bool {
@@ -163,7 +169,9 @@ impl NatsServer {
     /// not exist.
     pub async fn stream_subjects(&self, stream: &str) -> BTreeSet<String> {
         let body = json!({"subjects_filter": ">"});
-        let response = self.api_request(&format!("STREAM.INFO.{stream}"), body).await;
+        let response = self
+            .api_request(&format!("STREAM.INFO.{stream}"), body)
+            .await;
         let subjects = response["state"]["subjects"].as_object();
         subjects
             .into_iter()
@@ -282,13 +290,22 @@ impl NatsFixture {
             config["max_msgs"] = json!(max_messages);
             config["discard"] = json!("new");
         }
-        let response = self.server.api_request("STREAM.UPDATE.ORDERS", config).await;
+        let response = self
+            .server
+            .api_request("STREAM.UPDATE.ORDERS", config)
+            .await;
         assert!(response["error"].is_null(), "{response}");
     }
 }
 
 fn belongs_to(subject: &str, data_subject: &Identifiers) -> bool {
-    let identifier = |name: &str| data_subject.values(name).first().cloned().unwrap_or_default();
+    let identifier = |name: &str| {
+        data_subject
+            .values(name)
+            .first()
+            .cloned()
+            .unwrap_or_default()
+    };
     let (id, account) = (identifier("customerId"), identifier("account"));
     subject == format!("profile.{id}")
         || subject.starts_with(&format!("orders.{id}."))
@@ -310,7 +327,11 @@ impl TargetFixture for NatsFixture {
         )
     }
 
-    async fn seed_secret(&self, data_subject: &Identifiers, repeats: usize) -> &'static [&'static str] {
+    async fn seed_secret(
+        &self,
+        data_subject: &Identifiers,
+        repeats: usize,
+    ) -> &'static [&'static str] {
         let profile = format!("profile.{}", data_subject.values("customerId")[0]);
         publish(
             &self.server.connect_as_admin().await,
@@ -323,7 +344,13 @@ impl TargetFixture for NatsFixture {
 
     async fn seed(&self, data_subject: &Identifiers) {
         let client = self.server.connect_as_admin().await;
-        let identifier = |name: &str| data_subject.values(name).first().cloned().unwrap_or_default();
+        let identifier = |name: &str| {
+            data_subject
+                .values(name)
+                .first()
+                .cloned()
+                .unwrap_or_default()
+        };
         let (id, account) = (identifier("customerId"), identifier("account"));
         for order in ["1", "1", "2.paid", "x.y.z"] {
             publish(&client, &format!("orders.{id}.{order}"), "x").await;
@@ -334,7 +361,10 @@ impl TargetFixture for NatsFixture {
 
     async fn count_remaining(&self, data_subject: &Identifiers) -> usize {
         let subjects = self.dump_contents().await;
-        subjects.iter().filter(|subject| belongs_to(subject, data_subject)).count()
+        subjects
+            .iter()
+            .filter(|subject| belongs_to(subject, data_subject))
+            .count()
     }
 
     async fn dump_contents(&self) -> BTreeSet<String> {
@@ -412,7 +442,9 @@ impl TargetFixture for NatsFixture {
         // JetStream permissions apply to streams, not to data subjects. The worker therefore
         // connects to a second server, from which this task forwards every request except a purge
         // for this data subject.
-        let proxy = NatsServer::with_config(|_| "authorization { user: admin, password: admin }\n".to_owned());
+        let proxy = NatsServer::with_config(|_| {
+            "authorization { user: admin, password: admin }\n".to_owned()
+        });
         proxy.launch().await;
         let proxy_client = proxy.connect_as_admin().await;
         let mut requests = proxy_client.subscribe("$JS.API.>").await.unwrap();
@@ -444,7 +476,9 @@ impl TargetFixture for NatsFixture {
     }
 
     async fn drop_referenced_object(&self) -> Option<String> {
-        self.server.api_request("STREAM.DELETE.ORDERS", json!({})).await;
+        self.server
+            .api_request("STREAM.DELETE.ORDERS", json!({}))
+            .await;
         Some("ORDERS".to_owned())
     }
 
@@ -467,8 +501,12 @@ impl TargetFixture for NatsFixture {
             // and sealing cannot be undone.
             InjectedFault::ReadOnly => self.server.reload_with_change(".PURGE.", ".NOTHING.").await,
             InjectedFault::LimitReached => {
-                let info = self.server.api_request("STREAM.INFO.ORDERS", json!({})).await;
-                self.set_message_limit(info["state"]["messages"].as_u64()).await;
+                let info = self
+                    .server
+                    .api_request("STREAM.INFO.ORDERS", json!({}))
+                    .await;
+                self.set_message_limit(info["state"]["messages"].as_u64())
+                    .await;
             }
             InjectedFault::DiskFull | InjectedFault::Busy => return false,
         }
@@ -496,7 +534,10 @@ impl TargetFixture for NatsFixture {
     async fn restart_after_kill(&self) {
         self.server.launch().await;
         wait_until("the stream is recovered", async || {
-            let info = self.server.api_request("STREAM.INFO.ORDERS", json!({})).await;
+            let info = self
+                .server
+                .api_request("STREAM.INFO.ORDERS", json!({}))
+                .await;
             info["state"].is_object()
         })
         .await;
@@ -504,7 +545,11 @@ impl TargetFixture for NatsFixture {
 
     async fn rotate_credentials(&self) -> bool {
         let new_password = "another-pass-word";
-        write_url(self.credentials.path(), "orders", &self.server.url(new_password));
+        write_url(
+            self.credentials.path(),
+            "orders",
+            &self.server.url(new_password),
+        );
         self.server.reload_with_change(PASSWORD, new_password).await;
         true
     }

@@ -1,7 +1,7 @@
 //! Tests exports of a data subject's messages from a NATS stream.
 
 use async_nats::{Client, HeaderMap};
-use domicile::connectors::{ExportWriter, TargetError, Subject};
+use domicile::connectors::{ExportWriter, Subject, TargetError};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
@@ -64,7 +64,11 @@ async fn exports_payloads_as_json_text_base64_or_file() {
 struct PublishingWriter(Client, usize);
 
 impl ExportWriter for PublishingWriter {
-    fn write_record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_record<'a>(
+        &'a mut self,
+        _: &'a str,
+        _: &'a Value,
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         self.1 += 1;
         async {
             publish(&self.0, "orders.1.more", "x").await;
@@ -91,7 +95,9 @@ async fn export_excludes_messages_published_after_it_starts() {
     }
     let mut writer = PublishingWriter(client, 0);
     let data_subject = identifiers(&[("customerId", "1"), ("account", "a")]);
-    let subject = Subject { identifiers: &data_subject };
+    let subject = Subject {
+        identifiers: &data_subject,
+    };
     let evidence = fixture
         .connector()
         .export(subject, &mut writer)

@@ -3,15 +3,17 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Presence, FailureReason, Residue};
+use domicile::connectors::{FailureReason, Presence, Residue};
 use domicile::ledger::model::{Evidence, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-use super::nats::{NatsFixture, PORT, SUBJECT_TEMPLATES, NatsServer, orders_stream_config, publish, target};
+use super::nats::{
+    NatsFixture, NatsServer, PORT, SUBJECT_TEMPLATES, orders_stream_config, publish, target,
+};
 use super::redis::write_url;
-use super::suite::{TargetFixture, erase, erase_ok, is_absent, test_subject, probe, assert_absent};
+use super::suite::{TargetFixture, assert_absent, erase, erase_ok, is_absent, probe, test_subject};
 use crate::servers::wait_until;
 
 fn with_overrides(config: Value, overrides: &Value) -> Value {
@@ -33,7 +35,11 @@ fn backdate(evidence: &Evidence, seconds: i64) -> Evidence {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn erasure_removes_bytes_from_stream_files_immediately() {
-    let fixture = NatsFixture::with_stream(with_overrides(orders_stream_config(), &json!({"storage": "file"}))).await;
+    let fixture = NatsFixture::with_stream(with_overrides(
+        orders_stream_config(),
+        &json!({"storage": "file"}),
+    ))
+    .await;
     let (subjects, bystander) = ([test_subject(1)], test_subject(2));
     let client = fixture.server.connect_as_admin().await;
     fixture.seed(&bystander).await;
@@ -47,7 +53,11 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
     assert_eq!(evidence[0].0["messages"]["orders.{customerId}.>"], 5);
     assert!(!fixture.server.has_on_disk("whatonlytheyhad"));
     assert!(!fixture.server.has_on_disk(id));
-    assert!(fixture.server.has_on_disk(&bystander.values("customerId")[0]));
+    assert!(
+        fixture
+            .server
+            .has_on_disk(&bystander.values("customerId")[0])
+    );
     // The server could still crash before the erasure is flushed to disk.
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     let Ok(Presence::NotDurable { retry_after, .. }) = &presences[0] else {
@@ -55,14 +65,21 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
     };
     assert!(*retry_after <= Duration::from_secs(60) && *retry_after > Duration::from_secs(50));
     let presences = probe(&*connector, &subjects, &[]).await.unwrap();
-    assert_eq!(presences[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
+    assert_eq!(
+        presences[0].as_ref().unwrap_err().reason,
+        FailureReason::Protocol
+    );
     let backdated = [backdate(&evidence[0], 60)];
     let mut orders_target = target("orders", "ORDERS", &SUBJECT_TEMPLATES);
     for days in [30, 7] {
         let presences = probe(&*fixture.connect(&orders_target), &subjects, &backdated)
             .await
             .unwrap();
-        let Ok(Presence::Absent { residue_until, evidence }) = &presences[0] else {
+        let Ok(Presence::Absent {
+            residue_until,
+            evidence,
+        }) = &presences[0]
+        else {
             panic!("{presences:?}");
         };
         let expected = Residue { days }.expires_at(Timestamp::now());
@@ -81,7 +98,8 @@ async fn erasure_removes_bytes_from_stream_files_immediately() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn erasure_method_depends_on_stream_config() {
     let kv_settings = json!({"storage": "file", "deny_delete": true, "allow_rollup_hdrs": true});
-    let fixture = NatsFixture::with_stream(with_overrides(orders_stream_config(), &kv_settings)).await;
+    let fixture =
+        NatsFixture::with_stream(with_overrides(orders_stream_config(), &kv_settings)).await;
     let subjects = [test_subject(1)];
     fixture.seed(&test_subject(2)).await;
     fixture.seed(&subjects[0]).await;
@@ -112,7 +130,10 @@ async fn erasure_method_depends_on_stream_config() {
 
     publish(&client, &format!("log.{id}"), "x").await;
     let sealed = with_overrides(config, &json!({"sealed": true}));
-    let response = fixture.server.api_request("STREAM.UPDATE.LOG", sealed).await;
+    let response = fixture
+        .server
+        .api_request("STREAM.UPDATE.LOG", sealed)
+        .await;
     assert!(response["error"].is_null(), "{response}");
     let failure = erase(&*connector, &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
@@ -143,7 +164,11 @@ async fn reports_and_erases_mirroring_and_sourcing_streams() {
     let omissions = findings.iter().filter(|f| f.severity == Severity::Omission);
     let details: Vec<_> = omissions.map(|f| f.detail.as_str()).collect();
     assert_eq!(details.len(), 2, "{findings:?}");
-    assert!(details.iter().any(|detail| detail.contains("stream MIRROR")));
+    assert!(
+        details
+            .iter()
+            .any(|detail| detail.contains("stream MIRROR"))
+    );
     assert!(details.iter().any(|detail| detail.contains("stream ALL")));
     let listed = |stream: &str| {
         let mut target: Target = target(&stream.to_lowercase(), stream, &SUBJECT_TEMPLATES);
@@ -200,10 +225,15 @@ async fn unavailable_replica_keeps_step_open() {
         .map(|s| format!("{}:{PORT}", s.address))
         .collect();
     let url = format!("nats://admin:admin@{}", hosts.join(","));
-    wait_until("the first server accepts connections", async || servers[0].is_ready().await).await;
+    wait_until("the first server accepts connections", async || {
+        servers[0].is_ready().await
+    })
+    .await;
     let config = with_overrides(orders_stream_config(), &json!({"num_replicas": 3}));
     wait_until("the stream is created", async || {
-        let response = servers[0].api_request("STREAM.CREATE.ORDERS", config.clone()).await;
+        let response = servers[0]
+            .api_request("STREAM.CREATE.ORDERS", config.clone())
+            .await;
         response["error"].is_null()
     })
     .await;
@@ -217,22 +247,34 @@ async fn unavailable_replica_keeps_step_open() {
     assert_eq!(evidence[0].found(), Some(true));
     let presence = async |evidence: &Evidence| {
         let presence = probe(&*connector, &subjects, std::slice::from_ref(evidence)).await;
-        presence.ok().and_then(|mut presence| presence.remove(0).ok())
+        presence
+            .ok()
+            .and_then(|mut presence| presence.remove(0).ok())
     };
     wait_until("all replicas have the erasure", async || {
         matches!(
             presence(&evidence[0]).await,
-            Some(Presence::Absent { residue_until: None, .. })
+            Some(Presence::Absent {
+                residue_until: None,
+                ..
+            })
         )
     })
     .await;
     servers[2].stop();
     wait_until("the stopped replica is reported", async || {
-        matches!(presence(&evidence[0]).await, Some(Presence::NotDurable { .. }))
+        matches!(
+            presence(&evidence[0]).await,
+            Some(Presence::NotDurable { .. })
+        )
     })
     .await;
     let backdated = backdate(&evidence[0], 3600);
-    let Some(Presence::Absent { residue_until, evidence }) = presence(&backdated).await else {
+    let Some(Presence::Absent {
+        residue_until,
+        evidence,
+    }) = presence(&backdated).await
+    else {
         panic!("the probe still waits for the replica after an hour");
     };
     assert!(residue_until.is_some());

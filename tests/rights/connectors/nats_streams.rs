@@ -4,14 +4,19 @@
 use std::time::Duration;
 
 use async_nats::Request;
-use domicile::connectors::{ConnectorLimits, Presence, FailureReason, build_connector};
+use domicile::connectors::{ConnectorLimits, FailureReason, Presence, build_connector};
 use domicile::ledger::model::Severity;
 use futures::future::join_all;
 use serde_json::json;
 
-use super::nats::{NatsFixture, PORT, SUBJECT_TEMPLATES, NatsServer, jetstream_request, orders_stream_config, publish, target};
+use super::nats::{
+    NatsFixture, NatsServer, PORT, SUBJECT_TEMPLATES, jetstream_request, orders_stream_config,
+    publish, target,
+};
 use super::redis::write_url;
-use super::suite::{TEST_LIMITS, TargetFixture, erase, erase_ok, identifiers, test_subject, probe, assert_absent};
+use super::suite::{
+    TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe, test_subject,
+};
 use crate::servers::{TestCa, temp_dir};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,10 +82,13 @@ async fn rejects_identifier_with_wildcard_or_separator() {
 async fn reports_subject_template_outside_stream_as_missing() {
     let fixture = NatsFixture::new().await;
     fixture.seed(&test_subject(1)).await;
-    let connector = fixture.connector_for_target(&target("typo", "ORDERS", &["oders.{customerId}.>"]));
+    let connector =
+        fixture.connector_for_target(&target("typo", "ORDERS", &["oders.{customerId}.>"]));
     for failure in [
         erase(&*connector, &[test_subject(1)]).await.unwrap_err(),
-        probe(&*connector, &[test_subject(1)], &[]).await.unwrap_err(),
+        probe(&*connector, &[test_subject(1)], &[])
+            .await
+            .unwrap_err(),
         connector.check().await.unwrap_err(),
     ] {
         assert_eq!(failure.reason, FailureReason::Missing);
@@ -117,7 +125,10 @@ async fn erased_unacknowledged_message_is_not_redelivered() {
     let evidence = erase_ok(&*connector, &batch).await;
     assert_absent(&*connector, &batch, &evidence).await;
     tokio::time::sleep(Duration::from_millis(500)).await;
-    assert!(!fetch_delivers_message().await, "an erased message was redelivered");
+    assert!(
+        !fetch_delivers_message().await,
+        "an erased message was redelivered"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,14 +146,23 @@ async fn check_reports_missing_permissions() {
         let matching = findings.iter().filter(|f| f.severity == severity);
         matching.filter(|f| f.detail.contains(text)).count()
     };
-    assert_eq!(count_findings(Severity::Blocking, "$JS.API.STREAM.PURGE.ORDERS"), 1);
-    assert_eq!(count_findings(Severity::Blocking, "$JS.API.STREAM.MSG.DELETE.ORDERS"), 1);
+    assert_eq!(
+        count_findings(Severity::Blocking, "$JS.API.STREAM.PURGE.ORDERS"),
+        1
+    );
+    assert_eq!(
+        count_findings(Severity::Blocking, "$JS.API.STREAM.MSG.DELETE.ORDERS"),
+        1
+    );
     assert_eq!(count_findings(Severity::Omission, "$JS.API.STREAM.LIST"), 1);
     assert_eq!(findings.len(), 3, "{findings:?}");
     // The erasure fails at once, instead of waiting for a response that never arrives.
     let started = std::time::Instant::now();
     let results = erase(&*connector, &[test_subject(1)]).await.unwrap();
-    assert_eq!(results[0].as_ref().unwrap_err().reason, FailureReason::Refused);
+    assert_eq!(
+        results[0].as_ref().unwrap_err().reason,
+        FailureReason::Refused
+    );
     assert!(started.elapsed() < TEST_LIMITS.response / 2);
     assert_eq!(fixture.dump_contents().await, before);
 }
@@ -164,7 +184,10 @@ async fn validates_url_without_leaking_password() {
         write_url(dir, "orders", invalid_url);
         let failure = erase(&*fixture.connector(), &batch).await.unwrap_err();
         assert!(
-            matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
+            matches!(
+                failure.reason,
+                FailureReason::Credentials | FailureReason::Unreachable
+            ),
             "{invalid_url}: {failure}"
         );
         assert!(!failure.detail.contains("geheim"), "{failure}");
@@ -175,7 +198,10 @@ async fn validates_url_without_leaking_password() {
     let failure = erase(&*fixture.connector(), &batch).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Credentials);
     // Only one of several hosts is reachable.
-    let multi_host_url = format!("nats://admin:admin@{0}:1,{0}:{PORT}", fixture.server.address);
+    let multi_host_url = format!(
+        "nats://admin:admin@{0}:1,{0}:{PORT}",
+        fixture.server.address
+    );
     write_url(dir, "orders", &multi_host_url);
     let presences = probe(&*fixture.connector(), &batch, &[]).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
@@ -208,7 +234,12 @@ async fn verifies_tls_and_accepts_token_authentication() {
         let set_url = format!("{scheme}://{token}@{}:{PORT}", server.address);
         write_url(dir.path(), "orders", &set_url);
     };
-    let failure_reason = async || erase(&*connector, &[test_subject(1)]).await.unwrap_err().reason;
+    let failure_reason = async || {
+        erase(&*connector, &[test_subject(1)])
+            .await
+            .unwrap_err()
+            .reason
+    };
     set_url("tls", "t0ken");
     std::fs::write(dir.path().join("orders/ca.crt"), &ca.pem).unwrap();
     // `Missing` shows that authentication succeeded, since the stream does not exist.

@@ -23,7 +23,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::redis::write_url;
-use super::suite::{CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, with_withhold};
+use super::suite::{
+    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
+    with_withhold,
+};
 use crate::servers::{temp_dir, wait_until};
 use crate::subnet::Subnet;
 
@@ -154,7 +157,11 @@ impl OpenSearchServer {
         wait_until("OpenSearch is ready", async || {
             let exit_status = self.process.lock().unwrap().as_mut().unwrap().try_wait();
             let log = || std::fs::read_to_string(self.dir.path().join("log"));
-            assert!(exit_status.unwrap().is_none(), "OpenSearch exited:{}", log().unwrap());
+            assert!(
+                exit_status.unwrap().is_none(),
+                "OpenSearch exited:{}",
+                log().unwrap()
+            );
             let health = "/_cluster/health?wait_for_status=yellow&timeout=1s";
             let health = self.try_request("GET", health, "").await;
             health.is_some_and(|h| h["timed_out"] == false)
@@ -202,7 +209,10 @@ impl OpenSearchServer {
             body.to_string()
         };
         let response = self.try_request(method, path, &body).await.unwrap();
-        assert!(response.get("error").is_none(), "{method} {path}: {response}");
+        assert!(
+            response.get("error").is_none(),
+            "{method} {path}: {response}"
+        );
         response
     }
 
@@ -265,7 +275,8 @@ async fn proxy_connection(mut client: TcpStream, upstream: String, proxy: Arc<Mu
         }
     };
     if let Some(status) = rejection {
-        let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+        let response =
+            format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
         let _ = client.write_all(response.as_bytes()).await;
     } else if let Ok(mut stream) = TcpStream::connect((upstream, PORT)).await
         && stream.write_all(&head).await.is_ok()
@@ -305,7 +316,14 @@ impl OpenSearchFixture {
     pub fn connector_for_rules(&self, name: &str, rules: &[IndexErasure]) -> Box<dyn Connector> {
         self.write_credentials(name, PASSWORD);
         let (no_tls_dir, credentials_dir) = (Path::new("/nonexistent"), self.credentials.path());
-        build_connector(&target(name, rules), no_tls_dir, credentials_dir, "x", TEST_LIMITS).unwrap()
+        build_connector(
+            &target(name, rules),
+            no_tls_dir,
+            credentials_dir,
+            "x",
+            TEST_LIMITS,
+        )
+        .unwrap()
     }
 
     fn rules() -> [IndexErasure; 3] {
@@ -335,14 +353,19 @@ impl TargetFixture for OpenSearchFixture {
 
     async fn new() -> Self {
         let subnet = Subnet::new();
-        let (address, proxy_address) = (subnet.address(1).to_string(), subnet.address(2).to_string());
+        let (address, proxy_address) =
+            (subnet.address(1).to_string(), subnet.address(2).to_string());
         let server = OpenSearchServer::start(address.clone()).await;
         let proxy_state = Arc::new(Mutex::new(AuthProxy {
             authorization: BASIC_AUTH_HEADER.into(),
             busy: false,
             connections: JoinSet::new(),
         }));
-        tokio::spawn(run_proxy(proxy_address.clone(), address, proxy_state.clone()));
+        tokio::spawn(run_proxy(
+            proxy_address.clone(),
+            address,
+            proxy_state.clone(),
+        ));
         let keyword = json!({"type": "keyword"});
         let customer = json!({"properties": {"id": keyword}});
         let guests = json!({"type": "nested", "properties": {"id": keyword, "email": keyword}});
@@ -384,8 +407,7 @@ impl TargetFixture for OpenSearchFixture {
         let identifier = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
         let order = json!({"customer": {"id": identifier("customerId")}, "total": 7});
         // The visit also has a second guest, who is not the subject.
-        let guests =
-            json!([{"id": identifier("customerId"), "email": identifier("email")}, {"id": "0", "email": "x"}]);
+        let guests = json!([{"id": identifier("customerId"), "email": identifier("email")}, {"id": "0", "email": "x"}]);
         let documents = [
             ("orders-1", order.clone()),
             ("orders-1", order.clone()),
@@ -495,7 +517,9 @@ impl TargetFixture for OpenSearchFixture {
         // OpenSearch updates every searchable replica before it acknowledges a write. The closest
         // equivalent of a stale copy is a closed clone, which searches by pattern skip silently.
         let block = json!({"index.blocks.write": true});
-        self.server.request("PUT", "/orders-1/_settings", &block).await;
+        self.server
+            .request("PUT", "/orders-1/_settings", &block)
+            .await;
         let clone = json!({"settings": {"index.number_of_replicas": 0}});
         self.server
             .request(
@@ -505,11 +529,15 @@ impl TargetFixture for OpenSearchFixture {
             )
             .await;
         let unblock = json!({"index.blocks.write": null});
-        self.server.request("PUT", "/orders-1/_settings", &unblock).await;
+        self.server
+            .request("PUT", "/orders-1/_settings", &unblock)
+            .await;
         self.server
             .request("POST", "/old-orders-1/_close", &Value::Null)
             .await;
-        self.server.request("PUT", "/old-orders-2", &Value::Null).await;
+        self.server
+            .request("PUT", "/old-orders-2", &Value::Null)
+            .await;
         self.connector_for_rules(
             "stale",
             &[rule("old-orders-*", &[("customer.id", "customerId")])],

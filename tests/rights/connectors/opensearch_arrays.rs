@@ -9,7 +9,9 @@ use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearchFixture, rule};
-use super::suite::{ExportItem, TargetFixture, erase, erase_ok, export_ok, identifiers, assert_absent};
+use super::suite::{
+    ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers,
+};
 
 const ADA: &str = "canary7301994-ada@example.com";
 const BOB: &str = "canary7301994-bob@example.com";
@@ -50,7 +52,11 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
     let findings = findings.check().await.unwrap();
     let omissions = findings.iter().filter(|f| f.severity == Severity::Omission);
     let omissions: Vec<_> = omissions.filter_map(|f| f.about.as_deref()).collect();
-    assert_eq!(omissions, ["household.members", "chat.members"], "{findings:?}");
+    assert_eq!(
+        omissions,
+        ["household.members", "chat.members"],
+        "{findings:?}"
+    );
     assert!(!format!("{findings:?}").contains("canary"));
 
     let rules = [
@@ -64,7 +70,11 @@ async fn removes_subject_from_shared_document_and_keeps_others() {
         "{findings:?}"
     );
     let (_, items) = export_ok(&*connector, &batch_with_email(ADA)[0]).await;
-    let [ExportItem::Record(_, household), ExportItem::Record(_, chat)] = &items[..] else {
+    let [
+        ExportItem::Record(_, household),
+        ExportItem::Record(_, chat),
+    ] = &items[..]
+    else {
         panic!("{items:?}")
     };
     assert_eq!(household["members"], json!([{"email": ADA, "name": "Ada"}]));
@@ -98,8 +108,7 @@ async fn matches_array_elements_according_to_index_mapping() {
     server.request("PUT", &format!("/{path}"), &mappings).await;
     let party = |kind: &str, id: Value| json!({"type": kind, "id": id});
     let deal = json!({"type": "deal", "parties": [party("customer", json!("5")), party("supplier", json!(5)), party("customer", json!(6))]});
-    let other =
-        json!({"type": "deal", "parties": [party("customer", json!(6)), party("supplier", json!(5))]});
+    let other = json!({"type": "deal", "parties": [party("customer", json!(6)), party("supplier", json!(5))]});
     let teams = json!([{"große Runde": [{"e-mail": "ADA@x"}, {"e-mail": "bob@x"}]}, {"große Runde": {"e-mail": "ada@x"}}, {"n": 1}]);
     let documents = [
         deal,
@@ -123,8 +132,7 @@ async fn matches_array_elements_according_to_index_mapping() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_absent(&*connector, &subjects, &evidence).await;
     let remaining = sources(&fixture, path).await;
-    let deal =
-        json!({"type": "deal", "parties": [party("supplier", json!(5)), party("customer", json!(6))]});
+    let deal = json!({"type": "deal", "parties": [party("supplier", json!(5)), party("customer", json!(6))]});
     let club =
         json!({"type": "club", "teams": [{"große Runde": [{"e-mail": "bob@x"}]}, {}, {"n": 1}]});
     let draft = json!({"type": "draft", "teams.große Runde": {"e-mail": "ada@x"}});
@@ -139,10 +147,18 @@ async fn matches_array_elements_according_to_index_mapping() {
         .check()
         .await
         .unwrap();
-    assert_eq!(findings[0].about.as_deref(), Some("größe+1.type"), "{findings:?}");
+    assert_eq!(
+        findings[0].about.as_deref(),
+        Some("größe+1.type"),
+        "{findings:?}"
+    );
     let mut invalid_rule = rule(index, &[("type", "email")]);
     invalid_rule.only = [("parties.id".to_owned(), "customer".to_owned())].into();
-    let failure = erase(&*fixture.connector_for_rules("other", &[invalid_rule]), &batch_with_email("5")).await;
+    let failure = erase(
+        &*fixture.connector_for_rules("other", &[invalid_rule]),
+        &batch_with_email("5"),
+    )
+    .await;
     assert_eq!(failure.unwrap_err().reason, FailureReason::Refused);
 }
 
@@ -160,11 +176,16 @@ async fn keeps_elements_that_are_appended_concurrently() {
         for n in 0..100 {
             let script = json!({"source": "ctx._source.members.add(params.who)", "params": {"who": format!("guest {n}")}});
             let path = "/rooms/_update/1?retry_on_conflict=50";
-            server.request("POST", path, &json!({"script": script})).await;
+            server
+                .request("POST", path, &json!({"script": script}))
+                .await;
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
-    let connector = fixture.connector_for_rules("rooms", &[take_out_rule("rooms", "members.keyword", "members")]);
+    let connector = fixture.connector_for_rules(
+        "rooms",
+        &[take_out_rule("rooms", "members.keyword", "members")],
+    );
     // The concurrent writer can make the erasure fail with version conflicts, so retry.
     while erase(&*connector, &batch_with_email(ADA)).await.unwrap()[0].is_err() {}
     writer.await.unwrap();

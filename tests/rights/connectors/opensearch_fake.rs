@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::opensearch::{rule, target};
-use super::opensearch_faults::{InjectedFault, FaultInjector};
+use super::opensearch_faults::{FaultInjector, InjectedFault};
 use super::redis::write_url;
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;
@@ -98,7 +98,14 @@ impl FakeOpenSearch {
             std::path::Path::new("/nonexistent"),
             self.credentials.path(),
         );
-        build_connector(&target("search", &rules), no_tls_dir, credentials_dir, "x", limits).unwrap()
+        build_connector(
+            &target("search", &rules),
+            no_tls_dir,
+            credentials_dir,
+            "x",
+            limits,
+        )
+        .unwrap()
     }
 
     fn state(&self) -> MutexGuard<'_, FakeState> {
@@ -231,8 +238,12 @@ impl FakeState {
         let with_opaque_id = |(status, body)| FakeResponse(status, body, request.opaque_id.clone());
         let path = request.line.split('?').next().unwrap().to_owned();
         let response = match fault {
-            Some(InjectedFault::Overloaded) => return with_opaque_id((503, r#"{"error": "busy"}"#.into())),
-            Some(InjectedFault::HtmlResponse) => return with_opaque_id((200, "<html>Welcome</html>".into())),
+            Some(InjectedFault::Overloaded) => {
+                return with_opaque_id((503, r#"{"error": "busy"}"#.into()));
+            }
+            Some(InjectedFault::HtmlResponse) => {
+                return with_opaque_id((200, "<html>Welcome</html>".into()));
+            }
             Some(InjectedFault::EmptyResponse) => return with_opaque_id((200, "{}".into())),
             // Replay the previous response for the same path.
             Some(InjectedFault::ResponseReplayed) => match self.previous_responses.get(&path) {
@@ -287,7 +298,10 @@ impl FakeState {
                 self.next_page(scroll_id)
             }
             "_search" => {
-                let filters = request.body.pointer("/aggs/people/filters/filters").unwrap();
+                let filters = request
+                    .body
+                    .pointer("/aggs/people/filters/filters")
+                    .unwrap();
                 let count = |filter: &Value| -> u64 {
                     let ids = queried_subject_ids(filter);
                     ids.iter().filter_map(|id| self.searchable.get(id)).sum()
@@ -299,8 +313,13 @@ impl FakeState {
             "_delete_by_query" => return self.delete_by_query(&request.body),
             "_tasks" => {
                 // A delayed deletion request has no task yet.
-                let is_deletion = |recorded: &&RecordedRequest| recorded.line.contains("_delete_by_query");
-                let opaque_id = self.requests.iter().rfind(is_deletion).map(|recorded| &recorded.opaque_id);
+                let is_deletion =
+                    |recorded: &&RecordedRequest| recorded.line.contains("_delete_by_query");
+                let opaque_id = self
+                    .requests
+                    .iter()
+                    .rfind(is_deletion)
+                    .map(|recorded| &recorded.opaque_id);
                 json!({"nodes": {"n": {"tasks": {"n:7": {"headers": {"X-Opaque-Id": opaque_id}}}}}})
             }
             _ => json!({}),
@@ -311,10 +330,12 @@ impl FakeState {
     /// Opens a scroll over the queried subjects' documents and returns its first page.
     fn start_scroll(&mut self, body: &Value) -> Value {
         let text = "x".repeat(self.document_length);
-        let keys = queried_subject_ids(&body["query"]).into_iter().flat_map(|subject_id| {
-            let count = self.searchable.get(&subject_id).copied().unwrap_or(0);
-            (0..count).map(move |number| (subject_id, number))
-        });
+        let keys = queried_subject_ids(&body["query"])
+            .into_iter()
+            .flat_map(|subject_id| {
+                let count = self.searchable.get(&subject_id).copied().unwrap_or(0);
+                (0..count).map(move |number| (subject_id, number))
+            });
         let documents = keys.map(|(subject_id, number)| {
             let id = format!("{subject_id}-{number}");
             json!({"_index": "orders", "_id": id, "_source": {"id": subject_id, "text": text}})
@@ -340,7 +361,11 @@ impl FakeState {
 
     fn delete_by_query(&mut self, body: &Value) -> (u16, String) {
         let clauses = body.pointer("/query/bool/should").and_then(Value::as_array);
-        let ids: Vec<u64> = clauses.into_iter().flatten().flat_map(queried_subject_ids).collect();
+        let ids: Vec<u64> = clauses
+            .into_iter()
+            .flatten()
+            .flat_map(queried_subject_ids)
+            .collect();
         let mut response = json!({"timed_out": false, "version_conflicts": 0, "failures": []});
         if self.remaining_conflicts > 0 {
             self.remaining_conflicts -= 1;
@@ -349,7 +374,8 @@ impl FakeState {
         }
         for subject_id in ids {
             if self.undeletable == Some(subject_id) {
-                let cause = json!({"type": "security_exception", "reason": format!("no {subject_id}")});
+                let cause =
+                    json!({"type": "security_exception", "reason": format!("no {subject_id}")});
                 response["failures"] = json!([{"id": "1", "status": 403, "cause": cause}]);
                 return (403, response.to_string());
             }

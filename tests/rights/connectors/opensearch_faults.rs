@@ -17,7 +17,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::opensearch_fake::FakeOpenSearch;
-use super::suite::{TEST_LIMITS, identifiers, is_absent, as_subjects};
+use super::suite::{TEST_LIMITS, as_subjects, identifiers, is_absent};
 
 /// The number of concurrent runs on each of the two threads. Each has its own fake server.
 const RUNNERS_PER_THREAD: u64 = 8;
@@ -101,7 +101,11 @@ impl RunStats {
             return false;
         };
         let remaining = fake.remaining_subjects();
-        for ((id, _), _) in subjects_by_id.iter().zip(&presences).filter(|(_, presences)| is_absent(presences)) {
+        for ((id, _), _) in subjects_by_id
+            .iter()
+            .zip(&presences)
+            .filter(|(_, presences)| is_absent(presences))
+        {
             self.reported_absent += 1;
             self.false_absences += u64::from(remaining.contains(id));
         }
@@ -119,7 +123,9 @@ impl RunStats {
         let batch: Vec<Identifiers> = subjects_by_id.iter().map(|(_, ids)| ids.clone()).collect();
         let result = connector.erase(&as_subjects(&batch)).await;
         let result = result.is_ok_and(|results| results.iter().all(Result::is_ok));
-        result && self.probe(fake, connector, subjects_by_id).await && fake.remaining_subjects().is_empty()
+        result
+            && self.probe(fake, connector, subjects_by_id).await
+            && fake.remaining_subjects().is_empty()
     }
 
     async fn run_seed(&mut self, fake: &FakeOpenSearch, connector: &dyn Connector, seed: u64) {
@@ -143,12 +149,19 @@ impl RunStats {
         // Without faults, every subject must be erased, regardless of the earlier faults.
         fake.set_fault_injector(None);
         let mut attempts = 0;
-        while !self.erase_and_verify(fake, connector, &subjects_by_id).await {
+        while !self
+            .erase_and_verify(fake, connector, &subjects_by_id)
+            .await
+        {
             attempts += 1;
             assert!(attempts < 20, "DOMICILE_SEED={seed}");
             // Connections affected by earlier faults may still break, and a loaded machine may
             // exceed the short timeout. Fall back to a new connector with the default timeouts.
-            if attempts > 5 && self.erase_and_verify(fake, &*fake.connector(TEST_LIMITS), &subjects_by_id).await {
+            if attempts > 5
+                && self
+                    .erase_and_verify(fake, &*fake.connector(TEST_LIMITS), &subjects_by_id)
+                    .await
+            {
                 break;
             }
         }
@@ -189,7 +202,9 @@ async fn harness_counts_undetectable_false_response() {
     });
     let mut stats = RunStats::default();
     let subjects_by_id = [(1, identifiers(&[("customerId", "1")]))];
-    stats.probe(&fake, &*fake.connector(TEST_LIMITS), &subjects_by_id).await;
+    stats
+        .probe(&fake, &*fake.connector(TEST_LIMITS), &subjects_by_id)
+        .await;
     assert_eq!((stats.reported_absent, stats.false_absences), (1, 1));
 }
 
@@ -209,9 +224,10 @@ pub fn run_simulation(default_runs: u64) -> RunStats {
                 .enable_all()
                 .build()
                 .unwrap();
+            let runners = (0..RUNNERS_PER_THREAD)
+                .map(|runner| (first_seed..first_seed + runs).skip((2 * runner + thread) as usize));
             let runners =
-                (0..RUNNERS_PER_THREAD).map(|runner| (first_seed..first_seed + runs).skip((2 * runner + thread) as usize));
-            let runners = runners.map(|seeds| run_seeds(seeds.step_by(2 * RUNNERS_PER_THREAD as usize)));
+                runners.map(|seeds| run_seeds(seeds.step_by(2 * RUNNERS_PER_THREAD as usize)));
             // Disable logging, because the captured logs of all runs would exhaust memory.
             with_default(NoSubscriber::default(), || {
                 runtime.block_on(futures::future::join_all(runners))
@@ -229,6 +245,9 @@ pub fn run_simulation(default_runs: u64) -> RunStats {
         totals.false_absences, totals.reported_absent, totals.runs
     );
     // Guard against a vacuous pass.
-    assert!(totals.runs == runs && totals.reported_absent > runs * SUBJECTS_PER_RUN, "{totals:?}");
+    assert!(
+        totals.runs == runs && totals.reported_absent > runs * SUBJECTS_PER_RUN,
+        "{totals:?}"
+    );
     totals
 }

@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Presence, FailureReason};
+use domicile::connectors::{FailureReason, Presence};
 use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::{Value, json};
 
 use super::opensearch::{OpenSearchFixture, rule};
-use super::suite::{TargetFixture, erase, erase_ok, export_ok, identifiers, test_subject, probe, assert_absent};
+use super::suite::{
+    TargetFixture, assert_absent, erase, erase_ok, export_ok, identifiers, probe, test_subject,
+};
 
 /// Asserts that the erasure, the probe and the check all reject a rule on `field`, and returns the
 /// error message.
@@ -16,7 +18,10 @@ async fn expect_rejection(fixture: &OpenSearchFixture, index: &str, field: &str)
     let connector = fixture.connector_for_rules("other", &[rule(index, &[(field, "customerId")])]);
     let subjects = [test_subject(1)];
     let failure = erase(&*connector, &subjects).await.unwrap_err();
-    assert_eq!(probe(&*connector, &subjects, &[]).await.unwrap_err(), failure);
+    assert_eq!(
+        probe(&*connector, &subjects, &[]).await.unwrap_err(),
+        failure
+    );
     assert_eq!(failure.reason, FailureReason::Refused);
     let findings = connector.check().await.unwrap();
     assert_eq!(findings[0].severity, Severity::Blocking);
@@ -31,7 +36,9 @@ async fn matches_or_rejects_fields_by_mapping_type() {
     let (server, id) = (&fixture.server, 7_301_994_001_u64);
     // Rely on dynamic mapping for this index.
     let dynamic_document = json!({"customer": id.to_string(), "number": id});
-    server.index_documents(&[("guessed", dynamic_document)]).await;
+    server
+        .index_documents(&[("guessed", dynamic_document)])
+        .await;
     assert!(
         expect_rejection(&fixture, "guessed", "customer")
             .await
@@ -43,7 +50,8 @@ async fn matches_or_rejects_fields_by_mapping_type() {
         "folded": {"type": "keyword", "normalizer": "lowercase"}}});
     let index = json!({"mappings": mappings, "settings": {"index.translog.durability": "async"}});
     server.request("PUT", "/typed", &index).await;
-    let typed_document = json!({"small": 12, "short": id.to_string(), "folded": "ADA", "other": id});
+    let typed_document =
+        json!({"small": 12, "short": id.to_string(), "folded": "ADA", "other": id});
     server
         .index_documents(&[("typed", typed_document), ("typed", json!({"small": null}))])
         .await;
@@ -71,8 +79,14 @@ async fn matches_or_rejects_fields_by_mapping_type() {
     assert_eq!(probe_field("folded", "ada").await, Ok(Presence::Present));
     // A value longer than `ignore_above` is not indexed, and the `null_value` would match every
     // document whose value is null.
-    assert_eq!(probe_field("short", "7301994001").await, Err(FailureReason::Identifier));
-    assert_eq!(probe_field("small", "0").await, Err(FailureReason::Identifier));
+    assert_eq!(
+        probe_field("short", "7301994001").await,
+        Err(FailureReason::Identifier)
+    );
+    assert_eq!(
+        probe_field("small", "0").await,
+        Err(FailureReason::Identifier)
+    );
     for (field, unmatched) in [("small", "99999999999"), ("small", "ada"), ("short", "1")] {
         let result = probe_field(field, unmatched).await;
         assert!(matches!(result, Ok(Presence::Absent { .. })), "{result:?}");
@@ -92,7 +106,9 @@ async fn resolves_patterns_aliases_hidden_indices_and_data_streams() {
     }
     let template =
         json!({"index_patterns": ["log-stream*"], "data_stream": {}, "template": mappings});
-    server.request("PUT", "/_index_template/log", &template).await;
+    server
+        .request("PUT", "/_index_template/log", &template)
+        .await;
     server
         .request("PUT", "/_data_stream/log-stream", &Value::Null)
         .await;
@@ -101,7 +117,9 @@ async fn resolves_patterns_aliases_hidden_indices_and_data_streams() {
     let documents = [("log-1", json!({"id": id})), ("log-2", json!({"id": id}))];
     server.index_documents(&documents).await;
     let stream_document = json!({"@timestamp": "2026-01-01", "id": id});
-    server.request("POST", "/log-stream/_doc", &stream_document).await;
+    server
+        .request("POST", "/log-stream/_doc", &stream_document)
+        .await;
 
     let connector = fixture.connector_for_rules("logs", &[rule("log-*", &[("id", "customerId")])]);
     let evidence = erase_ok(&*connector, &[test_subject(1)]).await;
@@ -116,12 +134,16 @@ async fn resolves_patterns_aliases_hidden_indices_and_data_streams() {
         .request("POST", "/log-1/_doc?routing=7", &json!({"id": id}))
         .await;
     let by_alias = fixture.connector_for_rules("part", &[rule("part", &[("id", "customerId")])]);
-    let severities = |findings: Vec<Finding>| findings.iter().map(|f| f.severity).collect::<Vec<_>>();
+    let severities =
+        |findings: Vec<Finding>| findings.iter().map(|f| f.severity).collect::<Vec<_>>();
     assert_eq!(
         severities(by_alias.check().await.unwrap()),
         [Severity::Omission, Severity::Advice]
     );
-    assert_eq!(severities(connector.check().await.unwrap()), [Severity::Advice]);
+    assert_eq!(
+        severities(connector.check().await.unwrap()),
+        [Severity::Advice]
+    );
     let evidence = erase_ok(&*connector, &[test_subject(1)]).await;
     assert_eq!(evidence[0].0["documents"]["log-*"], 1);
 }
@@ -130,7 +152,8 @@ async fn resolves_patterns_aliases_hidden_indices_and_data_streams() {
 #[ignore = "make soak: OpenSearch is a large program that `make setup` doesn't install"]
 async fn erases_many_documents_during_concurrent_updates() {
     let fixture = OpenSearchFixture::new().await;
-    let order_for = |subject: &Identifiers| json!({"customer": {"id": subject.values("customerId")[0]}});
+    let order_for =
+        |subject: &Identifiers| json!({"customer": {"id": subject.values("customerId")[0]}});
     let subjects: Vec<Identifiers> = (0..256).map(test_subject).collect();
     // Index more documents than one request deletes.
     for subject in &subjects {
@@ -153,7 +176,11 @@ async fn erases_many_documents_during_concurrent_updates() {
     let evidence = erase_ok(&*connector, &subjects).await;
     println!("256 subjects, 15360 documents: {:?}", started.elapsed());
     writer.await.unwrap();
-    assert!(evidence.iter().all(|e| OpenSearchFixture::removed_count(e) == 60));
+    assert!(
+        evidence
+            .iter()
+            .all(|e| OpenSearchFixture::removed_count(e) == 60)
+    );
     let started = std::time::Instant::now();
     assert_absent(&*connector, &subjects, &evidence).await;
     println!("verified:{:?}", started.elapsed());

@@ -3,12 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{ConnectorLimits, Presence, FailureReason};
+use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
 use domicile::ledger::model::{Identifiers, Severity};
 
 use super::opensearch_fake::{FakeOpenSearch, ResponseOverride};
 use super::suite::{
-    TEST_LIMITS, ExportItem, erase, erase_ok, export, export_ok, identifiers, is_absent, probe, assert_absent, as_subjects,
+    ExportItem, TEST_LIMITS, as_subjects, assert_absent, erase, erase_ok, export, export_ok,
+    identifiers, is_absent, probe,
 };
 
 fn subject_with_id(id: u64) -> Identifiers {
@@ -19,7 +20,9 @@ fn subject_with_id(id: u64) -> Identifiers {
 /// mapping lookups.
 fn take_request_paths(fake: &FakeOpenSearch) -> Vec<String> {
     let requests = fake.take_requests();
-    let paths = requests.iter().map(|request| request.line.split('?').next().unwrap());
+    let paths = requests
+        .iter()
+        .map(|request| request.line.split('?').next().unwrap());
     paths
         .filter(|path| !path.contains("/_settings/") && !path.ends_with("/_mapping"))
         .map(str::to_owned)
@@ -44,7 +47,9 @@ async fn erasure_counts_deletes_and_recounts_documents() {
         assert!(request.line.contains(" /below/orders/"), "{}", request.line);
         assert!(!request.line.contains("7301994"), "{}", request.line);
     }
-    let deletion = requests.iter().find(|a| a.line.contains("_delete_by_query"));
+    let deletion = requests
+        .iter()
+        .find(|a| a.line.contains("_delete_by_query"));
     let deletion = deletion.unwrap();
     // The deletion is limited to the counted documents, and omits subjects who had none.
     assert!(deletion.line.contains("max_docs=2&"), "{}", deletion.line);
@@ -54,7 +59,9 @@ async fn erasure_counts_deletes_and_recounts_documents() {
         take_request_paths(&fake),
         ["POST /below/orders/_refresh", "POST /below/orders/_search"]
     );
-    let presences = probe(&*connector, &[subject_with_id(7_301_994_003)], &[]).await.unwrap();
+    let presences = probe(&*connector, &[subject_with_id(7_301_994_003)], &[])
+        .await
+        .unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
 }
 
@@ -66,7 +73,9 @@ async fn retries_version_conflicts_then_fails() {
     erase_ok(&*connector, &[subject_with_id(1)]).await;
     assert_eq!(fake.remaining_subjects(), [2]);
     fake.inject_conflicts(99);
-    let results = erase(&*connector, &[subject_with_id(2), subject_with_id(3)]).await.unwrap();
+    let results = erase(&*connector, &[subject_with_id(2), subject_with_id(3)])
+        .await
+        .unwrap();
     let failure = results[0].as_ref().unwrap_err();
     assert_eq!(
         (failure.reason, failure.maybe_applied),
@@ -81,7 +90,9 @@ async fn undeletable_subject_does_not_block_batch() {
     // The server aborts the deletion at this subject, leaving most of the batch undone.
     fake.make_undeletable(5);
     let subjects: Vec<Identifiers> = (1..=400).map(subject_with_id).collect();
-    let results = erase(&*fake.connector(TEST_LIMITS), &subjects).await.unwrap();
+    let results = erase(&*fake.connector(TEST_LIMITS), &subjects)
+        .await
+        .unwrap();
     for (n, result) in results.iter().enumerate() {
         assert_eq!(result.is_err(), n == 4, "{n}: {result:?}");
     }
@@ -93,7 +104,9 @@ async fn undeletable_subject_does_not_block_batch() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maps_unexpected_responses_to_failure_reasons() {
     let cases: [(FailureReason, ResponseOverride); 9] = [
-        (FailureReason::Credentials, |_| Some((401, "Unauthorized".into()))),
+        (FailureReason::Credentials, |_| {
+            Some((401, "Unauthorized".into()))
+        }),
         (FailureReason::Protocol, |_| Some((200, "<html>".into()))),
         (FailureReason::Protocol, |_| Some((200, "[]".into()))),
         (FailureReason::Protocol, |_| Some((302, String::new()))),
@@ -108,7 +121,10 @@ async fn maps_unexpected_responses_to_failure_reasons() {
         (FailureReason::Unreachable, |request| {
             let shards =
                 r#"{"timed_out": false, "_shards": {"total": 2, "successful": 1, "failed": 1}}"#;
-            request.line.contains("_search").then(|| (200, shards.into()))
+            request
+                .line
+                .contains("_search")
+                .then(|| (200, shards.into()))
         }),
         (FailureReason::Unreachable, |request| {
             let shards = r#"{"_shards": {"total": 2, "successful": 1, "failed": 1}}"#;
@@ -124,7 +140,9 @@ async fn maps_unexpected_responses_to_failure_reasons() {
         let connector = fake.connector(TEST_LIMITS);
         let failures = [
             erase(&*connector, &[subject_with_id(1)]).await.unwrap_err(),
-            probe(&*connector, &[subject_with_id(1)], &[]).await.unwrap_err(),
+            probe(&*connector, &[subject_with_id(1)], &[])
+                .await
+                .unwrap_err(),
         ];
         for failure in failures {
             assert_eq!(failure.reason, reason, "{n}: {failure}");
@@ -144,7 +162,10 @@ async fn cancels_deletion_task_after_timeout() {
             .then(|| (0, String::new()))
     });
     let response = Duration::from_millis(500);
-    let connector = fake.connector(ConnectorLimits { response, ..TEST_LIMITS });
+    let connector = fake.connector(ConnectorLimits {
+        response,
+        ..TEST_LIMITS
+    });
     let failure = erase(&*connector, &[subject_with_id(1)]).await.unwrap_err();
     assert_eq!(
         (failure.reason, failure.maybe_applied),
@@ -159,9 +180,14 @@ async fn probe_times_out_on_unresponsive_server() {
     let fake = FakeOpenSearch::start(&[1]).await;
     fake.override_responses(|_| Some((0, String::new())));
     let operation = Duration::from_millis(500);
-    let connector = fake.connector(ConnectorLimits { operation, ..TEST_LIMITS });
+    let connector = fake.connector(ConnectorLimits {
+        operation,
+        ..TEST_LIMITS
+    });
     let started = Instant::now();
-    let failure = probe(&*connector, &[subject_with_id(1)], &[]).await.unwrap_err();
+    let failure = probe(&*connector, &[subject_with_id(1)], &[])
+        .await
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(started.elapsed() < TEST_LIMITS.response);
 }
@@ -172,12 +198,17 @@ async fn probe_flushes_refreshes_and_reads_primary_shards() {
     fake.set_index_setting("index.translog.durability", "async");
     fake.set_index_setting("index.replication.type", "SEGMENT");
     let connector = fake.connector(TEST_LIMITS);
-    let presences = probe(&*connector, &[subject_with_id(1)], &[]).await.unwrap();
+    let presences = probe(&*connector, &[subject_with_id(1)], &[])
+        .await
+        .unwrap();
     assert!(is_absent(&presences[0]));
     let requests = fake.take_requests();
     let lines: Vec<&str> = requests.iter().map(|a| a.line.as_str()).collect();
     let position = |needle: &str| lines.iter().position(|line| line.contains(needle)).unwrap();
-    assert!(position("_flush") < position("_refresh") && position("_refresh") < position("preference=_primary"));
+    assert!(
+        position("_flush") < position("_refresh")
+            && position("_refresh") < position("preference=_primary")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,7 +216,10 @@ async fn skips_deletion_in_read_only_index() {
     let fake = FakeOpenSearch::start(&[1]).await;
     fake.set_index_setting("index.blocks.read_only_allow_delete", "true");
     let connector = fake.connector(TEST_LIMITS);
-    let results = connector.erase(&as_subjects(&[subject_with_id(1), subject_with_id(2)])).await.unwrap();
+    let results = connector
+        .erase(&as_subjects(&[subject_with_id(1), subject_with_id(2)]))
+        .await
+        .unwrap();
     let failure = results[0].as_ref().unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     assert!(
@@ -200,7 +234,11 @@ async fn skips_deletion_in_read_only_index() {
     );
     let findings = connector.check().await.unwrap();
     let severities: Vec<Severity> = findings.iter().map(|f| f.severity).collect();
-    assert_eq!(severities, [Severity::Blocking, Severity::Advice], "{findings:?}");
+    assert_eq!(
+        severities,
+        [Severity::Blocking, Severity::Advice],
+        "{findings:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -248,7 +286,10 @@ async fn export_pages_stay_within_response_size_limit() {
         assert_eq!(evidence.found(), Some(count > 0));
     }
     fake.insert_documents(1, 1, 17 << 20);
-    let failure = export(&*connector, &subject_with_id(1), 9).await.0.unwrap_err();
+    let failure = export(&*connector, &subject_with_id(1), 9)
+        .await
+        .0
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     assert!(failure.detail.contains("16 MiB"), "{failure}");
 }
@@ -264,6 +305,9 @@ async fn export_fails_if_scroll_ends_early() {
         is_next_page.then(|| (200, empty_page.into()))
     });
     let connector = fake.connector(TEST_LIMITS);
-    let failure = export(&*connector, &subject_with_id(1), 999).await.0.unwrap_err();
+    let failure = export(&*connector, &subject_with_id(1), 999)
+        .await
+        .0
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Protocol);
 }

@@ -22,7 +22,8 @@ use tokio_postgres::Client;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 
 use super::suite::{
-    CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
+    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
+    secret_document, with_withhold,
 };
 use crate::clusters;
 use crate::postgres_server::{self, PORT, connect};
@@ -66,7 +67,10 @@ pub fn rule(table: &str, column: &str, identifier: &str, clear_columns: &[&str])
     TableErasure {
         table: table.into(),
         columns: [(column.to_owned(), identifier.to_owned())].into(),
-        clear_columns: clear_columns.iter().map(|name| (*name).to_owned()).collect(),
+        clear_columns: clear_columns
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect(),
         ..TableErasure::default()
     }
 }
@@ -197,13 +201,22 @@ impl AppServer {
     }
 
     pub async fn execute(&self, sql: &str) {
-        self.connect_as_superuser().await.batch_execute(sql).await.unwrap();
+        self.connect_as_superuser()
+            .await
+            .batch_execute(sql)
+            .await
+            .unwrap();
     }
 
     /// Returns the first column of the first row, or an empty string if it is NULL or there is no
     /// row.
     pub async fn query_value(&self, sql: &str) -> String {
-        let rows = self.connect_as_superuser().await.simple_query(sql).await.unwrap();
+        let rows = self
+            .connect_as_superuser()
+            .await
+            .simple_query(sql)
+            .await
+            .unwrap();
         rows.iter()
             .find_map(|message| match message {
                 tokio_postgres::SimpleQueryMessage::Row(row) => {
@@ -339,7 +352,11 @@ impl PostgresFixture {
         )
     }
 
-    pub fn connector_for_target(&self, target: &Target, limits: ConnectorLimits) -> Box<dyn Connector> {
+    pub fn connector_for_target(
+        &self,
+        target: &Target,
+        limits: ConnectorLimits,
+    ) -> Box<dyn Connector> {
         build_connector(
             target,
             self.tls_dir.path(),
@@ -389,7 +406,8 @@ impl TargetFixture for PostgresFixture {
     }
 
     async fn seed(&self, subject: &Identifiers) {
-        let param = |name: &str| RedactedParam(subject.values(name).first().cloned().unwrap_or_default());
+        let param =
+            |name: &str| RedactedParam(subject.values(name).first().cloned().unwrap_or_default());
         let (id, email, account) = (param("customerId"), param("email"), param("account"));
         let mut admin = self.lock_admin_client().await;
         let transaction = admin.transaction().await.unwrap();
@@ -411,7 +429,8 @@ impl TargetFixture for PostgresFixture {
     }
 
     async fn count_remaining(&self, subject: &Identifiers) -> usize {
-        let param = |name: &str| RedactedParam(subject.values(name).first().cloned().unwrap_or_default());
+        let param =
+            |name: &str| RedactedParam(subject.values(name).first().cloned().unwrap_or_default());
         let sql = "SELECT (SELECT count(*) FROM shop.customers WHERE id::text = $1 OR email = $2) \
              + (SELECT count(*) FROM shop.orders WHERE customer_id::text = $1) \
              + (SELECT count(*) FROM shop.items WHERE customer_id::text = $1) \
@@ -421,7 +440,10 @@ impl TargetFixture for PostgresFixture {
              + (SELECT count(*) FROM shop.newsletters WHERE email = $2)";
         let admin = self.lock_admin_client().await;
         let row = admin
-            .query_one(sql, &[&param("customerId"), &param("email"), &param("account")])
+            .query_one(
+                sql,
+                &[&param("customerId"), &param("email"), &param("account")],
+            )
             .await
             .unwrap();
         usize::try_from(row.get::<_, i64>(0)).unwrap()
@@ -614,7 +636,9 @@ impl TargetFixture for PostgresFixture {
         self.server.query_value("SELECT pg_reload_conf()").await;
         let database = self.database(&[&self.server.address]);
         wait_until("the server trusts the new CA", async || {
-            let address = PgConnector::for_store(&database, WORKER_ROLE, self.tls_dir.path(), "world").unwrap();
+            let address =
+                PgConnector::for_store(&database, WORKER_ROLE, self.tls_dir.path(), "world")
+                    .unwrap();
             address.connect_primary(TEST_LIMITS.connect).await.is_ok()
         })
         .await;
@@ -625,9 +649,17 @@ impl TargetFixture for PostgresFixture {
     async fn modify_subject(&self, subject: &Identifiers) -> bool {
         let id = RedactedParam(subject.values("customerId")[0].clone());
         let sql = "UPDATE shop.invoices SET address = 'elsewhere' WHERE customer_id::text = $1";
-        self.lock_admin_client().await.execute(sql, &[&id]).await.unwrap();
+        self.lock_admin_client()
+            .await
+            .execute(sql, &[&id])
+            .await
+            .unwrap();
         let sql = "UPDATE shop.messages SET recipient = recipient WHERE customer_id::text = $1";
-        self.lock_admin_client().await.execute(sql, &[&id]).await.unwrap();
+        self.lock_admin_client()
+            .await
+            .execute(sql, &[&id])
+            .await
+            .unwrap();
         true
     }
 }

@@ -5,8 +5,8 @@ use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Presence;
 use domicile::ledger::model::Identifiers;
 
-use super::postgres::{rule, row_counts, postgres_with_schema};
-use super::suite::{erase, erase_ok, identifiers, probe, assert_absent};
+use super::postgres::{postgres_with_schema, row_counts, rule};
+use super::suite::{assert_absent, erase, erase_ok, identifiers, probe};
 
 fn subject_with_id(value: &str) -> Identifiers {
     identifiers(&[("id", value)])
@@ -61,10 +61,13 @@ async fn writes_replacement_values_to_not_null_columns() {
         "born = '2000-02-02'",
         "note = ''",
     ] {
-        fixture.server
+        fixture
+            .server
             .execute(&format!("UPDATE invoice SET {assignment} WHERE id = 1"))
             .await;
-        let presences = probe(&*connector, &[subject_with_id("eva")], &[]).await.unwrap();
+        let presences = probe(&*connector, &[subject_with_id("eva")], &[])
+            .await
+            .unwrap();
         assert_eq!(presences, [Ok(Presence::Present)], "{assignment}");
         let evidence = erase_ok(&*connector, &[subject_with_id("eva")]).await;
         assert_absent(&*connector, &[subject_with_id("eva")], &evidence).await;
@@ -77,7 +80,8 @@ async fn rejects_invalid_replacement_values() {
         "CREATE TABLE invoice (customer text, born date NOT NULL); INSERT INTO invoice VALUES ('eva', '2000-02-02')",
     )
     .await;
-    let connector = fixture.connector_for_rules(vec![clear_with_rule("invoice", &[("born", "erased")])]);
+    let connector =
+        fixture.connector_for_rules(vec![clear_with_rule("invoice", &[("born", "erased")])]);
     let results = erase(&*connector, &[subject_with_id("eva")]).await.unwrap();
     let failure = results[0].as_ref().unwrap_err();
     assert!(
@@ -88,8 +92,11 @@ async fn rejects_invalid_replacement_values() {
     );
     // A relative date changes over time, so a later probe could not recognize it as the replacement
     // value.
-    let connector = fixture.connector_for_rules(vec![clear_with_rule("invoice", &[("born", "today")])]);
-    let failure = erase(&*connector, &[subject_with_id("eva")]).await.unwrap_err();
+    let connector =
+        fixture.connector_for_rules(vec![clear_with_rule("invoice", &[("born", "today")])]);
+    let failure = erase(&*connector, &[subject_with_id("eva")])
+        .await
+        .unwrap_err();
     assert!(
         failure
             .detail
@@ -117,7 +124,9 @@ async fn enum_columns_are_set_to_a_label() {
     // Two rules for one table produce a different statement.
     for rules in [vec![by_customer.clone()], vec![by_customer, by_alias]] {
         let connector = fixture.connector_for_rules(rules);
-        let presences = probe(&*connector, &[subject_with_id("eva")], &[]).await.unwrap();
+        let presences = probe(&*connector, &[subject_with_id("eva")], &[])
+            .await
+            .unwrap();
         assert_eq!(presences, [Ok(Presence::Present)]);
         let evidence = erase_ok(&*connector, &[subject_with_id("eva")]).await;
         assert_absent(&*connector, &[subject_with_id("eva")], &evidence).await;
@@ -125,11 +134,18 @@ async fn enum_columns_are_set_to_a_label() {
             fixture.server.query_value(rows_sql).await,
             "bob active active, eva deleted it's gone"
         );
-        fixture.server.execute("UPDATE account SET plan = 'active'").await;
+        fixture
+            .server
+            .execute("UPDATE account SET plan = 'active'")
+            .await;
     }
-    let connector = fixture.connector_for_rules(vec![clear_with_rule("account", &[("status", "Deleted")])]);
+    let connector =
+        fixture.connector_for_rules(vec![clear_with_rule("account", &[("status", "Deleted")])]);
     assert_eq!(
-        erase(&*connector, &[subject_with_id("bob")]).await.unwrap_err().detail,
+        erase(&*connector, &[subject_with_id("bob")])
+            .await
+            .unwrap_err()
+            .detail,
         "clearWith sets account.status to \"Deleted\", which is not a label of its enum: add the label, or use one of \
          [\"active\", \"deleted\", \"it's gone\"]"
     );

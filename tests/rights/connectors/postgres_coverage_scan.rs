@@ -172,7 +172,11 @@ fn misconfigurations() -> Vec<Misconfiguration> {
 async fn predicts_erasure_failures_and_suggests_working_remedies() {
     let fixture = PostgresFixture::empty().await;
     for case in misconfigurations() {
-        let Misconfiguration { schema, finding_text, .. } = case;
+        let Misconfiguration {
+            schema,
+            finding_text,
+            ..
+        } = case;
         let sql = format!(
             "DROP PUBLICATION IF EXISTS changes; DROP SCHEMA IF EXISTS public, app, audit, held CASCADE; \
              CREATE SCHEMA public; GRANT USAGE ON SCHEMA public TO PUBLIC; {schema}"
@@ -204,7 +208,11 @@ async fn predicts_erasure_failures_and_suggests_working_remedies() {
             .unwrap_or_else(|| &finding[finding.find("ALTER").expect("a statement")..]);
         fixture.server.execute(remedy_sql).await;
         let after = run_check(&*connector).await;
-        assert_eq!(details_with_severity(Severity::Blocking, &after), [] as [&str; 0], "{remedy_sql}");
+        assert_eq!(
+            details_with_severity(Severity::Blocking, &after),
+            [] as [&str; 0],
+            "{remedy_sql}"
+        );
         let result = erase(&*connector, &subjects).await.expect(finding_text);
         assert!(result[0].is_ok(), "{finding_text}: {result:?}");
     }
@@ -238,14 +246,20 @@ const OMISSIONS_SCHEMA: &str = "CREATE TABLE people (id text PRIMARY KEY, name t
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_every_kind_of_omission() {
-    let fixture = postgres_with_grants(&format!("CREATE TABLE arrivals (id text); {OMISSIONS_SCHEMA}")).await;
+    let fixture = postgres_with_grants(&format!(
+        "CREATE TABLE arrivals (id text); {OMISSIONS_SCHEMA}"
+    ))
+    .await;
     let connector = fixture.connector_for_rules(vec![
         rule("people", "id", "personId", &[]),
         rule("calls_new", "number", "telephone", &[]),
         rule("pets", "number", "chip", &[]),
     ]);
     let findings = run_check(&*connector).await;
-    assert_eq!(details_with_severity(Severity::Blocking, &findings), [] as [&str; 0]);
+    assert_eq!(
+        details_with_severity(Severity::Blocking, &findings),
+        [] as [&str; 0]
+    );
     let omissions = details_with_severity(Severity::Omission, &findings);
     let expected = [
         "materialized view letters retains data from people",
@@ -264,7 +278,10 @@ async fn reports_every_kind_of_omission() {
         "publication warehouse replicates people to subscribers, which keep a copy and do not receive deletions",
     ];
     for expected_text in expected {
-        let count = omissions.iter().filter(|f| f.contains(expected_text)).count();
+        let count = omissions
+            .iter()
+            .filter(|f| f.contains(expected_text))
+            .count();
         assert_eq!(count, 1, "{expected_text}: {omissions:#?}");
     }
     assert_eq!(omissions.len(), expected.len(), "{omissions:#?}");
@@ -276,7 +293,11 @@ async fn reports_other_declared_databases_of_store() {
     let fixture = postgres_with_grants("CREATE TABLE people (id text)").await;
     let connector = fixture.connector_for_rules(vec![rule("people", "id", "id", &[])]);
     fixture.server.execute("CREATE DATABASE elsewhere").await;
-    assert_eq!(run_check(&*connector).await, [], "the database is not declared");
+    assert_eq!(
+        run_check(&*connector).await,
+        [],
+        "the database is not declared"
+    );
     for sql in [
         "CREATE DATABASE billing",
         "ALTER DATABASE billing SET domicile.declared = 'on'",
@@ -285,10 +306,14 @@ async fn reports_other_declared_databases_of_store() {
     }
     let findings = run_check(&*connector).await;
     assert_eq!(findings.len(), 1, "{findings:?}");
-    assert!(findings[0].severity == Severity::Omission && findings[0].matches_acceptance("database billing"));
+    assert!(
+        findings[0].severity == Severity::Omission
+            && findings[0].matches_acceptance("database billing")
+    );
     // If the target is itself a declared database, the store's other databases are left to other
     // targets.
-    fixture.server
+    fixture
+        .server
         .execute("ALTER DATABASE app SET domicile.declared = 'on'")
         .await;
     assert_eq!(run_check(&*connector).await, []);
@@ -361,7 +386,10 @@ async fn listed_materialized_view_is_verified_after_refresh() {
     assert_eq!(evidence[0].0["rows"], json!({"letters": 0, "people": 1}));
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
-    fixture.server.execute("REFRESH MATERIALIZED VIEW letters").await;
+    fixture
+        .server
+        .execute("REFRESH MATERIALIZED VIEW letters")
+        .await;
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     let Ok(Presence::Absent { evidence, .. }) = &presences[0] else {
         panic!("{presences:?}");
@@ -373,5 +401,8 @@ async fn listed_materialized_view_is_verified_after_refresh() {
     assert_eq!(evidence[0].0["rows"], json!({"letters": 0}));
     let connector = fixture.connector_for_rules(vec![rule("letters", "id", "id", &["name"])]);
     let findings = run_check(&*connector).await;
-    assert!(details_with_severity(Severity::Blocking, &findings)[0].contains("whose columns cannot be cleared"));
+    assert!(
+        details_with_severity(Severity::Blocking, &findings)[0]
+            .contains("whose columns cannot be cleared")
+    );
 }

@@ -5,8 +5,8 @@ use domicile::connectors::Presence;
 use domicile::ledger::erasure_journal::ErasureJournalEntry;
 use domicile::shared::encryption::{KeyPair, Keyring};
 
-use super::postgres::{rule, postgres_with_schema};
-use super::suite::{erase, erase_ok, identifiers, probe, assert_absent};
+use super::postgres::{postgres_with_schema, rule};
+use super::suite::{assert_absent, erase, erase_ok, identifiers, probe};
 
 /// Creates the journal table as the instance manager does.
 const CREATE_JOURNAL_SQL: &str = "CREATE TABLE domicile.erased (id uuid PRIMARY KEY, sealed bytea NOT NULL, \
@@ -33,7 +33,10 @@ async fn probe_waits_until_journal_entry_is_archived() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_absent(&*connector, &subjects, &evidence).await;
     assert_eq!(
-        fixture.server.query_value("SELECT count(*) FROM domicile.erased").await,
+        fixture
+            .server
+            .query_value("SELECT count(*) FROM domicile.erased")
+            .await,
         "0",
         "no backups"
     );
@@ -56,25 +59,41 @@ async fn probe_waits_until_journal_entry_is_archived() {
         ["eva", "nobody"].map(|id| identifiers(&[("id", id)]))
     );
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
-    let is_pending = |presences: &Result<Presence, _>| matches!(presences, Ok(Presence::NotDurable { .. }));
+    let is_pending =
+        |presences: &Result<Presence, _>| matches!(presences, Ok(Presence::NotDurable { .. }));
     assert!(presences.iter().all(is_pending), "{presences:?}");
-    fixture.server.execute("UPDATE domicile.erased SET object = 1").await;
+    fixture
+        .server
+        .execute("UPDATE domicile.erased SET object = 1")
+        .await;
     assert_absent(&*connector, &subjects, &evidence).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn erasure_fails_while_journal_is_unavailable() {
     let fixture = postgres_with_schema(CUSTOMER_SCHEMA).await;
-    fixture.server.execute(&enable_backups_sql(&KeyPair::new())).await;
+    fixture
+        .server
+        .execute(&enable_backups_sql(&KeyPair::new()))
+        .await;
     let connector = fixture.connector_for_rules(vec![rule("customer", "id", "id", &[])]);
     let eva = [identifiers(&[("id", "eva")])];
     let failure = erase(&*connector, &eva).await.unwrap_err();
     assert!(failure.detail.contains("domicile.erased"), "{failure}");
-    assert_eq!(fixture.server.query_value("SELECT count(*) FROM customer").await, "2");
+    assert_eq!(
+        fixture
+            .server
+            .query_value("SELECT count(*) FROM customer")
+            .await,
+        "2"
+    );
     fixture.server.execute(CREATE_JOURNAL_SQL).await;
     assert_eq!(erase_ok(&*connector, &eva).await[0].found(), Some(true));
     assert_eq!(
-        fixture.server.query_value("SELECT count(*) FROM domicile.erased").await,
+        fixture
+            .server
+            .query_value("SELECT count(*) FROM domicile.erased")
+            .await,
         "1"
     );
 }

@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{ExportWriter, TargetError, FailureReason, Subject};
+use domicile::connectors::{ExportWriter, FailureReason, Subject, TargetError};
 use domicile::ledger::model::{Finding, Identifiers, Severity};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
-use super::postgres::{PostgresFixture, WORKER_ROLE, rule, row_counts, postgres_with_schema};
+use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, row_counts, rule};
 use super::suite::{ExportItem, erase_ok, export, export_ok, identifiers};
 
 fn subject_with_id(value: &str) -> Identifiers {
@@ -92,8 +92,14 @@ async fn exports_large_values_as_separate_files() {
     for (_, record) in &records {
         match record["id"].as_i64() {
             Some(1) => {
-                assert_eq!(*file_content(&record["image"]), [0, 0xff, 0x10].repeat(3_000_000));
-                assert_eq!(*file_content(&record["story"]), "é😀a".repeat(900_000).into_bytes());
+                assert_eq!(
+                    *file_content(&record["image"]),
+                    [0, 0xff, 0x10].repeat(3_000_000)
+                );
+                assert_eq!(
+                    *file_content(&record["story"]),
+                    "é😀a".repeat(900_000).into_bytes()
+                );
                 assert_eq!(record["doc"], json!({}));
             }
             Some(2) => {
@@ -115,7 +121,10 @@ fn follow_rule(table: &str, column: &str, parent: &str, clear_columns: &[&str]) 
     TableErasure {
         table: table.into(),
         follow: [(column.to_owned(), parent.to_owned())].into(),
-        clear_columns: clear_columns.iter().map(|name| (*name).to_owned()).collect(),
+        clear_columns: clear_columns
+            .iter()
+            .map(|name| (*name).to_owned())
+            .collect(),
         ..TableErasure::default()
     }
 }
@@ -184,7 +193,11 @@ struct MutatingWriter<'w> {
 }
 
 impl ExportWriter for MutatingWriter<'_> {
-    fn write_record<'a>(&'a mut self, _: &'a str, _: &'a Value) -> BoxFuture<'a, Result<(), TargetError>> {
+    fn write_record<'a>(
+        &'a mut self,
+        _: &'a str,
+        _: &'a Value,
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
         async {
             if self.record_count.fetch_add(1, Ordering::Relaxed) == 0 {
                 self.fixture
@@ -226,7 +239,10 @@ async fn export_reads_all_tables_from_one_snapshot() {
     let evidence = connector.export(subject, &mut writer).await.unwrap();
     assert_eq!(row_counts(&evidence), ["a 100", "b 20"]);
     assert_eq!(writer.record_count.into_inner(), 120);
-    assert_eq!(row_counts(&erase_ok(&*connector, &[eva]).await[0]), ["b 50"]);
+    assert_eq!(
+        row_counts(&erase_ok(&*connector, &[eva]).await[0]),
+        ["b 50"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -244,6 +260,11 @@ async fn export_fails_on_unreadable_column() {
     assert!(failure.detail.contains("secret.note"), "{failure}");
     // The rule check reports the column before any request arrives.
     let findings = connector.check().await.unwrap();
-    let mentions_column = |f: &&Finding| f.severity == Severity::Advice && f.detail.contains("secret.note");
-    assert_eq!(findings.iter().filter(mentions_column).count(), 1, "{findings:?}");
+    let mentions_column =
+        |f: &&Finding| f.severity == Severity::Advice && f.detail.contains("secret.note");
+    assert_eq!(
+        findings.iter().filter(mentions_column).count(),
+        1,
+        "{findings:?}"
+    );
 }

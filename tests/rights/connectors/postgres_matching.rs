@@ -9,8 +9,8 @@ use domicile::api::rights_targets::{Comparison, ComparisonMode, TableErasure};
 use domicile::connectors::{Connector, FailureReason};
 use domicile::ledger::model::{Evidence, Identifiers};
 
-use super::postgres::{PostgresFixture, rule, row_counts, postgres_with_schema};
-use super::suite::{TargetFixture, erase, erase_ok, identifiers, assert_absent};
+use super::postgres::{PostgresFixture, postgres_with_schema, row_counts, rule};
+use super::suite::{TargetFixture, assert_absent, erase, erase_ok, identifiers};
 use crate::servers::wait_until;
 
 fn subject_with_id(value: &str) -> Identifiers {
@@ -30,18 +30,28 @@ fn comparison_rule(table: &str, mode: ComparisonMode, country_code: Option<&str>
 }
 
 /// Erases `identifier` and returns the names in the deleted rows. Restores the table afterwards.
-async fn erased_names(fixture: &PostgresFixture, connector: &dyn Connector, identifier: &str) -> Vec<String> {
+async fn erased_names(
+    fixture: &PostgresFixture,
+    connector: &dyn Connector,
+    identifier: &str,
+) -> Vec<String> {
     let before = fixture.dump_contents().await;
     let subjects = [subject_with_id(identifier)];
     let evidence = erase_ok(connector, &subjects).await;
     assert_absent(connector, &subjects, &evidence).await;
     let after = fixture.dump_contents().await;
     let deleted: Vec<String> = before.difference(&after).cloned().collect();
-    assert_eq!(evidence[0].found(), Some(!deleted.is_empty()), "{identifier}");
-    fixture.server
+    assert_eq!(
+        evidence[0].found(),
+        Some(!deleted.is_empty()),
+        "{identifier}"
+    );
+    fixture
+        .server
         .execute("DELETE FROM people; INSERT INTO people SELECT * FROM everybody")
         .await;
-    deleted.iter()
+    deleted
+        .iter()
         .map(|line| line.split("\"name\":\"").nth(1).unwrap())
         .map(|rest| rest.split('"').next().unwrap().to_owned())
         .collect()
@@ -86,9 +96,14 @@ async fn text_matches_across_whitespace_and_unicode_normalization() {
         ("012", vec!["Twelve"]),
         ("12", vec!["Dozen"]),
     ] {
-        assert_eq!(erased_names(&fixture, &*connector, identifier).await, expected, "{identifier:?}");
+        assert_eq!(
+            erased_names(&fixture, &*connector, identifier).await,
+            expected,
+            "{identifier:?}"
+        );
     }
-    let exact = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Exact, None)]);
+    let exact =
+        fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Exact, None)]);
     assert_eq!(erased_names(&fixture, &*exact, "12 ").await, [""; 0]);
     assert_eq!(erased_names(&fixture, &*exact, "12").await, ["Dozen"]);
 }
@@ -105,14 +120,22 @@ async fn any_case_comparison_ignores_case() {
         ],
     )
     .await;
-    let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::AnyCase, None)]);
+    let connector = fixture.connector_for_rules(vec![comparison_rule(
+        "people",
+        ComparisonMode::AnyCase,
+        None,
+    )]);
     for (identifier, expected) in [
         ("ada@example.com", vec!["Ada"]),
         (" ADA@EXAMPLE.ORG ", vec!["Other Ada"]),
         ("zoe\u{308}@example.com", vec!["Zoe"]),
         ("da@ex", vec![]),
     ] {
-        assert_eq!(erased_names(&fixture, &*connector, identifier).await, expected, "{identifier:?}");
+        assert_eq!(
+            erased_names(&fixture, &*connector, identifier).await,
+            expected,
+            "{identifier:?}"
+        );
     }
 }
 
@@ -132,15 +155,24 @@ async fn code_and_telephone_comparisons_ignore_formatting() {
         ],
     )
     .await;
-    let code = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Code, None)]);
+    let code =
+        fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Code, None)]);
     for (identifier, expected) in [
         ("AB12345", vec!["Contract"]),
         ("ab 12-345", vec!["Contract"]),
         ("- -", vec![]),
     ] {
-        assert_eq!(erased_names(&fixture, &*code, identifier).await, expected, "{identifier:?}");
+        assert_eq!(
+            erased_names(&fixture, &*code, identifier).await,
+            expected,
+            "{identifier:?}"
+        );
     }
-    let german = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, Some("49"))]);
+    let german = fixture.connector_for_rules(vec![comparison_rule(
+        "people",
+        ComparisonMode::Telephone,
+        Some("49"),
+    )]);
     for (identifier, expected) in [
         ("0151 2345678", vec!["Ann"]),
         ("+491512345678", vec!["Ann"]),
@@ -149,12 +181,26 @@ async fn code_and_telephone_comparisons_ignore_formatting() {
         ("+43-151-2345678", vec!["Austrian"]),
         ("no number", vec![]),
     ] {
-        assert_eq!(erased_names(&fixture, &*german, identifier).await, expected, "{identifier:?}");
+        assert_eq!(
+            erased_names(&fixture, &*german, identifier).await,
+            expected,
+            "{identifier:?}"
+        );
     }
     // Without a country code, the national prefix 0151 is ambiguous.
-    let no_country = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, None)]);
-    assert_eq!(erased_names(&fixture, &*no_country, "0151 2345678").await, [""; 0]);
-    assert_eq!(erased_names(&fixture, &*no_country, "0049 151 2345678").await, ["Ann"]);
+    let no_country = fixture.connector_for_rules(vec![comparison_rule(
+        "people",
+        ComparisonMode::Telephone,
+        None,
+    )]);
+    assert_eq!(
+        erased_names(&fixture, &*no_country, "0151 2345678").await,
+        [""; 0]
+    );
+    assert_eq!(
+        erased_names(&fixture, &*no_country, "0049 151 2345678").await,
+        ["Ann"]
+    );
 }
 
 /// A stored value always matches the identical text, in every comparison mode.
@@ -165,7 +211,10 @@ async fn identical_text_matches_in_every_comparison_mode() {
             ComparisonMode::AnyCase,
             ["a@x.y\u{a0}", "\u{feff}b@x.y", " c@x.y"],
         ),
-        (ComparisonMode::Code, ["AB\u{2011}12", "CD\u{a0}12", "ef - 12"]),
+        (
+            ComparisonMode::Code,
+            ["AB\u{2011}12", "CD\u{a0}12", "ef - 12"],
+        ),
         (
             ComparisonMode::Telephone,
             ["0151 2345678", "49 (0)151 2345679", "+49 (0)151 234"],
@@ -176,12 +225,18 @@ async fn identical_text_matches_in_every_comparison_mode() {
         let names = ["Ada", "Bob", "Cyd"];
         let rows = reversed.iter().map(String::as_str).zip(names);
         let fixture = people_fixture("text", &rows.collect::<Vec<_>>()).await;
-        fixture.server
+        fixture
+            .server
             .execute("UPDATE people SET id = reverse(id); REFRESH MATERIALIZED VIEW everybody")
             .await;
-        let connector = fixture.connector_for_rules(vec![comparison_rule("people", mode, Some("49"))]);
+        let connector =
+            fixture.connector_for_rules(vec![comparison_rule("people", mode, Some("49"))]);
         for (text, name) in texts.into_iter().zip(names) {
-            assert_eq!(erased_names(&fixture, &*connector, text).await, [name], "{text:?}");
+            assert_eq!(
+                erased_names(&fixture, &*connector, text).await,
+                [name],
+                "{text:?}"
+            );
         }
     }
 }
@@ -193,16 +248,43 @@ async fn telephone_number_without_trunk_prefix_does_not_match() {
         &[("41912345678", "Swiss"), ("5541912345678", "Ana")],
     )
     .await;
-    let brazil = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, Some("55"))]);
-    assert_eq!(erased_names(&fixture, &*brazil, "+55 41 91234-5678").await, ["Ana"]);
+    let brazil = fixture.connector_for_rules(vec![comparison_rule(
+        "people",
+        ComparisonMode::Telephone,
+        Some("55"),
+    )]);
+    assert_eq!(
+        erased_names(&fixture, &*brazil, "+55 41 91234-5678").await,
+        ["Ana"]
+    );
     for ty in ["bigint", "numeric"] {
         let fixture = people_fixture(ty, &[("491512345678", "Ann"), ("1512345679", "Bob")]).await;
-        let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Telephone, Some("49"))]);
-        assert_eq!(erased_names(&fixture, &*connector, "0151 2345678").await, ["Ann"]);
-        assert_eq!(erased_names(&fixture, &*connector, "+49 (0)151 2345679").await, [""; 0]);
-        assert_eq!(erased_names(&fixture, &*connector, "0151 2345670").await, [""; 0]);
-        let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::Code, None)]);
-        assert_eq!(erased_names(&fixture, &*connector, "1512-345 679").await, ["Bob"]);
+        let connector = fixture.connector_for_rules(vec![comparison_rule(
+            "people",
+            ComparisonMode::Telephone,
+            Some("49"),
+        )]);
+        assert_eq!(
+            erased_names(&fixture, &*connector, "0151 2345678").await,
+            ["Ann"]
+        );
+        assert_eq!(
+            erased_names(&fixture, &*connector, "+49 (0)151 2345679").await,
+            [""; 0]
+        );
+        assert_eq!(
+            erased_names(&fixture, &*connector, "0151 2345670").await,
+            [""; 0]
+        );
+        let connector = fixture.connector_for_rules(vec![comparison_rule(
+            "people",
+            ComparisonMode::Code,
+            None,
+        )]);
+        assert_eq!(
+            erased_names(&fixture, &*connector, "1512-345 679").await,
+            ["Bob"]
+        );
     }
 }
 
@@ -213,10 +295,17 @@ async fn any_case_comparison_trims_citext_column() {
          INSERT INTO people VALUES (' Ada@X.y ', 'Ada'), ('bob@x.y', 'Bob')",
     )
     .await;
-    let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::AnyCase, None)]);
+    let connector = fixture.connector_for_rules(vec![comparison_rule(
+        "people",
+        ComparisonMode::AnyCase,
+        None,
+    )]);
     let evidence = erase_ok(&*connector, &[subject_with_id("ada@x.Y")]).await;
     assert_eq!(row_counts(&evidence[0]), ["people 1"]);
-    assert_eq!(fixture.server.query_value("SELECT name FROM people").await, "Bob");
+    assert_eq!(
+        fixture.server.query_value("SELECT name FROM people").await,
+        "Bob"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -285,7 +374,12 @@ async fn value_invalid_for_column_type_matches_nothing() {
         ["cases 1", "padded 1", "shorts 1", "texts 1"]
     );
     assert_absent(&*c, &subjects, &evidence).await;
-    assert_eq!(fixture.dump_contents().await.len(), 1, "{:?}", fixture.dump_contents().await);
+    assert_eq!(
+        fixture.dump_contents().await.len(),
+        1,
+        "{:?}",
+        fixture.dump_contents().await
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -296,7 +390,9 @@ async fn matches_multiple_values_per_identifier() {
     )
     .await;
     let mut composite_rule = rule("mail", "id", "id", &[]);
-    composite_rule.columns.insert("tenant".into(), "tenant".into());
+    composite_rule
+        .columns
+        .insert("tenant".into(), "tenant".into());
     let connector = fixture.connector_for_rules(vec![composite_rule]);
     let ada = identifiers(&[
         ("id", "a@hom"),
@@ -308,10 +404,18 @@ async fn matches_multiple_values_per_identifier() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(row_counts(&evidence[0]), ["mail 3"]);
     assert_absent(&*connector, &subjects, &evidence).await;
-    assert_eq!(fixture.server.query_value("SELECT count(*) FROM mail").await, "2");
+    assert_eq!(
+        fixture
+            .server
+            .query_value("SELECT count(*) FROM mail")
+            .await,
+        "2"
+    );
     // Exceed the limit on combinations of values.
     let too_many = (0..11).flat_map(|n| [("id", n.to_string()), ("tenant", n.to_string())]);
-    let results = erase(&*connector, &[too_many.collect(), subject_with_id("x")]).await.unwrap();
+    let results = erase(&*connector, &[too_many.collect(), subject_with_id("x")])
+        .await
+        .unwrap();
     let failure = results[0].as_ref().unwrap_err();
     assert_eq!(failure.reason, FailureReason::Identifier);
     assert!(failure.detail.contains("121 combinations"), "{failure}");
@@ -319,11 +423,28 @@ async fn matches_multiple_values_per_identifier() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_subject_in_batch_is_reported_found_twice() {
-    let fixture = postgres_with_schema("CREATE TABLE mail (id text); INSERT INTO mail VALUES ('ada')").await;
+    let fixture =
+        postgres_with_schema("CREATE TABLE mail (id text); INSERT INTO mail VALUES ('ada')").await;
     let connector = fixture.connector_for_rules(vec![rule("mail", "id", "id", &[])]);
-    let found_flags = |batch_evidence: &[Evidence]| batch_evidence.iter().map(Evidence::found).collect::<Vec<_>>();
-    let evidence = erase_ok(&*connector, &[subject_with_id("ada"), subject_with_id("ada"), subject_with_id("bob")]).await;
-    assert_eq!(found_flags(&evidence), [Some(true), Some(true), Some(false)]);
+    let found_flags = |batch_evidence: &[Evidence]| {
+        batch_evidence
+            .iter()
+            .map(Evidence::found)
+            .collect::<Vec<_>>()
+    };
+    let evidence = erase_ok(
+        &*connector,
+        &[
+            subject_with_id("ada"),
+            subject_with_id("ada"),
+            subject_with_id("bob"),
+        ],
+    )
+    .await;
+    assert_eq!(
+        found_flags(&evidence),
+        [Some(true), Some(true), Some(false)]
+    );
     let evidence = erase_ok(&*connector, &[subject_with_id("ada")]).await;
     assert_eq!(found_flags(&evidence), [Some(false)]);
 }
@@ -347,7 +468,10 @@ async fn uses_expression_index_for_comparison() {
         }],
         ..TableErasure::default()
     };
-    let connector = fixture.connector_for_rules(vec![comparison_rule("people", ComparisonMode::AnyCase, None), phone]);
+    let connector = fixture.connector_for_rules(vec![
+        comparison_rule("people", ComparisonMode::AnyCase, None),
+        phone,
+    ]);
     let subjects: Vec<_> = (1..=8)
         .map(|n| {
             identifiers(&[
@@ -357,7 +481,8 @@ async fn uses_expression_index_for_comparison() {
         })
         .collect();
     let wait_for_other_sessions_to_exit = async || {
-        let session_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
+        let session_count_sql =
+            "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
         wait_until("no other session is connected", async || {
             fixture.server.query_value(session_count_sql).await == "1"
         })
@@ -416,7 +541,9 @@ async fn suggests_create_index_statement_for_missing_index() {
         let findings = connector.check().await.unwrap();
         let details = findings.iter().map(|f| f.detail.as_str());
         let details = details.filter_map(|details| details.split_once("CREATE INDEX"));
-        details.map(|(_, rest)| format!("CREATE INDEX{rest}")).collect()
+        details
+            .map(|(_, rest)| format!("CREATE INDEX{rest}"))
+            .collect()
     };
     let missing = suggested_statements().await;
     assert_eq!(
@@ -443,7 +570,9 @@ async fn rejects_index_with_outdated_collation_version() {
     )
     .await;
     let connector = fixture.connector_for_rules(vec![rule("people", "id", "id", &[])]);
-    let failure = erase(&*connector, &[subject_with_id("eva")]).await.unwrap_err();
+    let failure = erase(&*connector, &[subject_with_id("eva")])
+        .await
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     let remedy = "ALTER COLLATION pg_catalog.\"und-x-icu\" REFRESH VERSION";
     assert!(failure.detail.ends_with(remedy), "{failure}");
@@ -452,7 +581,10 @@ async fn rejects_index_with_outdated_collation_version() {
         &[subject_with_id("eva")],
     )
     .await;
-    fixture.server.execute(&format!("REINDEX TABLE people; {remedy}")).await;
+    fixture
+        .server
+        .execute(&format!("REINDEX TABLE people; {remedy}"))
+        .await;
     let evidence = erase_ok(&*connector, &[subject_with_id("eva")]).await;
     assert_eq!(row_counts(&evidence[0]), ["people 1"]);
 }

@@ -4,11 +4,13 @@
 use std::time::Duration;
 
 use domicile::api::rights_targets::TableErasure;
-use domicile::connectors::{ConnectorLimits, Presence, FailureReason};
+use domicile::connectors::{ConnectorLimits, FailureReason, Presence};
 use domicile::ledger::model::{Identifiers, Severity};
 
-use super::postgres::{PostgresFixture, rule, row_counts, target, postgres_with_schema};
-use super::suite::{TEST_LIMITS, TargetFixture, erase, erase_ok, identifiers, probe, assert_absent};
+use super::postgres::{PostgresFixture, postgres_with_schema, row_counts, rule, target};
+use super::suite::{
+    TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe,
+};
 use crate::servers::wait_until;
 
 fn subject_with_id(value: &str) -> Identifiers {
@@ -34,8 +36,13 @@ async fn assert_erases_only_first_subject(fixture: &PostgresFixture, rules: Vec<
     assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
     let remaining = fixture.dump_contents().await;
     assert_eq!(remaining.len(), before - table_count, "{remaining:?}");
-    assert!(remaining.iter().all(|line| !line.contains("Eva")), "{remaining:?}");
-    let presences = probe(&*connector, &[subject_with_id("2")], &[]).await.unwrap();
+    assert!(
+        remaining.iter().all(|line| !line.contains("Eva")),
+        "{remaining:?}"
+    );
+    let presences = probe(&*connector, &[subject_with_id("2")], &[])
+        .await
+        .unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
 }
 
@@ -68,7 +75,8 @@ async fn erases_foreign_key_cycle_with_any_on_delete_action() {
             rule("purchase", "buyer", "id", &[]),
         ];
         assert_erases_only_first_subject(&fixture, rules.to_vec()).await;
-        fixture.server
+        fixture
+            .server
             .execute(
                 "ALTER TABLE buyer DISABLE TRIGGER ALL; INSERT INTO buyer VALUES (1, 'Eva', 11); \
                  INSERT INTO purchase VALUES (11, 1, 'Eva'); ALTER TABLE buyer ENABLE TRIGGER ALL",
@@ -85,7 +93,9 @@ async fn reports_blocking_reference_from_another_subject() {
     )
     .await;
     let connector = fixture.connector_for_rules(vec![rule("self", "id", "id", &[])]);
-    let results = erase(&*connector, &[subject_with_id("1"), subject_with_id("3")]).await.unwrap();
+    let results = erase(&*connector, &[subject_with_id("1"), subject_with_id("3")])
+        .await
+        .unwrap();
     let failure = results[0].as_ref().unwrap_err();
     assert!(
         failure.reason == FailureReason::Refused && failure.detail.contains("public.self"),
@@ -94,7 +104,13 @@ async fn reports_blocking_reference_from_another_subject() {
     assert!(!failure.maybe_applied);
     assert!(results[1].is_ok());
     let evidence = erase_ok(&*connector, &[subject_with_id("1"), subject_with_id("2")]).await;
-    assert_eq!(evidence.iter().map(PostgresFixture::removed_count).sum::<u64>(), 2);
+    assert_eq!(
+        evidence
+            .iter()
+            .map(PostgresFixture::removed_count)
+            .sum::<u64>(),
+        2
+    );
 }
 
 const BOOKING_SCHEMA: &str = "CREATE TABLE client (id int PRIMARY KEY, name text); \
@@ -122,14 +138,18 @@ async fn erases_rows_reachable_only_by_join() {
 async fn follows_cleared_row_to_child_rows() {
     let fixture = postgres_with_schema(BOOKING_SCHEMA).await;
     let booking = rule("booking", "client", "id", &["name"]);
-    let connector = fixture.connector_for_rules(vec![booking, follow_rule("ticket", "booking", "booking")]);
+    let connector =
+        fixture.connector_for_rules(vec![booking, follow_rule("ticket", "booking", "booking")]);
     let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
     assert_eq!(row_counts(&evidence[0]), ["booking 1", "ticket 1"]);
     assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
-    fixture.server
+    fixture
+        .server
         .execute("INSERT INTO ticket VALUES (23, 11, 'Eva')")
         .await;
-    let presences = probe(&*connector, &[subject_with_id("1")], &evidence).await.unwrap();
+    let presences = probe(&*connector, &[subject_with_id("1")], &evidence)
+        .await
+        .unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
     let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
     assert_eq!(row_counts(&evidence[0]), ["ticket 1"]);
@@ -146,8 +166,11 @@ async fn follow_requires_all_columns_of_composite_key() {
     )
     .await;
     let sale = rule("sale", "client", "id", &[]);
-    let connector = fixture.connector_for_rules(vec![sale.clone(), follow_rule("line", "sale", "sale")]);
-    let failure = erase(&*connector, &[subject_with_id("1")]).await.unwrap_err();
+    let connector =
+        fixture.connector_for_rules(vec![sale.clone(), follow_rule("line", "sale", "sale")]);
+    let failure = erase(&*connector, &[subject_with_id("1")])
+        .await
+        .unwrap_err();
     assert!(
         failure.detail.contains("key (shop, sale) in `follow`"),
         "{failure}"
@@ -162,7 +185,8 @@ async fn follow_requires_all_columns_of_composite_key() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejects_follow_to_table_that_key_does_not_reference() {
     let fixture = postgres_with_schema(BOOKING_SCHEMA).await;
-    fixture.server
+    fixture
+        .server
         .execute("UPDATE booking SET client = 3 - client; INSERT INTO client VALUES (11, 'Cyd')")
         .await;
     let before = fixture.dump_contents().await;
@@ -171,7 +195,9 @@ async fn rejects_follow_to_table_that_key_does_not_reference() {
         rule("booking", "client", "id", &[]),
         follow_rule("ticket", "booking", "client"),
     ]);
-    let failure = erase(&*connector, &[subject_with_id("11")]).await.unwrap_err();
+    let failure = erase(&*connector, &[subject_with_id("11")])
+        .await
+        .unwrap_err();
     assert!(
         failure
             .detail
@@ -202,16 +228,28 @@ async fn suggested_rules_only_clear_references_in_other_subjects_rows() {
         follow_rule("line", "purchase", "purchase"),
     ];
     let errors = async |rules: &[TableErasure]| -> Vec<String> {
-        let findings = fixture.connector_for_rules(rules.to_vec()).check().await.unwrap();
-        let errors = findings.into_iter().filter(|f| f.severity == Severity::Blocking);
+        let findings = fixture
+            .connector_for_rules(rules.to_vec())
+            .check()
+            .await
+            .unwrap();
+        let errors = findings
+            .into_iter()
+            .filter(|f| f.severity == Severity::Blocking);
         errors.map(|f| f.detail).collect()
     };
     let subject_with_ids =
         |buyer: &str, seller: &str| identifiers(&[("buyerId", buyer), ("sellerId", seller)]);
-    let results = erase(&*fixture.connector_for_rules(rules.clone()), &[subject_with_ids("0", "7")])
-        .await
-        .unwrap();
-    assert_eq!(results[0].as_ref().unwrap_err().reason, FailureReason::Refused);
+    let results = erase(
+        &*fixture.connector_for_rules(rules.clone()),
+        &[subject_with_ids("0", "7")],
+    )
+    .await
+    .unwrap();
+    assert_eq!(
+        results[0].as_ref().unwrap_err().reason,
+        FailureReason::Refused
+    );
     let details = errors(&rules).await;
     assert_eq!(details.len(), 2, "{details:?}");
     for (column, table) in [("again", "purchase"), ("seller", "seller")] {
@@ -282,7 +320,9 @@ async fn rolls_back_if_trigger_would_orphan_followed_row() {
     for _ in 0..2 {
         let before = fixture.dump_contents().await;
         let connector = fixture.connector_for_rules(rules.clone());
-        let results = erase(&*connector, &[subject_with_id("1"), subject_with_id("3")]).await.unwrap();
+        let results = erase(&*connector, &[subject_with_id("1"), subject_with_id("3")])
+            .await
+            .unwrap();
         let failure = results[0].as_ref().unwrap_err();
         assert_eq!(failure.reason, FailureReason::StillThere);
         assert!(
@@ -290,14 +330,21 @@ async fn rolls_back_if_trigger_would_orphan_followed_row() {
             "{failure}"
         );
         assert!(results[1].is_ok(), "other subjects are unaffected");
-        assert_eq!(fixture.dump_contents().await, before, "the erasure is atomic");
+        assert_eq!(
+            fixture.dump_contents().await,
+            before,
+            "the erasure is atomic"
+        );
         // Repeat with two rules for the table.
         rules.push(rule("ticket", "name", "id", &[]));
     }
     fixture.server.execute("DROP TRIGGER keep ON ticket").await;
     let connector = fixture.connector_for_rules(rules);
     let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
-    assert_eq!(row_counts(&evidence[0]), ["booking 1", "client 1", "ticket 1"]);
+    assert_eq!(
+        row_counts(&evidence[0]),
+        ["booking 1", "client 1", "ticket 1"]
+    );
     assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
 }
 
@@ -362,22 +409,38 @@ async fn handles_triggers_that_modify_rows_being_erased() {
     let cascade_trigger =
         "CREATE TRIGGER c BEFORE DELETE ON parent FOR EACH ROW EXECUTE FUNCTION cascade()";
     for ordered_rules in [rules.to_vec(), rules.iter().rev().cloned().collect()] {
-        fixture.server.execute(&format!("{schema}; {counter_trigger}")).await;
+        fixture
+            .server
+            .execute(&format!("{schema}; {counter_trigger}"))
+            .await;
         assert_erases_only_first_subject(&fixture, ordered_rules.clone()).await;
-        fixture.server.execute(&format!("{schema}; {cascade_trigger}")).await;
+        fixture
+            .server
+            .execute(&format!("{schema}; {cascade_trigger}"))
+            .await;
         let connector = fixture.connector_for_rules(ordered_rules);
         let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
         assert_eq!(evidence[0].found(), Some(true));
         assert_absent(&*connector, &[subject_with_id("1")], &evidence).await;
         assert_eq!(fixture.dump_contents().await.len(), 2);
     }
-    fixture.server
+    fixture
+        .server
         .execute(&format!("{schema}; {counter_trigger}; {cascade_trigger}"))
         .await;
-    let results = erase(&*fixture.connector_for_rules(rules.to_vec()), &[subject_with_id("1")]).await.unwrap();
+    let results = erase(
+        &*fixture.connector_for_rules(rules.to_vec()),
+        &[subject_with_id("1")],
+    )
+    .await
+    .unwrap();
     let failure = results[0].as_ref().unwrap_err();
     assert!(failure.detail.contains("AFTER trigger"), "{failure}");
-    assert_eq!(fixture.dump_contents().await.len(), 4, "the erasure is atomic");
+    assert_eq!(
+        fixture.dump_contents().await.len(),
+        4,
+        "the erasure is atomic"
+    );
 }
 
 /// A letter belongs to both its sender and its recipient, including when they are the same subject
@@ -408,9 +471,15 @@ async fn applies_every_rule_that_matches_a_row() {
     assert_absent(&*connector, &subjects, &evidence).await;
     let remaining_sql = "SELECT string_agg(id || ':' || coalesce(sender_name, '') || '>' || coalesce(recipient_name, ''), ' ' ORDER BY id) \
                 FROM letter";
-    assert_eq!(fixture.server.query_value(remaining_sql).await, "1:> 2:> 3:>Cyd 4:Cyd>Cyd");
+    assert_eq!(
+        fixture.server.query_value(remaining_sql).await,
+        "1:> 2:> 3:>Cyd 4:Cyd>Cyd"
+    );
     let repeated = erase_ok(&*connector, &subjects).await;
-    assert!(repeated.iter().all(|e| e.found() == Some(false)), "{repeated:?}");
+    assert!(
+        repeated.iter().all(|e| e.found() == Some(false)),
+        "{repeated:?}"
+    );
 }
 
 /// Another session assigns a row to a different owner while the erasure waits for its lock. The row
@@ -451,7 +520,8 @@ async fn keeps_row_that_is_reassigned_concurrently() {
         let mut admin = fixture.server.connect_as_superuser().await;
         let transaction = admin.transaction().await.unwrap();
         transaction.batch_execute(reassign_sql).await.unwrap();
-        let lock_waiters_sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+        let lock_waiters_sql =
+            "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
         let subjects = [subject_with_id("eva")];
         let (evidence, ()) = tokio::join!(erase_ok(&*connector, &subjects), async {
             wait_until("the erasure waits for the lock", async || {

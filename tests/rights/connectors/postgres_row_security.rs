@@ -4,8 +4,8 @@
 use domicile::api::rights_targets::TableErasure;
 use domicile::connectors::Presence;
 
-use super::postgres::{WORKER_ROLE, rule, row_counts, postgres_with_schema};
-use super::suite::{erase, erase_ok, export, export_ok, identifiers, probe, assert_absent};
+use super::postgres::{WORKER_ROLE, postgres_with_schema, row_counts, rule};
+use super::suite::{assert_absent, erase, erase_ok, export, export_ok, identifiers, probe};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn row_level_security_requires_bypassrls() {
@@ -44,7 +44,10 @@ async fn row_level_security_requires_bypassrls() {
     for failure in [
         erase(&*connector, &eva).await.unwrap_err(),
         probe(&*connector, &eva, &[]).await.unwrap_err(),
-        export(&*connector, &eva[0], usize::MAX).await.0.unwrap_err(),
+        export(&*connector, &eva[0], usize::MAX)
+            .await
+            .0
+            .unwrap_err(),
     ] {
         assert!(failure.detail.contains("needs BYPASSRLS"), "{failure}");
     }

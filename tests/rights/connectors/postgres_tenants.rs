@@ -3,12 +3,14 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason};
+use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence};
 use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::{Value, json};
 
-use super::postgres::{PostgresFixture, WORKER_ROLE, row_counts, target, postgres_with_schema};
-use super::suite::{ExportItem, erase, erase_ok, export, export_ok, identifiers, probe, assert_absent};
+use super::postgres::{PostgresFixture, WORKER_ROLE, postgres_with_schema, row_counts, target};
+use super::suite::{
+    ExportItem, assert_absent, erase, erase_ok, export, export_ok, identifiers, probe,
+};
 
 const SHARED_TABLE_SQL: &str = "CREATE TABLE login (id serial PRIMARY KEY, email text); INSERT INTO login (email) VALUES ('eva'), ('bob')";
 
@@ -80,7 +82,13 @@ async fn erase_from_tenants(count: u32) {
         "CREATE TABLE dispute (login_id int REFERENCES login); INSERT INTO dispute VALUES (1)";
     postgres.server.execute(blocker).await;
     assert!(erase(&*connector, &eva()).await.unwrap()[0].is_err());
-    assert_eq!(postgres.server.query_value("SELECT count(*) FROM t1.note").await, "2");
+    assert_eq!(
+        postgres
+            .server
+            .query_value("SELECT count(*) FROM t1.note")
+            .await,
+        "2"
+    );
     postgres.server.execute("DROP TABLE dispute").await;
 
     let evidence = erase_ok(&*connector, &eva()).await;
@@ -92,10 +100,14 @@ async fn erase_from_tenants(count: u32) {
         let remaining_sql = format!(
             "SELECT concat_ws(' ', (SELECT email FROM {schema}.contact), (SELECT text FROM {schema}.note), (SELECT login_id FROM {schema}.seat))"
         );
-        assert_eq!(postgres.server.query_value(&remaining_sql).await, "bob bob 2");
+        assert_eq!(
+            postgres.server.query_value(&remaining_sql).await,
+            "bob bob 2"
+        );
     }
     // The last tenant by name is read back by a later statement.
-    postgres.server
+    postgres
+        .server
         .execute("INSERT INTO t9.contact VALUES (7, 'eva')")
         .await;
     let presences = probe(&*connector, &eva(), &evidence).await.unwrap();
@@ -117,7 +129,8 @@ async fn erases_500_tenants_in_one_transaction() {
 async fn discovers_new_tenant_schemas() {
     let postgres = start_with_tenants(1).await;
     // Neither an empty schema nor one that does not match is a tenant.
-    postgres.server
+    postgres
+        .server
         .execute(&format!(
             "CREATE SCHEMA t0; {}",
             create_tenant_sql("other", 1).replace("(1), (2)", "(2)")
@@ -130,14 +143,18 @@ async fn discovers_new_tenant_schemas() {
         for failure in [
             erase(&*connector, &eva()).await.unwrap_err(),
             probe(&*connector, &eva(), &evidence).await.unwrap_err(),
-            export(&*connector, &eva()[0], usize::MAX).await.0.unwrap_err(),
+            export(&*connector, &eva()[0], usize::MAX)
+                .await
+                .0
+                .unwrap_err(),
         ] {
             assert!(failure.detail.contains(expected), "{failure}");
         }
     };
 
     let unusual_schema = "\"t.*\"";
-    postgres.server
+    postgres
+        .server
         .execute(&create_tenant_sql(unusual_schema, 1).replace("(1), (2)", "(2)"))
         .await;
     assert_all_fail_with("cannot use schema t.*").await;
@@ -145,10 +162,22 @@ async fn discovers_new_tenant_schemas() {
     let presences = probe(&*connector, &eva(), &evidence).await.unwrap();
     assert_eq!(presences, [Ok(Presence::Present)]);
     let second_evidence = erase_ok(&*connector, &eva()).await;
-    assert_eq!(row_counts(&second_evidence[0]), ["t*.contact 1", "t*.note 1"]);
-    assert_eq!(postgres.server.query_value("SELECT count(*) FROM other.note").await, "2");
+    assert_eq!(
+        row_counts(&second_evidence[0]),
+        ["t*.contact 1", "t*.note 1"]
+    );
+    assert_eq!(
+        postgres
+            .server
+            .query_value("SELECT count(*) FROM other.note")
+            .await,
+        "2"
+    );
 
-    postgres.server.execute("ALTER TABLE t1.note RENAME TO memo").await;
+    postgres
+        .server
+        .execute("ALTER TABLE t1.note RENAME TO memo")
+        .await;
     assert_all_fail_with("no table note in schema t1").await;
 }
 
@@ -244,11 +273,15 @@ async fn follows_references_and_cascades_within_each_tenant() {
 async fn reports_unlisted_table_once_for_all_tenants() {
     let postgres = start_with_tenants(3).await;
     for schema in ["t2", "t3", "public"] {
-        postgres.server
+        postgres
+            .server
             .execute(&format!("CREATE TABLE {schema}.newsletter (email text)"))
             .await;
     }
-    let findings = connector_with_rules(&postgres, rules("t*")).check().await.unwrap();
+    let findings = connector_with_rules(&postgres, rules("t*"))
+        .check()
+        .await
+        .unwrap();
     let severities: Vec<_> = findings.iter().map(|f| (f.severity, f.name())).collect();
     assert_eq!(
         severities,

@@ -4,13 +4,17 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{Connector, TargetError, ConnectorLimits, Presence, FailureReason, build_connector};
+use domicile::connectors::{
+    Connector, ConnectorLimits, FailureReason, Presence, TargetError, build_connector,
+};
 use domicile::ledger::model::{Evidence, Identifiers};
 use nix::sys::signal::Signal;
 
-use super::postgres::{PostgresFixture, RedactedParam, AppServer, rule, rules, target};
+use super::postgres::{AppServer, PostgresFixture, RedactedParam, rule, rules, target};
 use super::redis::write_url;
-use super::suite::{TEST_LIMITS, TargetFixture, erase, erase_ok, identifiers, test_subject, probe, assert_absent};
+use super::suite::{
+    TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe, test_subject,
+};
 use crate::postgres_server::PORT;
 use crate::servers::{temp_dir, wait_until};
 
@@ -30,8 +34,12 @@ fn subject_with_id(value: &str) -> Identifiers {
 /// Asserts that the erasure and the probe fail with the same error, and returns that error.
 async fn expect_rejection(connector: &dyn Connector, subject: &Identifiers) -> TargetError {
     let subject = std::slice::from_ref(subject);
-    let failure = erase(connector, subject).await.expect_err("erasing is refused");
-    let probe_failure = probe(connector, subject, &[]).await.expect_err("probing is refused");
+    let failure = erase(connector, subject)
+        .await
+        .expect_err("erasing is refused");
+    let probe_failure = probe(connector, subject, &[])
+        .await
+        .expect_err("probing is refused");
     assert_eq!(failure, probe_failure);
     failure
 }
@@ -69,7 +77,11 @@ async fn rejects_missing_inaccessible_or_unsupported_tables() {
             FailureReason::Refused,
             "seen is a view",
         ),
-        (rule("photos", "id", "id", &[]), FailureReason::Refused, "bytea"),
+        (
+            rule("photos", "id", "id", &[]),
+            FailureReason::Refused,
+            "bytea",
+        ),
         (
             rule("must", "id", "id", &["name"]),
             FailureReason::Refused,
@@ -101,16 +113,25 @@ async fn rejects_missing_inaccessible_or_unsupported_tables() {
             "schema nowhere",
         ),
     ] {
-        let failure = expect_rejection(&*fixture.connector_for_rules(vec![rule]), &subject_with_id("7")).await;
+        let failure = expect_rejection(
+            &*fixture.connector_for_rules(vec![rule]),
+            &subject_with_id("7"),
+        )
+        .await;
         assert_eq!(failure.reason, reason, "{failure}");
         assert!(failure.detail.contains(expected_detail), "{failure}");
     }
-    fixture.server
+    fixture
+        .server
         .execute(&format!(
             "ALTER ROLE {QUOTED_WORKER_ROLE} BYPASSRLS; INSERT INTO hidden VALUES (7)"
         ))
         .await;
-    let evidence = erase_ok(&*fixture.connector_for_rules(vec![rule("hidden", "id", "id", &[])]), &[subject_with_id("7")]).await;
+    let evidence = erase_ok(
+        &*fixture.connector_for_rules(vec![rule("hidden", "id", "id", &[])]),
+        &[subject_with_id("7")],
+    )
+    .await;
     assert_eq!(evidence[0].0["rows"]["hidden"], 1);
 }
 
@@ -123,14 +144,17 @@ async fn matches_all_columns_and_uses_index() {
     ))
     .await;
     let mut composite_rule = rule("t", "id", "id", &[]);
-    composite_rule.columns.insert("tenant".into(), "tenant".into());
+    composite_rule
+        .columns
+        .insert("tenant".into(), "tenant".into());
     let connector = fixture.connector_for_rules(vec![composite_rule]);
     let subjects: Vec<_> = (1..=50)
         .map(|n| identifiers(&[("id", &n.to_string()), ("tenant", "a")]))
         .collect();
     // A backend flushes its statistics at the latest when it exits.
     let wait_for_other_sessions_to_exit = async || {
-        let session_count_sql = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
+        let session_count_sql =
+            "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'";
         wait_until("no other session is connected", async || {
             fixture.server.query_value(session_count_sql).await == "1"
         })
@@ -153,7 +177,10 @@ async fn matches_all_columns_and_uses_index() {
         "the table was scanned sequentially"
     );
     assert!(scan_count("idx_scan").await >= before.1 + 2);
-    assert_eq!(fixture.server.query_value("SELECT count(*) FROM t").await, "39950");
+    assert_eq!(
+        fixture.server.query_value("SELECT count(*) FROM t").await,
+        "39950"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -170,7 +197,11 @@ async fn reports_unlisted_referencing_table() {
         failure.detail.contains("rows of shop.disputes still refer"),
         "{failure}"
     );
-    assert_eq!(fixture.dump_contents().await, before, "the erasure is atomic");
+    assert_eq!(
+        fixture.dump_contents().await,
+        before,
+        "the erasure is atomic"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -187,12 +218,17 @@ async fn detects_trigger_or_rewrite_rule_that_suppresses_delete() {
     let connector = fixture.connector_for_rules(vec![rule("t", "id", "id", &[])]);
     let evidence = erase_ok(&*connector, &[subject_with_id("1")]).await;
     assert_eq!(
-        probe(&*connector, &[subject_with_id("1")], &evidence).await.unwrap(),
+        probe(&*connector, &[subject_with_id("1")], &evidence)
+            .await
+            .unwrap(),
         [Ok(Presence::Present)]
     );
     let connector = fixture.connector_for_rules(vec![rule("r", "id", "id", &[])]);
     assert_eq!(
-        erase(&*connector, &[subject_with_id("1")]).await.unwrap_err().reason,
+        erase(&*connector, &[subject_with_id("1")])
+            .await
+            .unwrap_err()
+            .reason,
         FailureReason::Refused
     );
 }
@@ -209,8 +245,18 @@ async fn triggers_run_with_role_search_path() {
          GRANT INSERT ON app.audit TO {QUOTED_WORKER_ROLE}"
     ))
     .await;
-    erase_ok(&*fixture.connector_for_rules(vec![rule("app.t", "id", "id", &[])]), &[subject_with_id("1")]).await;
-    assert_eq!(fixture.server.query_value("SELECT count(*) FROM app.audit").await, "1");
+    erase_ok(
+        &*fixture.connector_for_rules(vec![rule("app.t", "id", "id", &[])]),
+        &[subject_with_id("1")],
+    )
+    .await;
+    assert_eq!(
+        fixture
+            .server
+            .query_value("SELECT count(*) FROM app.audit")
+            .await,
+        "1"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -223,7 +269,11 @@ async fn locked_row_blocks_only_its_subject() {
     let mut admin = fixture.server.connect_as_superuser().await;
     let lock_holder = admin.transaction().await.unwrap();
     let sql = "SELECT FROM shop.customers WHERE email = $1 FOR UPDATE";
-    lock_holder.query(sql, &[&RedactedParam(subjects[5].values("email")[0].clone())])
+    lock_holder
+        .query(
+            sql,
+            &[&RedactedParam(subjects[5].values("email")[0].clone())],
+        )
         .await
         .unwrap();
     // Use long timeouts, so that a loaded machine is not mistaken for a lock.
@@ -236,7 +286,11 @@ async fn locked_row_blocks_only_its_subject() {
     let connector = fixture.connector_for_target(&target("app", Some(database), rules()), limits);
     let started = Instant::now();
     let results = erase(&*connector, &subjects).await.unwrap();
-    assert!(started.elapsed() < limits.bisection, "{:?}", started.elapsed());
+    assert!(
+        started.elapsed() < limits.bisection,
+        "{:?}",
+        started.elapsed()
+    );
     for (n, result) in results.iter().enumerate() {
         match result {
             Ok(_) => assert_ne!(n, 5),
@@ -248,16 +302,17 @@ async fn locked_row_blocks_only_its_subject() {
     assert_absent(&*connector, &subjects, &evidence).await;
     // A table lock fails every subject, but within a bounded time.
     let lock_holder = admin.transaction().await.unwrap();
-    lock_holder.batch_execute("LOCK TABLE shop.customers")
+    lock_holder
+        .batch_execute("LOCK TABLE shop.customers")
         .await
         .unwrap();
     let started = Instant::now();
     let results = erase(&*connector, &subjects).await.unwrap();
-    assert!(
-        results
-            .iter()
-            .all(|result| result.as_ref().is_err_and(|f| f.reason == FailureReason::Locked))
-    );
+    assert!(results.iter().all(|result| {
+        result
+            .as_ref()
+            .is_err_and(|f| f.reason == FailureReason::Locked)
+    }));
     assert!(
         started.elapsed() < limits.bisection + limits.response,
         "{:?}",
@@ -279,17 +334,22 @@ fn expect_absent(presence: &Result<Presence, TargetError>) -> (&Evidence, i64) {
         panic!("{presence:?}")
     };
     let read_at: jiff::Timestamp = serde_json::from_value(evidence.0["readAt"].clone()).unwrap();
-    (evidence, residue_until.duration_since(read_at).as_hours() / 24)
+    (
+        evidence,
+        residue_until.duration_since(read_at).as_hours() / 24,
+    )
 }
 
 /// Enables synchronous replication and waits until the standby is synchronous.
 async fn enable_sync_replication(fixture: &PostgresFixture) {
-    fixture.server
+    fixture
+        .server
         .execute("ALTER SYSTEM SET synchronous_standby_names = '*'")
         .await;
     fixture.server.execute("SELECT pg_reload_conf()").await;
     wait_until("the standby is synchronous", async || {
-        fixture.server
+        fixture
+            .server
             .query_value("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'")
             .await
             == "1"
@@ -308,11 +368,14 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     }
     // List the standby first, so that the connector must find the primary.
     let database = fixture.database(&[&standby.address, &fixture.server.address]);
-    let connector = fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
+    let connector =
+        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
     let subject = &subjects[..1];
     let evidence = erase_ok(&*connector, subject).await;
     // The commit waited until the standby had applied it.
-    let standby_rows = standby.query_value("SELECT count(*) FROM shop.customers").await;
+    let standby_rows = standby
+        .query_value("SELECT count(*) FROM shop.customers")
+        .await;
     assert_eq!(standby_rows, "2");
     let presences = probe(&*connector, subject, &evidence).await.unwrap();
     let (proof, days) = expect_absent(&presences[0]);
@@ -321,12 +384,14 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     assert_eq!(proof.0["standbys"]["awayOrBehind"], 0);
 
     // Switch to asynchronous replication and pause WAL replay on the standby.
-    fixture.server
+    fixture
+        .server
         .execute("ALTER SYSTEM RESET synchronous_standby_names")
         .await;
     fixture.server.execute("SELECT pg_reload_conf()").await;
     wait_until("no standby is synchronous", async || {
-        fixture.server
+        fixture
+            .server
             .query_value("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'")
             .await
             == "0"
@@ -343,7 +408,8 @@ async fn evidence_reports_lagging_and_disconnected_standbys() {
     // Stop the standby.
     standby.stop();
     wait_until("the standby has disconnected", async || {
-        fixture.server
+        fixture
+            .server
             .query_value("SELECT count(*) FROM pg_stat_replication")
             .await
             == "0"
@@ -368,14 +434,20 @@ async fn store_backups_extend_residue_period() {
     let fixture = PostgresFixture::new().await;
     let subjects = [test_subject(1)];
     let database = fixture.database(&[&fixture.server.address]);
-    let connector = fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
+    let connector =
+        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
     let evidence = erase_ok(&*connector, &subjects).await;
     for (setting, days) in [("", 1), ("16", 16)] {
         // Set the parameter as a store's instance manager does. It applies only to new sessions.
-        let setting = format!("ALTER DATABASE app SET domicile.backups_gone_after_days = '{setting}'");
+        let setting =
+            format!("ALTER DATABASE app SET domicile.backups_gone_after_days = '{setting}'");
         fixture.server.execute(&setting).await;
         let connector = fixture.connector_for_target(
-            &target("app", Some(fixture.database(&[&fixture.server.address])), rules()),
+            &target(
+                "app",
+                Some(fixture.database(&[&fixture.server.address])),
+                rules(),
+            ),
             TEST_LIMITS,
         );
         let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
@@ -392,7 +464,8 @@ async fn store_backups_extend_residue_period() {
     let pause_backups_sql = "ALTER DATABASE app SET domicile.backups_rest = 'on'";
     fixture.server.execute(pause_backups_sql).await;
     let database = fixture.database(&[&fixture.server.address]);
-    let connector = fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
+    let connector =
+        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
     let (proof, residue_days) = expect_absent(&presences[0]);
     assert_eq!(residue_days, 16);
@@ -411,7 +484,8 @@ async fn erasure_succeeds_only_after_quorum_acknowledges() {
     standby.signal(Signal::SIGSTOP);
     let cancel_sync_wait_sql =
         "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-    let cancel_waiting_commit = async || fixture.server.query_value(cancel_sync_wait_sql).await != "0";
+    let cancel_waiting_commit =
+        async || fixture.server.query_value(cancel_sync_wait_sql).await != "0";
     let failure = erase(&*connector, &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(failure.maybe_applied);
@@ -419,14 +493,20 @@ async fn erasure_succeeds_only_after_quorum_acknowledges() {
     // are gone on the primary, but a failover would bring them back. The next erasure must
     // therefore wait for the standby even though it finds no rows.
     wait_until("a commit waits", cancel_waiting_commit).await;
-    wait_until("the rows are gone", async || fixture.count_remaining(&subjects[0]).await == 0).await;
+    wait_until("the rows are gone", async || {
+        fixture.count_remaining(&subjects[0]).await == 0
+    })
+    .await;
     assert_eq!(
         erase(&*connector, &subjects).await.unwrap_err().reason,
         FailureReason::Timeout
     );
     wait_until("a commit waits", cancel_waiting_commit).await;
     // A cancellation while the connector is still waiting for the commit is not a success either.
-    let (result, _) = tokio::join!(erase(&*connector, &subjects), wait_until("a commit waits", cancel_waiting_commit));
+    let (result, _) = tokio::join!(
+        erase(&*connector, &subjects),
+        wait_until("a commit waits", cancel_waiting_commit)
+    );
     let failure = result.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Timeout);
     assert!(failure.detail.contains("was canceled"), "{failure}");
@@ -438,14 +518,21 @@ async fn erasure_succeeds_only_after_quorum_acknowledges() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn probe_rejects_different_system_identifier() {
-    let (original, same_id, different_id) = tokio::join!(PostgresFixture::new(), PostgresFixture::new(), PostgresFixture::with_distinct_system_id());
+    let (original, same_id, different_id) = tokio::join!(
+        PostgresFixture::new(),
+        PostgresFixture::new(),
+        PostgresFixture::with_distinct_system_id()
+    );
     let subjects = [test_subject(1)];
     let evidence = erase_ok(&*original.connector(), &subjects).await;
     // Advance the WAL, so that neither server is behind the erasure's LSN.
     for fixture in [&same_id, &different_id] {
         for _ in 0..3 {
             fixture.server.query_value("SELECT pg_switch_wal()").await;
-            fixture.server.execute("CREATE TABLE more (); DROP TABLE more").await;
+            fixture
+                .server
+                .execute("CREATE TABLE more (); DROP TABLE more")
+                .await;
         }
     }
     assert_absent(&*same_id.connector(), &subjects, &evidence).await;
@@ -467,7 +554,8 @@ async fn probe_rejects_server_behind_erasure_lsn() {
     let subjects = [test_subject(1)];
     for _ in 0..3 {
         original.server.query_value("SELECT pg_switch_wal()").await;
-        original.server
+        original
+            .server
             .execute("CREATE TABLE more (); DROP TABLE more")
             .await;
     }
@@ -485,7 +573,8 @@ async fn connects_to_external_database_by_url() {
     let fixture = PostgresFixture::new().await;
     let roles = "CREATE ROLE tls LOGIN PASSWORD 'p@ss'; CREATE ROLE plain LOGIN PASSWORD 'p@ss'";
     fixture.server.execute(roles).await;
-    fixture.server
+    fixture
+        .server
         .execute(&GRANTS_TEMPLATE.replace("ROLE", "tls, plain"))
         .await;
     let subjects = [test_subject(1), test_subject(2)];
@@ -505,7 +594,11 @@ async fn connects_to_external_database_by_url() {
     write_url(dir.path(), "shop", &format!("{tls_url}?sslmode=require"));
     let failure = erase(&*new_connector(), &subjects).await.unwrap_err();
     assert_eq!(failure.reason, FailureReason::Credentials, "{failure}");
-    std::fs::copy(fixture.tls_dir.path().join("ca.crt"), dir.path().join("shop/ca.crt")).unwrap();
+    std::fs::copy(
+        fixture.tls_dir.path().join("ca.crt"),
+        dir.path().join("shop/ca.crt"),
+    )
+    .unwrap();
     for url in [&tls_url, &format!("{tls_url}?sslmode=verify-full")] {
         write_url(dir.path(), "shop", url);
         let connector = new_connector();
@@ -522,12 +615,16 @@ async fn connects_to_external_database_by_url() {
     write_url(
         dir.path(),
         "shop",
-        &tls_url.replace(&fixture.server.address, "localhost")
+        &tls_url
+            .replace(&fixture.server.address, "localhost")
             .replace("localhost:", "localhost.localdomain:"),
     );
     let failure = erase(&*new_connector(), &subjects).await.unwrap_err();
     assert!(
-        matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
+        matches!(
+            failure.reason,
+            FailureReason::Credentials | FailureReason::Unreachable
+        ),
         "{failure}"
     );
     write_url(dir.path(), "shop", &tls_url.replace("p%40ss", "geheim"));
@@ -536,7 +633,10 @@ async fn connects_to_external_database_by_url() {
     assert!(!failure.detail.contains("geheim"), "{failure}");
     write_url(dir.path(), "shop", &tls_url.replace("/app", "/nothing"));
     assert_eq!(
-        erase(&*new_connector(), &subjects).await.unwrap_err().reason,
+        erase(&*new_connector(), &subjects)
+            .await
+            .unwrap_err()
+            .reason,
         FailureReason::Missing
     );
     write_url(
@@ -561,7 +661,8 @@ async fn unresponsive_host_does_not_delay_connection_to_primary() {
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     let database = fixture.database(&[&standby.address, &fixture.server.address]);
-    let connector = fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
+    let connector =
+        fixture.connector_for_target(&target("app", Some(database), rules()), TEST_LIMITS);
     let started = Instant::now();
     erase_ok(&*connector, &subjects).await;
     assert!(

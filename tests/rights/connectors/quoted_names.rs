@@ -7,8 +7,8 @@ use domicile::ledger::model::{Identifiers, Severity};
 use serde_json::json;
 
 use super::mysql::MariaDbFixture;
-use super::postgres::{rule, row_counts, postgres_with_schema};
-use super::suite::{erase_ok, export_ok, identifiers, assert_absent};
+use super::postgres::{postgres_with_schema, row_counts, rule};
+use super::suite::{assert_absent, erase_ok, export_ok, identifiers};
 
 /// Table names as written in a workflow, where a name that contains a dot must be quoted.
 const BUYERS_TABLE: &str = r#""Käufer.eu 100%s ""?"" :a""#;
@@ -67,7 +67,10 @@ async fn assert_erases_one_subject(connector: &dyn Connector) {
     );
     let wim: [Identifiers; 1] = [identifiers(&[("email", "wim@x")])];
     let (evidence, _) = export_ok(connector, &wim[0]).await;
-    assert_eq!(evidence.0["rows"], json!({ BUYERS_TABLE: 1, ITEMS_TABLE: 1 }));
+    assert_eq!(
+        evidence.0["rows"],
+        json!({ BUYERS_TABLE: 1, ITEMS_TABLE: 1 })
+    );
     let evidence = erase_ok(connector, &wim).await;
     assert_eq!(
         row_counts(&evidence[0]),
@@ -87,10 +90,14 @@ async fn postgresql_supports_special_characters_in_names() {
         "{remaining}"
     );
     // An omission is reported under the name that a rule would need to use.
-    fixture.server
+    fixture
+        .server
         .execute(r#"CREATE SCHEMA "a.b"; CREATE TABLE "a.b"."c ""d""" ("E-Mail" text)"#)
         .await;
-    let findings = fixture.connector_for_rules(vec![rule(BUYERS_TABLE, EMAIL_COLUMN, "email", &[])]).check().await;
+    let findings = fixture
+        .connector_for_rules(vec![rule(BUYERS_TABLE, EMAIL_COLUMN, "email", &[])])
+        .check()
+        .await;
     let findings = findings.unwrap();
     let objects: Vec<_> = findings.iter().filter_map(|f| f.about.as_deref()).collect();
     assert!(objects.contains(&r#""a.b"."c ""d""""#), "{findings:?}");

@@ -10,7 +10,7 @@ use domicile::ledger::model::{Evidence, Finding, Severity};
 use serde_json::{Value, json};
 use tokio_postgres::Client;
 
-use self::model::{Relationship, SchemaModel, SUBJECT_TABLE, RowId};
+use self::model::{Relationship, RowId, SUBJECT_TABLE, SchemaModel};
 use super::postgres::{PostgresFixture, WORKER_ROLE};
 use super::suite::{ExportItem, erase, export_ok, identifiers};
 
@@ -67,8 +67,9 @@ async fn check_seeds(first: u64, seeds: u64) {
     let mut violations = Vec::new();
     for seed in first..first + seeds {
         let model = SchemaModel::generate(seed);
-        let grant =
-            format!("GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{WORKER_ROLE}\"");
+        let grant = format!(
+            "GRANT SELECT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO \"{WORKER_ROLE}\""
+        );
         admin.batch_execute(&(model.sql() + &grant)).await.unwrap();
         match Box::pin(check_model(&postgres, &admin, &model)).await {
             Ok(outcome) => *outcomes.entry(outcome).or_default() += 1,
@@ -87,7 +88,11 @@ async fn check_seeds(first: u64, seeds: u64) {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     // Refusing every rule set, or reporting an omission for each, would satisfy the properties too.
     println!("{outcomes:?}");
-    for outcome in [SeedOutcome::Refused, SeedOutcome::Incomplete, SeedOutcome::Complete] {
+    for outcome in [
+        SeedOutcome::Refused,
+        SeedOutcome::Incomplete,
+        SeedOutcome::Complete,
+    ] {
         assert!(
             outcomes.get(&outcome).copied().unwrap_or(0) >= seeds / 8,
             "{outcomes:?}"
@@ -95,8 +100,13 @@ async fn check_seeds(first: u64, seeds: u64) {
     }
 }
 
-async fn check_model(postgres: &PostgresFixture, admin: &Client, model: &SchemaModel) -> Result<SeedOutcome, String> {
-    let connector = postgres.connector_for_rules(serde_json::from_value(json!(model.rules)).unwrap());
+async fn check_model(
+    postgres: &PostgresFixture,
+    admin: &Client,
+    model: &SchemaModel,
+) -> Result<SeedOutcome, String> {
+    let connector =
+        postgres.connector_for_rules(serde_json::from_value(json!(model.rules)).unwrap());
     let subject = [identifiers(&[("personId", "1"), ("code", "1")])];
     let findings = connector.check().await.unwrap();
     let is_complete = findings
@@ -188,7 +198,11 @@ fn check_nothing_is_left(model: &SchemaModel, row: RowId, after: &Snapshot) -> R
     Ok(())
 }
 
-fn check_export(model: &SchemaModel, evidence: &Evidence, items: &[ExportItem]) -> Result<(), String> {
+fn check_export(
+    model: &SchemaModel,
+    evidence: &Evidence,
+    items: &[ExportItem],
+) -> Result<(), String> {
     let uids = items.iter().filter_map(|item| match item {
         ExportItem::Record(_, record) => record.get("uid")?.as_str(),
         ExportItem::File(..) => None,

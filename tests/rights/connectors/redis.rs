@@ -16,8 +16,8 @@ use redis::aio::MultiplexedConnection;
 use tempfile::TempDir;
 
 use super::suite::{
-    CANARY, TEST_LIMITS, ExportItem, SECRET, InjectedFault, TargetFixture, identifiers, test_subject, secret_document,
-    with_withhold,
+    CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
+    secret_document, test_subject, with_withhold,
 };
 use crate::servers::{WAIT_TIMEOUT, temp_dir, wait_until};
 use crate::subnet::Subnet;
@@ -231,7 +231,11 @@ fn belongs_to(key: &[u8], subject: &Identifiers) -> bool {
 
 pub async fn all_keys(connection: &mut MultiplexedConnection) -> Vec<Vec<u8>> {
     // Uses KEYS so that the check is independent of the connector, which uses SCAN.
-    redis::cmd("KEYS").arg("*").query_async(connection).await.unwrap()
+    redis::cmd("KEYS")
+        .arg("*")
+        .query_async(connection)
+        .await
+        .unwrap()
 }
 
 impl RedisFixture {
@@ -280,7 +284,10 @@ impl TargetFixture for RedisFixture {
         let first_value = |name: &str| subject.values(name).first().cloned().unwrap_or_default();
         let id = first_value("customerId");
         let _: () = connection.set(format!("profile:{id}"), "x").await.unwrap();
-        let _: () = connection.set(format!("mail:{}", first_value("email")), "x").await.unwrap();
+        let _: () = connection
+            .set(format!("mail:{}", first_value("email")), "x")
+            .await
+            .unwrap();
         for session in ["", "1", "*", "a:b", "[x]\r\n\0"] {
             let key = format!("session:{id}:{session}");
             let _: () = connection.hset(key, "field", "x").await.unwrap();

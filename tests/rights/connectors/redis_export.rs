@@ -7,7 +7,7 @@ use redis::AsyncCommands as _;
 use serde_json::{Value, json};
 
 use super::redis::{RedisFixture, target};
-use super::suite::{TEST_LIMITS, ExportItem, TargetFixture, export_ok, identifiers};
+use super::suite::{ExportItem, TEST_LIMITS, TargetFixture, export_ok, identifiers};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exports_values_of_every_type() {
@@ -47,7 +47,11 @@ async fn exports_values_of_every_type() {
     );
     let value_of = |key: Value| {
         let mut records = items.iter().filter_map(|item| match item {
-            ExportItem::Record(collection, record) if collection == "keys" && record["key"] == key => Some(record),
+            ExportItem::Record(collection, record)
+                if collection == "keys" && record["key"] == key =>
+            {
+                Some(record)
+            }
             _ => None,
         });
         let record = records.next().unwrap_or_else(|| panic!("{key} is missing"));

@@ -4,11 +4,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use domicile::connectors::{Connector, ConnectorLimits, Presence, FailureReason, build_connector};
+use domicile::connectors::{Connector, ConnectorLimits, FailureReason, Presence, build_connector};
 use domicile::ledger::model::Severity;
 
 use super::redis::{KEY_TEMPLATES, RedisFixture, RedisServer, all_keys, target, write_url};
-use super::suite::{TEST_LIMITS, TargetFixture, erase, erase_ok, identifiers, test_subject, probe, assert_absent};
+use super::suite::{
+    TEST_LIMITS, TargetFixture, assert_absent, erase, erase_ok, identifiers, probe, test_subject,
+};
 use crate::servers::temp_dir;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,7 +71,9 @@ async fn rejects_redis_cluster() {
     .unwrap();
     for failure in [
         erase(&*connector, &[test_subject(1)]).await.unwrap_err(),
-        probe(&*connector, &[test_subject(1)], &[]).await.unwrap_err(),
+        probe(&*connector, &[test_subject(1)], &[])
+            .await
+            .unwrap_err(),
     ] {
         assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("cluster"), "{failure}");
@@ -87,7 +91,10 @@ async fn rejects_evidence_from_before_server_restart() {
     fixture.stop_server().await;
     fixture.start_server().await;
     let presences = probe(&*connector, &subjects, &evidence).await.unwrap();
-    assert_eq!(presences[0].as_ref().unwrap_err().reason, FailureReason::Protocol);
+    assert_eq!(
+        presences[0].as_ref().unwrap_err().reason,
+        FailureReason::Protocol
+    );
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_absent(&*connector, &subjects, &evidence).await;
 }
@@ -118,7 +125,10 @@ async fn keyspace_scan_times_out() {
     // Keys without a wildcard were deleted before the scan started.
     assert!(failure.maybe_applied);
     assert_eq!(
-        probe(&*client, &[test_subject(1)], &[]).await.unwrap_err().reason,
+        probe(&*client, &[test_subject(1)], &[])
+            .await
+            .unwrap_err()
+            .reason,
         FailureReason::Timeout
     );
 }
@@ -140,7 +150,10 @@ async fn rejects_invalid_urls_without_leaking_credentials() {
         write_url(dir, "cache", invalid_url);
         let failure = erase(&*fixture.connector(), &subjects).await.unwrap_err();
         assert!(
-            matches!(failure.reason, FailureReason::Credentials | FailureReason::Unreachable),
+            matches!(
+                failure.reason,
+                FailureReason::Credentials | FailureReason::Unreachable
+            ),
             "{invalid_url}: {failure}"
         );
         assert!(!failure.detail.contains("geheim"), "{failure}");
@@ -154,7 +167,10 @@ async fn rejects_invalid_urls_without_leaking_credentials() {
     write_url(dir, "cache", &tls_url);
     let failure = erase(&*fixture.connector(), &subjects).await.unwrap_err();
     assert!(
-        matches!(failure.reason, FailureReason::Unreachable | FailureReason::Credentials),
+        matches!(
+            failure.reason,
+            FailureReason::Unreachable | FailureReason::Credentials
+        ),
         "{failure}"
     );
     fixture.restore_credentials();
@@ -206,14 +222,20 @@ async fn check_reports_missing_acl_permissions() {
     };
     assert_eq!(findings().await.count(), 0);
     let permissions = ["+info", "+unlink", "+exists"];
-    fixture.server.set_worker_acl("~session:*", &permissions).await;
+    fixture
+        .server
+        .set_worker_acl("~session:*", &permissions)
+        .await;
     let (failures, advice): (Vec<_>, Vec<_>) = findings()
         .await
         .partition(|(severity, _)| *severity == Severity::Blocking);
     let [(Severity::Advice, export_advice)] = &advice[..] else {
         panic!("{advice:?}");
     };
-    assert!(export_advice.contains("TYPE, GETRANGE, HSCAN"), "{export_advice}");
+    assert!(
+        export_advice.contains("TYPE, GETRANGE, HSCAN"),
+        "{export_advice}"
+    );
     let named = ["UNLINK", "EXISTS"].into_iter().flat_map(|command| {
         let keys = ["profile:{customerId}", "mail:{email}"].into_iter();
         keys.map(move |key| (command, key))

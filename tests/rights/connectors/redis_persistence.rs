@@ -9,11 +9,15 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use super::redis::RedisFixture;
-use super::suite::{TargetFixture, erase_ok, test_subject, probe};
+use super::suite::{TargetFixture, erase_ok, probe, test_subject};
 use crate::servers::wait_until;
 
 /// Probes a single subject.
-async fn probe_one(connector: &dyn Connector, subjects: &[Identifiers; 1], evidence: &[Evidence]) -> Presence {
+async fn probe_one(
+    connector: &dyn Connector,
+    subjects: &[Identifiers; 1],
+    evidence: &[Evidence],
+) -> Presence {
     let mut presences = probe(connector, subjects, evidence).await.unwrap();
     presences.remove(0).unwrap()
 }
@@ -26,7 +30,10 @@ async fn expect_absent(
     evidence: &[Evidence],
 ) -> (Evidence, Option<Timestamp>) {
     match probe_one(connector, subjects, evidence).await {
-        Presence::Absent { evidence, residue_until } => (evidence, residue_until),
+        Presence::Absent {
+            evidence,
+            residue_until,
+        } => (evidence, residue_until),
         other => panic!("{other:?}"),
     }
 }
@@ -39,7 +46,10 @@ async fn expect_not_durable(
     evidence: &[Evidence],
 ) -> (Evidence, Duration) {
     match probe_one(connector, subjects, evidence).await {
-        Presence::NotDurable { evidence, retry_after } => (evidence, retry_after),
+        Presence::NotDurable {
+            evidence,
+            retry_after,
+        } => (evidence, retry_after),
         other => panic!("{other:?}"),
     }
 }
@@ -64,13 +74,22 @@ async fn erasure_is_not_durable_until_next_snapshot() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
     let (probe_evidence, retry) = expect_not_durable(&*connector, &subjects, &evidence).await;
-    assert_eq!(probe_evidence.0["disk"], "persistence files may predate the erasure");
+    assert_eq!(
+        probe_evidence.0["disk"],
+        "persistence files may predate the erasure"
+    );
     assert!(retry <= Duration::from_secs(60));
 
     fixture.stop_server().await;
     fixture.start_server().await;
-    assert!(fixture.count_remaining(&subjects[0]).await > 0, "the snapshot was read");
-    assert_eq!(probe_one(&*connector, &subjects, &evidence).await, Presence::Present);
+    assert!(
+        fixture.count_remaining(&subjects[0]).await > 0,
+        "the snapshot was read"
+    );
+    assert_eq!(
+        probe_one(&*connector, &subjects, &evidence).await,
+        Presence::Present
+    );
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].found(), Some(true));
     expect_not_durable(&*connector, &subjects, &evidence).await;
@@ -91,7 +110,12 @@ async fn erasure_is_not_durable_until_next_snapshot() {
     // change.
     let unknown_subjects = [test_subject(2)];
     let no_match = erase_ok(&*connector, &unknown_subjects).await;
-    assert_eq!(expect_absent(&*connector, &unknown_subjects, &no_match).await.1, None);
+    assert_eq!(
+        expect_absent(&*connector, &unknown_subjects, &no_match)
+            .await
+            .1,
+        None
+    );
     fixture.stop_server().await;
     fixture.start_server().await;
     assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
@@ -110,7 +134,10 @@ async fn snapshot_started_before_erasure_still_holds_subject() {
     fixture.server.run_command(&["BGSAVE"]).await;
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &subjects).await;
-    assert_eq!(fixture.server.info_field("rdb_bgsave_in_progress").await, "1");
+    assert_eq!(
+        fixture.server.info_field("rdb_bgsave_in_progress").await,
+        "1"
+    );
     expect_not_durable(&*connector, &subjects, &evidence).await;
     fixture.server.wait_for_save().await;
     expect_not_durable(&*connector, &subjects, &evidence).await;
@@ -120,7 +147,10 @@ async fn snapshot_started_before_erasure_still_holds_subject() {
 
     let evidence = erase_ok(&*connector, &subjects).await;
     fixture.server.save().await;
-    assert_eq!(expect_absent(&*connector, &subjects, &evidence).await.1, None);
+    assert_eq!(
+        expect_absent(&*connector, &subjects, &evidence).await.1,
+        None
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -133,7 +163,8 @@ async fn requests_overdue_snapshot_if_acl_allows_bgsave() {
     let old_evidence = backdate(&evidence, 2);
     // The ACL of earlier releases lacks BGSAVE: the erasure stays pending and no snapshot is
     // written.
-    let (_, retry_after) = expect_not_durable(&*fixture.connector(), &subjects, &old_evidence).await;
+    let (_, retry_after) =
+        expect_not_durable(&*fixture.connector(), &subjects, &old_evidence).await;
     assert_eq!(retry_after, Duration::from_secs(3600));
     assert_eq!(fixture.server.info_field("rdb_saves").await, "1");
 
@@ -147,7 +178,10 @@ async fn requests_overdue_snapshot_if_acl_allows_bgsave() {
     wait_until("the snapshot is written", async || {
         matches!(
             probe_one(&*connector, &subjects, &old_evidence).await,
-            Presence::Absent { residue_until: None, .. }
+            Presence::Absent {
+                residue_until: None,
+                ..
+            }
         )
     })
     .await;
@@ -168,10 +202,19 @@ async fn append_only_file_holds_subject_until_rewritten() {
         let remaining = deadline.unwrap().duration_since(Timestamp::now());
         (29 * 24..=30 * 24).contains(&remaining.as_hours())
     };
-    let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
+    let (probe_evidence, residue_until) =
+        expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
     assert!(is_in_30_days(residue_until), "{residue_until:?}");
-    assert_eq!(probe_evidence.0["disk"], "persistence files may predate the erasure");
-    assert!(probe_evidence.0["residue"].as_str().unwrap().contains("assumed"));
+    assert_eq!(
+        probe_evidence.0["disk"],
+        "persistence files may predate the erasure"
+    );
+    assert!(
+        probe_evidence.0["residue"]
+            .as_str()
+            .unwrap()
+            .contains("assumed")
+    );
     // The erasure is durable at once if the worker may read that `appendfsync` is `always`.
     let permissions = [
         "+info",
@@ -184,7 +227,11 @@ async fn append_only_file_holds_subject_until_rewritten() {
     fixture.server.set_worker_acl("~*", &permissions).await;
     let fsync_always = ["CONFIG", "SET", "appendfsync", "always"];
     fixture.server.run_command(&fsync_always).await;
-    assert!(is_in_30_days(expect_absent(&*fixture.connector(), &subjects, &evidence).await.1));
+    assert!(is_in_30_days(
+        expect_absent(&*fixture.connector(), &subjects, &evidence)
+            .await
+            .1
+    ));
 
     fixture.server.run_command(&["BGREWRITEAOF"]).await;
     wait_until("the append-only file is rewritten", async || {
@@ -193,9 +240,16 @@ async fn append_only_file_holds_subject_until_rewritten() {
     })
     .await;
     // An older snapshot may exist that the server does not report.
-    assert!(is_in_30_days(expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await.1));
+    assert!(is_in_30_days(
+        expect_absent(&*connector, &subjects, &backdate(&evidence, 1))
+            .await
+            .1
+    ));
     fixture.server.save().await;
-    assert_eq!(expect_absent(&*connector, &subjects, &evidence).await.1, None);
+    assert_eq!(
+        expect_absent(&*connector, &subjects, &evidence).await.1,
+        None
+    );
     fixture.stop_server().await;
     fixture.start_server().await;
     assert_eq!(fixture.count_remaining(&subjects[0]).await, 0);
@@ -220,9 +274,13 @@ async fn snapshot_beside_append_only_file_may_hold_subject() {
             && fixture.server.info_field("aof_rewrite_in_progress").await == "0"
     })
     .await;
-    let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
+    let (probe_evidence, residue_until) =
+        expect_absent(&*connector, &subjects, &backdate(&evidence, 1)).await;
     assert!(residue_until.is_some());
-    assert_eq!(probe_evidence.0["disk"], "persistence files may predate the erasure");
+    assert_eq!(
+        probe_evidence.0["disk"],
+        "persistence files may predate the erasure"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -233,7 +291,11 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     let subjects = [test_subject(1)];
     fixture.seed(&subjects[0]).await;
     wait_until("the replica is online", async || {
-        fixture.server.info_field("slave0").await.contains("state=online")
+        fixture
+            .server
+            .info_field("slave0")
+            .await
+            .contains("state=online")
     })
     .await;
     let evidence = erase_ok(&*connector, &subjects).await;
@@ -241,7 +303,10 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     assert_eq!(evidence[0].0["replicasAcknowledged"], 1);
     // The connector cannot see the replica's own files.
     let (probe_evidence, residue_until) = expect_absent(&*connector, &subjects, &evidence).await;
-    assert_eq!(probe_evidence.0["replicas"], json!({"haveIt": 1, "awayOrBehind": 0}));
+    assert_eq!(
+        probe_evidence.0["replicas"],
+        json!({"haveIt": 1, "awayOrBehind": 0})
+    );
     assert!(residue_until.is_some());
 
     fixture.freeze_replica();
@@ -249,7 +314,10 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["replicasAcknowledged"], 0);
     let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
-    assert_eq!(probe_evidence.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
+    assert_eq!(
+        probe_evidence.0["replicas"],
+        json!({"haveIt": 0, "awayOrBehind": 1})
+    );
     // A retry on another connection removes nothing, but the replica still lacks the erasure.
     let retry = erase_ok(&*fixture.connector(), &subjects).await;
     assert_eq!(retry[0].found(), Some(false));
@@ -276,7 +344,10 @@ async fn erasure_is_not_durable_until_replicas_have_it() {
     let evidence = erase_ok(&*connector, &subjects).await;
     assert_eq!(evidence[0].0["replicas"], 0);
     let (probe_evidence, _) = expect_not_durable(&*connector, &subjects, &evidence).await;
-    assert_eq!(probe_evidence.0["replicas"], json!({"haveIt": 0, "awayOrBehind": 1}));
+    assert_eq!(
+        probe_evidence.0["replicas"],
+        json!({"haveIt": 0, "awayOrBehind": 1})
+    );
     // After an hour the replica is assumed to be shut down. Its files may still hold the data.
     assert!(
         expect_absent(&*connector, &subjects, &backdate(&evidence, 2))
@@ -308,5 +379,8 @@ async fn evicted_subject_remains_in_snapshot() {
     expect_not_durable(&*connector, &subjects, &evidence).await;
     fixture.stop_server().await;
     fixture.start_server().await;
-    assert!(fixture.count_remaining(&subjects[0]).await > 0, "the snapshot was read");
+    assert!(
+        fixture.count_remaining(&subjects[0]).await > 0,
+        "the snapshot was read"
+    );
 }

@@ -25,7 +25,8 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::suite::{
-    CANARY, TEST_LIMITS, ExportItem, InjectedFault, TargetFixture, identifiers, secret_document, with_withhold,
+    CANARY, ExportItem, InjectedFault, TEST_LIMITS, TargetFixture, identifiers, secret_document,
+    with_withhold,
 };
 use crate::clusters;
 use crate::servers::{temp_dir, wait_until};
@@ -81,7 +82,11 @@ impl Drop for S3Fixture {
 pub fn write_access_key(dir: &Path, target: &str, secret: &str) {
     std::fs::create_dir_all(dir.join(target)).unwrap();
     // With a trailing newline, as an editor would save it.
-    std::fs::write(dir.join(target).join("access-key-id"), format!("{ACCESS_KEY_ID}\n")).unwrap();
+    std::fs::write(
+        dir.join(target).join("access-key-id"),
+        format!("{ACCESS_KEY_ID}\n"),
+    )
+    .unwrap();
     std::fs::write(dir.join(target).join("secret-access-key"), secret).unwrap();
 }
 
@@ -269,7 +274,8 @@ impl S3Fixture {
         let id = Regex::new("<UploadId>(.*)</UploadId>").unwrap();
         let id = id.captures(&response.body).unwrap()[1].to_owned();
         let part = [("partNumber", "1"), ("uploadId", id.as_str())];
-        self.request_ok(Method::Put, object, &part, &[], "part").await;
+        self.request_ok(Method::Put, object, &part, &[], "part")
+            .await;
     }
 
     /// Lists all versions, delete markers and incomplete uploads in the bucket.
@@ -294,8 +300,10 @@ impl S3Fixture {
                         ("version-id-marker", &markers.1),
                     ]);
                 }
-                let S3Response { status, body } =
-                    self.try_request(Method::Get, "", &query, &[], "").await.unwrap();
+                let S3Response { status, body } = self
+                    .try_request(Method::Get, "", &query, &[], "")
+                    .await
+                    .unwrap();
                 if status == 404 {
                     return Vec::new();
                 }
@@ -308,7 +316,8 @@ impl S3Fixture {
                 let next = NEXT
                     .captures(&body)
                     .filter(|_| body.contains("<IsTruncated>true"));
-                markers = next.map_or_else(Default::default, |n| (url_decode(&n[1]), n[2].to_owned()));
+                markers =
+                    next.map_or_else(Default::default, |n| (url_decode(&n[1]), n[2].to_owned()));
                 if markers.0.is_empty() {
                     break;
                 }
@@ -319,7 +328,10 @@ impl S3Fixture {
 
     pub async fn version_ids(&self, object: &str) -> Vec<String> {
         let entries = self.list_all().await.into_iter();
-        entries.filter(|entry| entry.object == object).map(|entry| entry.id).collect()
+        entries
+            .filter(|entry| entry.object == object)
+            .map(|entry| entry.id)
+            .collect()
     }
 
     pub fn connector_to(&self, target: &Target) -> Box<dyn Connector> {
@@ -399,19 +411,25 @@ impl TargetFixture for S3Fixture {
     async fn seed(&self, subject: &Identifiers) {
         let id = first_value(subject, "customerId");
         self.put(&format!("avatars/{id}.png")).await;
-        self.put(&format!("mail/{}", first_value(subject, "email"))).await;
+        self.put(&format!("mail/{}", first_value(subject, "email")))
+            .await;
         for name in ["a", "a", "b c+%2F&<é", "d/e"] {
             self.put(&format!("uploads/{id}/{name}")).await;
         }
         // The delete marker hides the object from readers, but its versions remain.
         let deleted = format!("uploads/{id}/a");
-        self.request_ok(Method::Delete, &deleted, &[], &[], "").await;
-        self.start_multipart_upload(&format!("uploads/{id}/film")).await;
+        self.request_ok(Method::Delete, &deleted, &[], &[], "")
+            .await;
+        self.start_multipart_upload(&format!("uploads/{id}/film"))
+            .await;
     }
 
     async fn count_remaining(&self, subject: &Identifiers) -> usize {
         let entries = self.list_all().await;
-        entries.iter().filter(|entry| belongs_to(&entry.object, subject)).count()
+        entries
+            .iter()
+            .filter(|entry| belongs_to(&entry.object, subject))
+            .count()
     }
 
     async fn dump_contents(&self) -> BTreeSet<String> {
@@ -513,7 +531,11 @@ impl TargetFixture for S3Fixture {
         match fault {
             // Simulates a file system that was remounted read-only after an error.
             InjectedFault::ReadOnly => {
-                clusters::run_checked(Command::new("chmod").args(["-R", "a-w"]).arg(self.bucket_dir()));
+                clusters::run_checked(
+                    Command::new("chmod")
+                        .args(["-R", "a-w"])
+                        .arg(self.bucket_dir()),
+                );
                 true
             }
             InjectedFault::DiskFull => self.fill_disk().await,
@@ -524,7 +546,11 @@ impl TargetFixture for S3Fixture {
     async fn clear_fault(&self, fault: InjectedFault) {
         match fault {
             InjectedFault::ReadOnly => {
-                clusters::run_checked(Command::new("chmod").args(["-R", "u+w"]).arg(self.bucket_dir()));
+                clusters::run_checked(
+                    Command::new("chmod")
+                        .args(["-R", "u+w"])
+                        .arg(self.bucket_dir()),
+                );
             }
             InjectedFault::DiskFull => self.volume.lock().unwrap().as_ref().unwrap().free_space(),
             InjectedFault::LimitReached | InjectedFault::Busy => {}

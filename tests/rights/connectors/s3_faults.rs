@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex};
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
-use domicile::connectors::{Connector, Presence, FailureReason, build_connector};
+use domicile::connectors::{Connector, FailureReason, Presence, build_connector};
 use domicile::ledger::model::Severity;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::s3::{target, write_access_key};
-use super::suite::{TEST_LIMITS, erase, test_subject, probe};
+use super::suite::{TEST_LIMITS, erase, probe, test_subject};
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;
 
@@ -31,7 +31,9 @@ impl FakeS3 {
     async fn new(
         handler: impl Fn(&QueryParams, &str) -> Option<(u16, String)> + Send + Sync + 'static,
     ) -> Self {
-        let listener = TcpListener::bind((Subnet::new().address(1), 0)).await.unwrap();
+        let listener = TcpListener::bind((Subnet::new().address(1), 0))
+            .await
+            .unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let handler: Handler = Arc::new(handler);
         let app = Router::new().fallback(handle_request).with_state(handler);
@@ -47,7 +49,14 @@ impl FakeS3 {
     fn connector(&self) -> Box<dyn Connector> {
         let missing_dir = std::path::Path::new("/nonexistent");
         let target = target(&self.endpoint);
-        build_connector(&target, missing_dir, self.credentials.path(), "x", TEST_LIMITS).unwrap()
+        build_connector(
+            &target,
+            missing_dir,
+            self.credentials.path(),
+            "x",
+            TEST_LIMITS,
+        )
+        .unwrap()
     }
 }
 
@@ -72,7 +81,9 @@ fn empty_bucket_response(query: &QueryParams) -> (u16, String) {
         ("lifecycle", "LifecycleConfiguration"),
         ("object-lock", "ObjectLockConfiguration"),
     ];
-    let name = root_elements.iter().find(|(param, _)| query.contains_key(*param));
+    let name = root_elements
+        .iter()
+        .find(|(param, _)| query.contains_key(*param));
     if query.keys().all(|param| param.starts_with("X-Amz-")) {
         return (404, "<Error><Code>NoSuchKey</Code></Error>".into());
     }
@@ -81,7 +92,10 @@ fn empty_bucket_response(query: &QueryParams) -> (u16, String) {
 }
 
 fn error_response(status: u16, code: &str, extra_xml: &str) -> Option<(u16, String)> {
-    Some((status, format!("<Error><Code>{code}</Code>{extra_xml}</Error>")))
+    Some((
+        status,
+        format!("<Error><Code>{code}</Code>{extra_xml}</Error>"),
+    ))
 }
 
 /// Returns a listing with one version under the requested prefix, if that prefix is under
@@ -118,7 +132,9 @@ async fn retries_throttled_requests() {
     let subjects = [test_subject(1)];
     assert!(erase(&*store.connector(), &subjects).await.unwrap()[0].is_ok());
     let always_throttled = FakeS3::new(|_, _| error_response(503, "SlowDown", "")).await;
-    let failure = erase(&*always_throttled.connector(), &subjects).await.unwrap_err();
+    let failure = erase(&*always_throttled.connector(), &subjects)
+        .await
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Unreachable);
     assert!(failure.detail.contains("busy"), "{failure}");
 }
@@ -156,7 +172,9 @@ async fn reports_per_object_errors_of_bulk_delete() {
             .or_else(|| single_version_listing(query))
     })
     .await;
-    let failure = erase(&*unattributed.connector(), &subjects).await.unwrap_err();
+    let failure = erase(&*unattributed.connector(), &subjects)
+        .await
+        .unwrap_err();
     assert!(
         failure.maybe_applied && failure.reason == FailureReason::Protocol,
         "{failure}"
@@ -182,7 +200,13 @@ async fn explains_why_bucket_is_unusable() {
             FailureReason::Missing,
             "eu-west-1",
         ),
-        (403, "AccessDenied", expired, FailureReason::Credentials, "clock"),
+        (
+            403,
+            "AccessDenied",
+            expired,
+            FailureReason::Credentials,
+            "clock",
+        ),
         (
             403,
             "InvalidAccessKeyId",
@@ -204,7 +228,9 @@ async fn explains_why_bucket_is_unusable() {
     }
     // A web server that returns the same page for every path.
     let web_server = FakeS3::new(|_, _| Some((200, "Welcome!".into()))).await;
-    let failure = probe(&*web_server.connector(), &subjects, &[]).await.unwrap_err();
+    let failure = probe(&*web_server.connector(), &subjects, &[])
+        .await
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Protocol);
     // The access key is valid but lacks permissions.
     let denied = FakeS3::new(|_, _| error_response(403, "AccessDenied", "")).await;
@@ -220,7 +246,10 @@ async fn explains_why_bucket_is_unusable() {
         "{failure}"
     );
     let findings = connector.check().await.unwrap();
-    assert!(findings.iter().all(|f| f.severity == Severity::Blocking), "{findings:?}");
+    assert!(
+        findings.iter().all(|f| f.severity == Severity::Blocking),
+        "{findings:?}"
+    );
     for permission in [
         "s3:ListBucketVersions",
         "s3:DeleteObjectVersion",
@@ -243,9 +272,15 @@ async fn reports_replication_to_other_buckets() {
     })
     .await;
     let connector = store.connector();
-    let presence = probe(&*connector, &[test_subject(1)], &[]).await.unwrap().remove(0);
+    let presence = probe(&*connector, &[test_subject(1)], &[])
+        .await
+        .unwrap()
+        .remove(0);
     match presence.unwrap() {
-        Presence::Absent { residue_until, evidence } => {
+        Presence::Absent {
+            residue_until,
+            evidence,
+        } => {
             assert!(residue_until.is_some());
             assert_eq!(evidence.0["copiedTo"][0], "mirror");
         }
@@ -256,7 +291,10 @@ async fn reports_replication_to_other_buckets() {
         .iter()
         .find(|f| f.severity == Severity::Omission)
         .unwrap();
-    assert!(replication_finding.detail.contains("mirror"), "{replication_finding:?}");
+    assert!(
+        replication_finding.detail.contains("mirror"),
+        "{replication_finding:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

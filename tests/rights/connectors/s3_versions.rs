@@ -3,14 +3,17 @@
 
 use std::time::Duration;
 
-use domicile::connectors::{TargetError, ConnectorLimits, Presence, FailureReason};
+use domicile::connectors::{ConnectorLimits, FailureReason, Presence, TargetError};
 use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::{System, Target};
 use jiff::{SignedDuration, Timestamp};
 use rusty_s3::Method;
 
 use super::s3::{BUCKET, S3Fixture, first_value, target};
-use super::suite::{ExportItem, TargetFixture, erase, erase_ok, export_ok, is_absent, test_subject, probe, assert_absent};
+use super::suite::{
+    ExportItem, TargetFixture, assert_absent, erase, erase_ok, export_ok, is_absent, probe,
+    test_subject,
+};
 use crate::servers::wait_until;
 
 const OBJECT_LOCK_HEADERS: [(&str, &str); 1] = [("x-amz-bucket-object-lock-enabled", "true")];
@@ -40,12 +43,17 @@ async fn seed_locked_object(bucket: &S3Fixture, seconds: i64) -> (Identifiers, S
 }
 
 async fn is_readable(bucket: &S3Fixture, object: &str) -> bool {
-    let response = bucket.try_request(Method::Get, object, &[], &[], "").await.unwrap();
+    let response = bucket
+        .try_request(Method::Get, object, &[], &[], "")
+        .await
+        .unwrap();
     assert!(matches!(response.status, 200 | 404), "{response:?}");
     response.status == 200
 }
 
-async fn first_result(result: Result<Vec<Result<Presence, TargetError>>, TargetError>) -> Result<Presence, TargetError> {
+async fn first_result(
+    result: Result<Vec<Result<Presence, TargetError>>, TargetError>,
+) -> Result<Presence, TargetError> {
     result.unwrap().remove(0)
 }
 
@@ -63,7 +71,8 @@ async fn erases_all_pages_of_versions() {
     }
     let before = bucket.count_remaining(&other).await;
     // On a busy machine, a thousand versions take longer than the suite's timeouts.
-    let connector = bucket.connector_within(&target(&bucket.endpoint()), ConnectorLimits::default());
+    let connector =
+        bucket.connector_within(&target(&bucket.endpoint()), ConnectorLimits::default());
     let evidence = erase_ok(&*connector, std::slice::from_ref(&subject)).await;
     assert_eq!(S3Fixture::removed_count(&evidence[0]), 1380);
     assert_eq!(bucket.count_remaining(&subject).await, 0);
@@ -83,7 +92,9 @@ async fn erases_with_versioning_off_enabled_and_suspended() {
             let body = format!(
                 "<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>"
             );
-            bucket.put_subresource("", &[("versioning", "")], &body).await;
+            bucket
+                .put_subresource("", &[("versioning", "")], &body)
+                .await;
         }
         bucket.seed(&subjects[0]).await;
         bucket.seed(&test_subject(2)).await;
@@ -105,8 +116,14 @@ async fn waits_for_short_retention_period() {
         let evidence = erase_ok(&*connector, &subjects).await;
         // Readers cannot see the object, however often the erasure is repeated.
         assert!(!is_readable(&bucket, &object).await);
-        match first_result(probe(&*connector, &subjects, &evidence).await).await.unwrap() {
-            Presence::NotDurable { retry_after, evidence } => {
+        match first_result(probe(&*connector, &subjects, &evidence).await)
+            .await
+            .unwrap()
+        {
+            Presence::NotDurable {
+                retry_after,
+                evidence,
+            } => {
                 assert!(retry_after < Duration::from_secs(10), "{retry_after:?}");
                 assert_eq!(evidence.0["lockedVersions"], 1);
             }
@@ -132,7 +149,9 @@ async fn long_retention_requires_lifecycle_rule_or_residue_days() {
     let connector = bucket.connector();
     erase_ok(&*connector, &subjects).await;
     assert!(!is_readable(&bucket, &object).await);
-    let failure = first_result(probe(&*connector, &subjects, &[]).await).await.unwrap_err();
+    let failure = first_result(probe(&*connector, &subjects, &[]).await)
+        .await
+        .unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused);
     let day = retain_until.strftime("%Y-%m-%d").to_string();
     assert!(failure.detail.contains(&day), "{failure}");
@@ -146,15 +165,26 @@ async fn long_retention_requires_lifecycle_rule_or_residue_days() {
     // By setting `residueDays`, the administrator takes responsibility for removing the locked
     // version.
     let with_residue_days = bucket.connector_to(&target_with_residue(&bucket, 365));
-    assert!(is_absent(&first_result(probe(&*with_residue_days, &subjects, &[]).await).await));
+    assert!(is_absent(
+        &first_result(probe(&*with_residue_days, &subjects, &[]).await).await
+    ));
 
     let rule = "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>\
         <Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>\
         <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration></Rule></LifecycleConfiguration>";
     bucket.put_subresource("", &[("lifecycle", "")], rule).await;
-    match first_result(probe(&*connector, &subjects, &[]).await).await.unwrap() {
-        Presence::Absent { residue_until, evidence } => {
-            assert_eq!(residue_until, Some(retain_until + SignedDuration::from_hours(48)));
+    match first_result(probe(&*connector, &subjects, &[]).await)
+        .await
+        .unwrap()
+    {
+        Presence::Absent {
+            residue_until,
+            evidence,
+        } => {
+            assert_eq!(
+                residue_until,
+                Some(retain_until + SignedDuration::from_hours(48))
+            );
             assert_eq!(evidence.0["lockedUntil"], retain_until.to_string());
         }
         other => panic!("{other:?}"),
@@ -174,7 +204,11 @@ async fn reports_legal_hold_and_erases_other_objects() {
     bucket.block_erasure(&subjects[0]).await;
     let connector = bucket.connector();
     for _ in 0..2 {
-        let failure = erase(&*connector, &subjects).await.unwrap().remove(0).unwrap_err();
+        let failure = erase(&*connector, &subjects)
+            .await
+            .unwrap()
+            .remove(0)
+            .unwrap_err();
         assert_eq!(failure.reason, FailureReason::Refused);
         assert!(failure.detail.contains("legal hold"), "{failure}");
         assert_eq!(bucket.count_remaining(&subjects[0]).await, 1);
@@ -200,7 +234,10 @@ async fn check_reports_unset_residue_days_and_missing_bucket() {
         object_store.bucket = "nowhere".into();
     }
     let findings = bucket.connector_to(&missing_bucket).check().await.unwrap();
-    assert!(findings.iter().all(|f| f.severity == Severity::Blocking), "{findings:?}");
+    assert!(
+        findings.iter().all(|f| f.severity == Severity::Blocking),
+        "{findings:?}"
+    );
     assert!(findings[0].detail.contains("nowhere") && !findings[0].detail.contains(BUCKET));
 }
 
@@ -216,7 +253,9 @@ async fn exports_all_versions_of_subjects_objects() {
         (format!("uploads/{id}/film.mkv"), large_body.as_str()),
         (format!("avatars/{id}.png"), "newer"),
     ] {
-        bucket.request_ok(Method::Put, &object, &[], &[], body).await;
+        bucket
+            .request_ok(Method::Put, &object, &[], &[], body)
+            .await;
     }
 
     let (evidence, items) = export_ok(&*bucket.connector(), &subject).await;

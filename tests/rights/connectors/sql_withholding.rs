@@ -5,7 +5,7 @@ use domicile::ledger::model::{Evidence, Severity};
 use serde_json::json;
 
 use super::postgres::rule;
-use super::suite::{TEST_LIMITS, ExportItem, export, export_ok, identifiers, with_withhold};
+use super::suite::{ExportItem, TEST_LIMITS, export, export_ok, identifiers, with_withhold};
 use super::{mysql, postgres};
 
 const SCHEMA_SQL: &str = "
@@ -16,7 +16,8 @@ const SCHEMA_SQL: &str = "
 
 async fn secret_advice(connector: &dyn Connector) -> Vec<String> {
     let findings = connector.check().await.unwrap().into_iter();
-    let advice = findings.filter(|f| f.severity == Severity::Advice && f.detail.contains("secrets"));
+    let advice =
+        findings.filter(|f| f.severity == Severity::Advice && f.detail.contains("secrets"));
     advice.map(|finding| finding.detail).collect()
 }
 
@@ -72,7 +73,10 @@ async fn assert_secrets_are_flagged_until_withheld(
     assert!(failure.detail.contains("customer.ssn"), "{failure}");
 }
 
-fn postgres_connector(fixture: &postgres::PostgresFixture, withhold: &[&str]) -> Box<dyn Connector> {
+fn postgres_connector(
+    fixture: &postgres::PostgresFixture,
+    withhold: &[&str],
+) -> Box<dyn Connector> {
     let store = fixture.database(&[&fixture.server.address]);
     let target = postgres::target("app", Some(store), vec![rule("customer", "id", "id", &[])]);
     fixture.connector_for_target(&with_withhold(target, withhold), TEST_LIMITS)
@@ -82,7 +86,10 @@ fn postgres_connector(fixture: &postgres::PostgresFixture, withhold: &[&str]) ->
 async fn postgresql_secrets_are_flagged_until_withheld() {
     let fixture = postgres::postgres_with_schema(SCHEMA_SQL).await;
     let connect = |withhold: &[&str]| postgres_connector(&fixture, withhold);
-    assert_secrets_are_flagged_until_withheld(connect, async |sql| fixture.server.execute(sql).await).await;
+    assert_secrets_are_flagged_until_withheld(connect, async |sql| {
+        fixture.server.execute(sql).await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,7 +99,10 @@ async fn mariadb_secrets_are_flagged_until_withheld() {
         let target = mysql::target("shop", vec![rule("customer", "id", "id", &[])]);
         fixture.connector_for_target(&with_withhold(target, withhold))
     };
-    assert_secrets_are_flagged_until_withheld(connect, async |sql| fixture.server.execute(sql).await).await;
+    assert_secrets_are_flagged_until_withheld(connect, async |sql| {
+        fixture.server.execute(sql).await
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use domicile::connectors::{
-    SubjectResults, Connector, ExportWriter, TargetError, ConnectorLimits, Presence, FailureReason, Subject,
+    Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, SubjectResults,
+    TargetError,
 };
 use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
@@ -156,7 +157,10 @@ pub fn as_subjects(subjects: &[Identifiers]) -> Vec<Subject<'_>> {
 }
 
 /// Erases the subjects. Asserts that there is one result per subject and that no identifier leaks.
-pub async fn erase(connector: &dyn Connector, subjects: &[Identifiers]) -> Result<SubjectResults<Evidence>, TargetError> {
+pub async fn erase(
+    connector: &dyn Connector,
+    subjects: &[Identifiers],
+) -> Result<SubjectResults<Evidence>, TargetError> {
     let result = connector.erase(&as_subjects(subjects)).await;
     assert_no_identifier_leak(&format!("{result:?}"), subjects);
     if let Ok(results) = &result {
@@ -181,7 +185,9 @@ pub async fn probe(
 
 /// Erases the subjects and panics unless every erasure succeeds.
 pub async fn erase_ok(connector: &dyn Connector, subjects: &[Identifiers]) -> Vec<Evidence> {
-    let results = erase(connector, subjects).await.expect("the batch succeeds");
+    let results = erase(connector, subjects)
+        .await
+        .expect("the batch succeeds");
     results
         .into_iter()
         .map(|result| result.expect("each succeeds"))
@@ -193,7 +199,11 @@ pub fn is_absent(presence: &Result<Presence, TargetError>) -> bool {
 }
 
 /// Probes the subjects and asserts that each of them is absent.
-pub async fn assert_absent(connector: &dyn Connector, subjects: &[Identifiers], evidence: &[Evidence]) {
+pub async fn assert_absent(
+    connector: &dyn Connector,
+    subjects: &[Identifiers],
+    evidence: &[Evidence],
+) {
     let presences = probe(connector, subjects, evidence)
         .await
         .expect("the probe succeeds");
@@ -208,7 +218,10 @@ fn assert_no_identifier_leak(output: &str, subjects: &[Identifiers]) {
     for (_, value) in subjects.iter().flat_map(Identifiers::iter) {
         // Shorter values occur by chance.
         if value.len() >= 6 {
-            assert!(!output.contains(value), "an identifier is in the result: {output}");
+            assert!(
+                !output.contains(value),
+                "an identifier is in the result: {output}"
+            );
             assert!(!logs.contains(value), "an identifier is logged");
         }
     }
@@ -216,13 +229,18 @@ fn assert_no_identifier_leak(output: &str, subjects: &[Identifiers]) {
 }
 
 /// Returns the reason why a whole batch failed. Panics if the batch succeeded.
-fn batch_failure_reason<T: std::fmt::Debug>(result: Result<SubjectResults<T>, TargetError>) -> FailureReason {
+fn batch_failure_reason<T: std::fmt::Debug>(
+    result: Result<SubjectResults<T>, TargetError>,
+) -> FailureReason {
     result.expect_err("the whole batch fails").reason
 }
 
 /// Seeds the subjects and returns, for each of them, the lines that it added to
 /// [`TargetFixture::dump_contents`].
-async fn seed_all<W: TargetFixture>(fixture: &W, subjects: &[Identifiers]) -> Vec<BTreeSet<String>> {
+async fn seed_all<W: TargetFixture>(
+    fixture: &W,
+    subjects: &[Identifiers],
+) -> Vec<BTreeSet<String>> {
     let mut lines = Vec::with_capacity(subjects.len());
     let mut before = fixture.dump_contents().await;
     for subject in subjects {
@@ -239,11 +257,15 @@ async fn seed_all<W: TargetFixture>(fixture: &W, subjects: &[Identifiers]) -> Ve
 /// Erases half of the subjects. The other subjects' data must stay exactly as it was.
 pub async fn erases_batch_and_keeps_other_subjects<W: TargetFixture>() {
     let fixture = W::new().await;
-    let all: Vec<Identifiers> = (0..40).map(test_subject).chain(W::hostile_subjects()).collect();
+    let all: Vec<Identifiers> = (0..40)
+        .map(test_subject)
+        .chain(W::hostile_subjects())
+        .collect();
     let lines = seed_all(&fixture, &all).await;
     let lines: BTreeMap<Identifiers, _> = all.iter().cloned().zip(lines).collect();
     let before = fixture.dump_contents().await;
-    let (to_erase, to_keep): (Vec<_>, Vec<_>) = all.into_iter().enumerate().partition(|(n, _)| n % 2 == 0);
+    let (to_erase, to_keep): (Vec<_>, Vec<_>) =
+        all.into_iter().enumerate().partition(|(n, _)| n % 2 == 0);
     let to_erase: Vec<Identifiers> = to_erase.into_iter().map(|(_, p)| p).collect();
     let connector = fixture.connector();
     let evidence = erase_ok(&*connector, &to_erase).await;
@@ -259,7 +281,10 @@ pub async fn erases_batch_and_keeps_other_subjects<W: TargetFixture>() {
         assert!(missing.is_empty(), "{n} lost {missing:?}");
     }
     let kept_lines: BTreeSet<String> = before.difference(&erased_lines).cloned().collect();
-    assert!(kept_lines.is_subset(&remaining), "another subject lost data");
+    assert!(
+        kept_lines.is_subset(&remaining),
+        "another subject lost data"
+    );
     assert!(
         remaining.is_disjoint(&erased_lines),
         "data of an erased subject remains"
@@ -290,7 +315,10 @@ pub async fn treats_hostile_identifiers_as_literals<W: TargetFixture>() {
         let evidence = erase_ok(&*connector, std::slice::from_ref(subject)).await;
         assert_eq!(fixture.count_remaining(subject).await, 0, "{n}");
         let after = fixture.dump_contents().await.len();
-        assert!(before - after <= own_count, "{n} also erased data of other subjects");
+        assert!(
+            before - after <= own_count,
+            "{n} also erased data of other subjects"
+        );
         before = after;
         assert_absent(&*connector, std::slice::from_ref(subject), &evidence).await;
     }
@@ -306,7 +334,10 @@ pub async fn erasure_is_idempotent<W: TargetFixture>() {
     let first = erase_ok(&*connector, &subjects).await;
     assert!(first.iter().map(W::removed_count).sum::<u64>() > 0);
     let second = erase_ok(&*connector, &subjects).await;
-    assert!(second.iter().all(|e| W::removed_count(e) == 0), "{second:?}");
+    assert!(
+        second.iter().all(|e| W::removed_count(e) == 0),
+        "{second:?}"
+    );
     assert_absent(&*connector, &subjects, &second).await;
     // A new connector can verify the erasure too, without its evidence.
     assert_absent(&*fixture.connector(), &subjects, &[]).await;
@@ -325,7 +356,11 @@ pub async fn failure_of_one_subject_does_not_fail_batch<W: TargetFixture>() {
     let results = erase(&*connector, &subjects).await.unwrap();
     for (n, result) in results.iter().enumerate() {
         assert_eq!(result.is_err(), n == 17, "{n}: {result:?}");
-        assert_eq!(fixture.count_remaining(&subjects[n]).await > 0, n == 17, "{n}");
+        assert_eq!(
+            fixture.count_remaining(&subjects[n]).await > 0,
+            n == 17,
+            "{n}"
+        );
     }
     let failure = results[17].as_ref().unwrap_err();
     assert_eq!(failure.reason, FailureReason::Refused, "{failure}");
@@ -364,7 +399,10 @@ pub async fn times_out_on_frozen_server<W: TargetFixture>() {
             "{reason}"
         );
     }
-    assert!(elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2, "{elapsed:?}");
+    assert!(
+        elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2,
+        "{elapsed:?}"
+    );
     fixture.thaw();
     for connector in [a, b] {
         // The server now runs the requests that it received while frozen. They may delay a new
@@ -393,8 +431,14 @@ pub async fn reconnects_after_server_restart<W: TargetFixture>() {
         [Ok(Presence::Present)]
     );
     fixture.stop_server().await;
-    assert_eq!(batch_failure_reason(erase(&*connector, &subjects).await), FailureReason::Unreachable);
-    assert_eq!(batch_failure_reason(probe(&*connector, &subjects, &[]).await), FailureReason::Unreachable);
+    assert_eq!(
+        batch_failure_reason(erase(&*connector, &subjects).await),
+        FailureReason::Unreachable
+    );
+    assert_eq!(
+        batch_failure_reason(probe(&*connector, &subjects, &[]).await),
+        FailureReason::Unreachable
+    );
     fixture.start_server().await;
     fixture.seed(&subjects[0]).await;
     let evidence = erase_ok(&*connector, &subjects).await;
@@ -457,12 +501,18 @@ pub async fn rejects_subject_without_required_identifier<W: TargetFixture>() {
     let results = erase(&*connector, &subjects).await.unwrap();
     assert!(results[0].is_ok());
     for result in &results[1..] {
-        assert_eq!(result.as_ref().unwrap_err().reason, FailureReason::Identifier);
+        assert_eq!(
+            result.as_ref().unwrap_err().reason,
+            FailureReason::Identifier
+        );
     }
     let presences = probe(&*connector, &subjects, &[]).await.unwrap();
     assert!(is_absent(&presences[0]));
     for presence in &presences[1..] {
-        assert_eq!(presence.as_ref().unwrap_err().reason, FailureReason::Identifier);
+        assert_eq!(
+            presence.as_ref().unwrap_err().reason,
+            FailureReason::Identifier
+        );
     }
 }
 
@@ -538,7 +588,10 @@ pub async fn rejects_stale_replica<W: TargetFixture>() {
     for probe_evidence in [evidence.as_slice(), &[]] {
         match probe(&*stale, &subjects, probe_evidence).await {
             Err(_) => {}
-            Ok(presences) => assert!(presences[0].is_err(), "a stale replica proved {presences:?}"),
+            Ok(presences) => assert!(
+                presences[0].is_err(),
+                "a stale replica proved {presences:?}"
+            ),
         }
     }
     match erase(&*stale, &subjects).await {
@@ -584,25 +637,25 @@ macro_rules! conformance {
     (# $attribute:tt $module:ident, $world:ty) => {
         mod $module {
             $crate::conformance!(@ $attribute $world:
-                a_batch_and_nobody_else
-                hostile_identifiers
-                twice_is_as_good_as_once
-                one_poisoned_person_fails_alone
-                a_frozen_server_costs_a_bounded_time
-                a_server_that_is_away_comes_back
-                wrong_credentials
-                a_missing_object_is_no_success
-                who_lacks_an_identifier_isnt_erased
-                a_late_writer_is_caught
-                a_false_success_is_caught
-                a_stale_copy_proves_nothing
-                dropped_work_does_no_harm
-                trouble_erases_nobody
-                a_server_killed_in_mid_batch
-                rotated_credentials_are_taken_up
-                what_is_changed_meanwhile_goes
-                an_export_has_everything_and_nobody_elses
-                an_export_that_cant_go_on_ends
+                erases_batch_and_keeps_other_subjects
+                treats_hostile_identifiers_as_literals
+                erasure_is_idempotent
+                failure_of_one_subject_does_not_fail_batch
+                times_out_on_frozen_server
+                reconnects_after_server_restart
+                reports_invalid_credentials_and_recovers
+                fails_if_referenced_object_is_missing
+                rejects_subject_without_required_identifier
+                probe_detects_write_after_erasure
+                probe_detects_false_success
+                rejects_stale_replica
+                survives_canceled_operations
+                reports_no_false_success_during_faults
+                recovers_from_server_kill_during_batch
+                picks_up_rotated_credentials
+                erases_concurrently_modified_data
+                exports_exactly_the_subjects_data
+                export_fails_in_bounded_time_and_recovers
                 withheld_values_are_not_exported
             );
         }

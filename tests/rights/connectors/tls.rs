@@ -9,7 +9,7 @@ use std::time::Duration;
 use domicile::api::rights_targets::{
     CollectionErasure, IndexErasure, TableErasure, Topic, TopicErasure, files,
 };
-use domicile::connectors::{TargetError, ConnectorLimits, FailureReason, build_connector};
+use domicile::connectors::{ConnectorLimits, FailureReason, TargetError, build_connector};
 use domicile::ledger::workflow_file::{KafkaCluster, ObjectStore, Service, System, Target};
 use futures::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair};
@@ -49,7 +49,11 @@ async fn start_fake_server(kind: &'static str, tls: Option<TlsAcceptor>) -> u16 
     port
 }
 
-async fn handle_connection(kind: &str, mut stream: TcpStream, tls: Option<TlsAcceptor>) -> std::io::Result<()> {
+async fn handle_connection(
+    kind: &str,
+    mut stream: TcpStream,
+    tls: Option<TlsAcceptor>,
+) -> std::io::Result<()> {
     let has_tls = tls.is_some();
     match kind {
         "PostgreSQL" => {
@@ -167,12 +171,27 @@ fn url(kind: &str, port: u16) -> String {
 }
 
 /// Starts a fake server and returns the error of a connector that trusts only `trusted_ca`.
-async fn check_against_fake_server(kind: &'static str, trusted_ca: &str, tls: Option<TlsAcceptor>) -> TargetError {
+async fn check_against_fake_server(
+    kind: &'static str,
+    trusted_ca: &str,
+    tls: Option<TlsAcceptor>,
+) -> TargetError {
     let port = start_fake_server(kind, tls).await;
-    expect_check_failure(kind, trusted_ca, system_config(kind, port), &url(kind, port)).await
+    expect_check_failure(
+        kind,
+        trusted_ca,
+        system_config(kind, port),
+        &url(kind, port),
+    )
+    .await
 }
 
-async fn expect_check_failure(kind: &str, trusted_ca: &str, system: System, url: &str) -> TargetError {
+async fn expect_check_failure(
+    kind: &str,
+    trusted_ca: &str,
+    system: System,
+    url: &str,
+) -> TargetError {
     let credentials = temp_dir();
     let key = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIz";
     std::fs::create_dir(credentials.path().join("a")).unwrap();
@@ -229,7 +248,11 @@ fn unrelated_ca() -> (String, String) {
 }
 
 /// Checks all kinds of targets concurrently, because some of them fail only after a timeout.
-async fn check_all_kinds(trusted_ca: &str, tls: Option<&TlsAcceptor>, assert_failure: impl Fn(&str, &TargetError)) {
+async fn check_all_kinds(
+    trusted_ca: &str,
+    tls: Option<&TlsAcceptor>,
+    assert_failure: impl Fn(&str, &TargetError),
+) {
     let checks = TARGET_KINDS.map(|kind| check_against_fake_server(kind, trusted_ca, tls.cloned()));
     for (kind, failure) in TARGET_KINDS.iter().zip(join_all(checks).await) {
         assert_failure(kind, &failure);
@@ -242,7 +265,11 @@ async fn reports_unknown_ca() {
     let (certificate, key) = ca.issue_pem(&[HOST]);
     let tls = acceptor(&certificate, &key);
     check_all_kinds(&unrelated_ca().0, Some(&tls), |kind, failure| {
-        assert_eq!(failure.reason, FailureReason::Credentials, "{kind}: {failure}");
+        assert_eq!(
+            failure.reason,
+            FailureReason::Credentials,
+            "{kind}: {failure}"
+        );
         let remedy = match kind {
             "PostgreSQL" | "Redis" | "NATS" => "as ca.crt to the Secret that holds the URL",
             _ => "reference its key in caFrom",
@@ -286,7 +313,11 @@ async fn distinguishes_wrong_host_name_from_ca_used_as_leaf() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_server_without_tls() {
     check_all_kinds(&TestCa::new().pem, None, |kind, failure| {
-        assert_eq!(failure.reason, FailureReason::Credentials, "{kind}: {failure}");
+        assert_eq!(
+            failure.reason,
+            FailureReason::Credentials,
+            "{kind}: {failure}"
+        );
         let phrases: &[&str] = match kind {
             "PostgreSQL" | "MySQL" => &["does not support TLS"],
             "NATS" => &["offers no TLS", "does not use TLS on this port"],

@@ -7,8 +7,8 @@ use domicile::ledger::model::{Finding, Identifiers, Severity};
 use serde_json::json;
 
 use super::mysql::MariaDbFixture;
-use super::postgres::{WORKER_ROLE, rule, row_counts, postgres_with_schema};
-use super::suite::{ExportItem, erase_ok, export_ok, identifiers, assert_absent};
+use super::postgres::{WORKER_ROLE, postgres_with_schema, row_counts, rule};
+use super::suite::{ExportItem, assert_absent, erase_ok, export_ok, identifiers};
 
 /// The data subject has the same ID as a product.
 const VERSIONS_SCHEMA: &str = "CREATE TABLE users (id int PRIMARY KEY, email varchar(50)); \
@@ -38,7 +38,10 @@ fn rules(item_type: Option<&str>) -> Vec<TableErasure> {
 
 async fn findings_with_severity(connector: &dyn Connector, severity: Severity) -> Vec<Finding> {
     let findings = connector.check().await.expect("the rule check succeeds");
-    findings.into_iter().filter(|f| f.severity == severity).collect()
+    findings
+        .into_iter()
+        .filter(|f| f.severity == severity)
+        .collect()
 }
 
 /// Asserts that a rule without a type filter is reported, and that a rule with one erases only the
@@ -49,14 +52,20 @@ async fn assert_erases_only_subject_rows(connector: impl Fn(Option<&str>) -> Box
     assert_eq!(findings[0].about.as_deref(), Some("versions.item_id"));
     let legacy_detail = "the rule of versions leaves out which kind of thing item_id has the number of, so that the rows of others with the \
                   same number go, too, such as a product's: add only: {item_type: …} with what item_type is where it is a person";
-    assert!(findings[0].matches_acceptance(legacy_detail), "{findings:?}");
+    assert!(
+        findings[0].matches_acceptance(legacy_detail),
+        "{findings:?}"
+    );
     assert!(
         findings[0].detail.contains("Add `only: {item_type: …}`"),
         "{findings:?}"
     );
 
     let connector = connector(Some("User"));
-    assert_eq!(findings_with_severity(&*connector, Severity::Omission).await, []);
+    assert_eq!(
+        findings_with_severity(&*connector, Severity::Omission).await,
+        []
+    );
     let (_, items) = export_ok(&*connector, &una()[0]).await;
     let versions = items.iter().filter_map(|item| match item {
         ExportItem::Record(table, record) if table == "versions" => Some(&record["name"]),
@@ -71,16 +80,23 @@ async fn assert_erases_only_subject_rows(connector: impl Fn(Option<&str>) -> Box
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn postgresql_keeps_product_with_same_id_as_customer() {
     let fixture = postgres_with_schema(VERSIONS_SCHEMA).await;
-    assert_erases_only_subject_rows(|item_type| fixture.connector_for_rules(rules(item_type))).await;
+    assert_erases_only_subject_rows(|item_type| fixture.connector_for_rules(rules(item_type)))
+        .await;
     let remaining_sql = "SELECT string_agg(name, ', ' ORDER BY id) FROM versions";
-    assert_eq!(fixture.server.query_value(remaining_sql).await, "A chair, another, Uwe");
+    assert_eq!(
+        fixture.server.query_value(remaining_sql).await,
+        "A chair, another, Uwe"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mariadb_keeps_product_with_same_id_as_customer() {
     let fixture = MariaDbFixture::with_schema(&[], VERSIONS_SCHEMA).await;
-    assert_erases_only_subject_rows(|item_type| fixture.connector_for_rules(rules(item_type))).await;
-    let remaining = fixture.server.query_column("SELECT name FROM versions ORDER BY id");
+    assert_erases_only_subject_rows(|item_type| fixture.connector_for_rules(rules(item_type)))
+        .await;
+    let remaining = fixture
+        .server
+        .query_column("SELECT name FROM versions ORDER BY id");
     assert_eq!(remaining.await, ["A chair", "another", "Uwe"]);
 }
 
@@ -113,13 +129,23 @@ async fn only_filter_supports_integer_and_enum_columns() {
         with_only_filter(tags(), "content_type_id", "7"),
         with_only_filter(notes, "owner_kind", "person"),
     ]);
-    assert_eq!(findings_with_severity(&*connector, Severity::Omission).await, []);
+    assert_eq!(
+        findings_with_severity(&*connector, Severity::Omission).await,
+        []
+    );
     let evidence = erase_ok(&*connector, &una()).await;
     assert_eq!(row_counts(&evidence[0]), ["notes 1", "people 1", "tags 1"]);
     let remaining_sql = "SELECT string_agg(x, ', ') FROM (SELECT tag FROM tags UNION ALL SELECT note FROM notes) AS t (x)";
-    assert_eq!(fixture.server.query_value(remaining_sql).await, "a chair's, a chair's");
+    assert_eq!(
+        fixture.server.query_value(remaining_sql).await,
+        "a chair's, a chair's"
+    );
     let invalid_rule = with_only_filter(tags(), "content_type_id", "User");
-    let findings = findings_with_severity(&*fixture.connector_for_rules(vec![invalid_rule]), Severity::Blocking).await;
+    let findings = findings_with_severity(
+        &*fixture.connector_for_rules(vec![invalid_rule]),
+        Severity::Blocking,
+    )
+    .await;
     assert!(
         findings[0]
             .detail
@@ -135,7 +161,11 @@ async fn reports_only_filter_value_that_matches_no_row() {
         "{VERSIONS_SCHEMA}; INSERT INTO versions SELECT id + 10 * n, item_type, item_id FROM versions, generate_series(1, 20) AS n; ANALYZE versions"
     ))
     .await;
-    let findings = findings_with_severity(&*fixture.connector_for_rules(rules(Some("Users"))), Severity::Advice).await;
+    let findings = findings_with_severity(
+        &*fixture.connector_for_rules(rules(Some("Users"))),
+        Severity::Advice,
+    )
+    .await;
     assert!(
         findings.iter().any(|f| f
             .detail
@@ -143,7 +173,11 @@ async fn reports_only_filter_value_that_matches_no_row() {
         "{findings:?}"
     );
     assert_eq!(
-        findings_with_severity(&*fixture.connector_for_rules(rules(Some("User"))), Severity::Advice).await,
+        findings_with_severity(
+            &*fixture.connector_for_rules(rules(Some("User"))),
+            Severity::Advice
+        )
+        .await,
         []
     );
 }
@@ -155,7 +189,11 @@ async fn suggests_only_filter_for_uncovered_polymorphic_table() {
         "{VERSIONS_SCHEMA}; CREATE TABLE comments (item_type text, item_id int, text text); CREATE TABLE stock (item_id int, pieces int)"
     ))
     .await;
-    let findings = findings_with_severity(&*fixture.connector_for_rules(rules(Some("User"))), Severity::Omission).await;
+    let findings = findings_with_severity(
+        &*fixture.connector_for_rules(rules(Some("User"))),
+        Severity::Omission,
+    )
+    .await;
     assert_eq!(findings.len(), 1, "{findings:?}");
     assert_eq!(findings[0].about.as_deref(), Some("comments"));
     assert!(
@@ -176,9 +214,21 @@ async fn reports_cascade_to_rows_shared_with_other_subjects() {
     let expected_prefix =
         "erasing a row of users also deletes the rows of messages that refer to it, even if ";
     let users = || rule("users", "email", "email", &[]);
-    let fixture = postgres_with_schema(&format!("{schema}; GRANT SELECT ON messages TO \"{WORKER_ROLE}\"")).await;
-    let findings = findings_with_severity(&*fixture.connector_for_rules(vec![users()]), Severity::Advice).await;
-    assert!(findings.iter().any(|f| f.detail.starts_with(expected_prefix)), "{findings:?}");
+    let fixture = postgres_with_schema(&format!(
+        "{schema}; GRANT SELECT ON messages TO \"{WORKER_ROLE}\""
+    ))
+    .await;
+    let findings = findings_with_severity(
+        &*fixture.connector_for_rules(vec![users()]),
+        Severity::Advice,
+    )
+    .await;
+    assert!(
+        findings
+            .iter()
+            .any(|f| f.detail.starts_with(expected_prefix)),
+        "{findings:?}"
+    );
 
     // On MariaDB, list `messages` too, because the worker's user normally sees only the listed
     // tables.
@@ -188,6 +238,15 @@ async fn reports_cascade_to_rows_shared_with_other_subjects() {
         follow: [("sender".to_owned(), "users".to_owned())].into(),
         ..TableErasure::default()
     };
-    let findings = findings_with_severity(&*fixture.connector_for_rules(vec![users(), messages]), Severity::Advice).await;
-    assert!(findings.iter().any(|f| f.detail.starts_with(expected_prefix)), "{findings:?}");
+    let findings = findings_with_severity(
+        &*fixture.connector_for_rules(vec![users(), messages]),
+        Severity::Advice,
+    )
+    .await;
+    assert!(
+        findings
+            .iter()
+            .any(|f| f.detail.starts_with(expected_prefix)),
+        "{findings:?}"
+    );
 }

@@ -62,7 +62,11 @@ pub fn target(url: &str) -> Target {
     }
 }
 
-pub fn webhook_connector(target: &Target, credentials: &Path, limits: ConnectorLimits) -> Box<dyn Connector> {
+pub fn webhook_connector(
+    target: &Target,
+    credentials: &Path,
+    limits: ConnectorLimits,
+) -> Box<dyn Connector> {
     let missing_dir = Path::new("/nonexistent");
     build_connector(target, missing_dir, credentials, "x", limits).unwrap()
 }
@@ -162,7 +166,8 @@ impl TargetFixture for WebhookFixture {
     const HAS_REPLICAS: bool = false;
 
     async fn new() -> Self {
-        let (address, dir, credentials) = (Subnet::new().address(1).to_string(), temp_dir(), temp_dir());
+        let (address, dir, credentials) =
+            (Subnet::new().address(1).to_string(), temp_dir(), temp_dir());
         std::fs::write(dir.path().join("service.py"), SERVICE_SCRIPT).unwrap();
         let volume = TmpfsVolume::mount(&dir.path().join("data"), 4);
         let ca = TestCa::new();
@@ -178,7 +183,10 @@ impl TargetFixture for WebhookFixture {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (stdin, stdout) = (sql_shell.stdin.take().unwrap(), sql_shell.stdout.take().unwrap());
+        let (stdin, stdout) = (
+            sql_shell.stdin.take().unwrap(),
+            sql_shell.stdout.take().unwrap(),
+        );
         let fixture = Self {
             process: Mutex::new(spawn_service(dir.path(), &address, SIGNING_KEY)),
             volume,
@@ -267,7 +275,8 @@ impl TargetFixture for WebhookFixture {
 
     async fn block_erasure(&self, subject: &Identifiers) {
         let email = &subject.values("email")[0];
-        let condition = format!("WHEN old.email = '{email}' BEGIN SELECT RAISE(ABORT, 'kept'); END");
+        let condition =
+            format!("WHEN old.email = '{email}' BEGIN SELECT RAISE(ABORT, 'kept'); END");
         let trigger = format!("CREATE TRIGGER keeps BEFORE DELETE ON subscriber {condition}");
         self.sql(&trigger, &[]);
     }

@@ -8,7 +8,9 @@ use axum::Router;
 use axum::body::to_bytes;
 use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode};
-use domicile::connectors::{Connector, ExportWriter, TargetError, ConnectorLimits, Presence, FailureReason, Subject};
+use domicile::connectors::{
+    Connector, ConnectorLimits, ExportWriter, FailureReason, Presence, Subject, TargetError,
+};
 use domicile::ledger::model::{Identifiers, Severity};
 use domicile::ledger::workflow_file::System;
 use futures::FutureExt as _;
@@ -17,8 +19,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::suite::{TEST_LIMITS, erase, erase_ok, test_subject, probe, as_subjects};
-use super::webhook::{SIGNING_KEY, webhook_connector, target, write_signing_key};
+use super::suite::{TEST_LIMITS, as_subjects, erase, erase_ok, probe, test_subject};
+use super::webhook::{SIGNING_KEY, target, webhook_connector, write_signing_key};
 use crate::servers::temp_dir;
 use crate::subnet::Subnet;
 
@@ -57,7 +59,9 @@ struct FakeService {
 }
 
 impl FakeService {
-    async fn new(handler: impl Fn(&RecordedRequest) -> (u16, String) + Send + Sync + 'static) -> Self {
+    async fn new(
+        handler: impl Fn(&RecordedRequest) -> (u16, String) + Send + Sync + 'static,
+    ) -> Self {
         let address = Subnet::new().address(1);
         let listener = tokio::net::TcpListener::bind((address, 0)).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -121,9 +125,18 @@ async fn rejects_malformed_and_error_responses() {
     let cases: [(HandlerFn, FailureReason); 17] = [
         (|_| (200, String::new()), FailureReason::Refused),
         (|_| (204, String::new()), FailureReason::Refused),
-        (|_| (200, "<html>gone</html>".into()), FailureReason::Refused),
-        (|_| (200, r#"{"people": []}"#.into()), FailureReason::Refused),
-        (|_| (200, r#"{"state": "gone"}"#.into()), FailureReason::Refused),
+        (
+            |_| (200, "<html>gone</html>".into()),
+            FailureReason::Refused,
+        ),
+        (
+            |_| (200, r#"{"people": []}"#.into()),
+            FailureReason::Refused,
+        ),
+        (
+            |_| (200, r#"{"state": "gone"}"#.into()),
+            FailureReason::Refused,
+        ),
         // An unknown ID, a repeated ID in place of another, and an extra entry.
         (
             |request| {
@@ -153,13 +166,27 @@ async fn rejects_malformed_and_error_responses() {
             |request| (200, request.response_for_all("erased").to_string()),
             FailureReason::Refused,
         ),
-        (|request| (200, request.response_for_all("Gone").to_string()), FailureReason::Refused),
         (
-            |request| (200, request.response_for_all("gone").to_string() + &" ".repeat(17 << 20)),
+            |request| (200, request.response_for_all("Gone").to_string()),
+            FailureReason::Refused,
+        ),
+        (
+            |request| {
+                (
+                    200,
+                    request.response_for_all("gone").to_string() + &" ".repeat(17 << 20),
+                )
+            },
             FailureReason::Protocol,
         ),
-        (|request| (302, request.response_for_all("gone").to_string()), FailureReason::Missing),
-        (|request| (404, request.response_for_all("gone").to_string()), FailureReason::Missing),
+        (
+            |request| (302, request.response_for_all("gone").to_string()),
+            FailureReason::Missing,
+        ),
+        (
+            |request| (404, request.response_for_all("gone").to_string()),
+            FailureReason::Missing,
+        ),
         (
             |request| (401, request.response_for_all("gone").to_string()),
             FailureReason::Credentials,
@@ -168,7 +195,10 @@ async fn rejects_malformed_and_error_responses() {
             |request| (503, request.response_for_all("gone").to_string()),
             FailureReason::Unreachable,
         ),
-        (|request| (422, request.response_for_all("gone").to_string()), FailureReason::Refused),
+        (
+            |request| (422, request.response_for_all("gone").to_string()),
+            FailureReason::Refused,
+        ),
         (|_| (0, String::new()), FailureReason::Timeout),
     ];
     let subjects = [test_subject(1), test_subject(2)];
@@ -177,7 +207,11 @@ async fn rejects_malformed_and_error_responses() {
         let connector = service.connector();
         let failure = probe(&*connector, &subjects, &[]).await.unwrap_err();
         assert_eq!(failure.reason, reason, "{n}: {failure}");
-        assert_eq!(service.take_requests().len(), 1, "{n}: the request was retried or redirected");
+        assert_eq!(
+            service.take_requests().len(),
+            1,
+            "{n}: the request was retried or redirected"
+        );
     }
 }
 
@@ -200,9 +234,14 @@ async fn maps_results_to_subjects_by_id() {
     let connector = service.connector();
     let subjects: Vec<Identifiers> = (1..5).map(test_subject).collect();
     let results = erase(&*connector, &subjects).await.unwrap();
-    let found = results[..3].iter().map(|result| result.as_ref().unwrap().found());
+    let found = results[..3]
+        .iter()
+        .map(|result| result.as_ref().unwrap().found());
     assert_eq!(found.collect::<Vec<_>>(), [Some(true), Some(false), None]);
-    assert_eq!(results[3].as_ref().unwrap_err().reason, FailureReason::Refused);
+    assert_eq!(
+        results[3].as_ref().unwrap_err().reason,
+        FailureReason::Refused
+    );
     let presences = probe(&*connector, &subjects, &[]).await.unwrap();
     assert_eq!(presences[1], Ok(Presence::Present));
     let is_absent = |n: usize| matches!(presences[n], Ok(Presence::Absent { .. }));
@@ -231,19 +270,24 @@ async fn residue_period_combines_service_and_workflow_values() {
         })
         .await;
         let connector = service.connector_with(|target| target.residue_days = residue_days);
-        let presence = probe(&*connector, &[test_subject(1)], &[]).await.unwrap().remove(0);
+        let presence = probe(&*connector, &[test_subject(1)], &[])
+            .await
+            .unwrap()
+            .remove(0);
         let Ok(Presence::Absent { residue_until, .. }) = presence else {
             panic!("{presence:?}");
         };
         let remaining = residue_until.map(|until| until.duration_since(Timestamp::now()));
-        let remaining = remaining.map(|remaining| (remaining + SignedDuration::from_hours(1)).as_hours() / 24);
+        let remaining =
+            remaining.map(|remaining| (remaining + SignedDuration::from_hours(1)).as_hours() / 24);
         assert_eq!(remaining, expected, "{reported_days:?} {residue_days:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_are_batched_minimal_and_signed() {
-    let service = FakeService::new(|received| (200, received.response_for_all("erased").to_string())).await;
+    let service =
+        FakeService::new(|received| (200, received.response_for_all("erased").to_string())).await;
     let connector = service.connector();
     let mut subjects: Vec<Identifiers> = (0..150).map(test_subject).collect();
     subjects.push(test_subject(0));
@@ -264,8 +308,18 @@ async fn requests_are_batched_minimal_and_signed() {
     // The requests have the same fields as the example in the OpenAPI document.
     let spec: Value = serde_yaml::from_str(OPENAPI_SPEC).unwrap();
     let example = spec.pointer("/components/schemas/People/example/people/0");
-    let field_names = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    assert_eq!(field_names(example.unwrap()), field_names(&received[0].body["people"][0]));
+    let field_names = |object: &Value| {
+        object
+            .as_object()
+            .unwrap()
+            .keys()
+            .cloned()
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(
+        field_names(example.unwrap()),
+        field_names(&received[0].body["people"][0])
+    );
 }
 
 /// A retry reuses the message ID and body until the service responds successfully. The next erasure
@@ -287,7 +341,10 @@ async fn retry_reuses_message_id() {
     erase_ok(&*connector, &subjects).await;
     erase_ok(&*connector, &subjects).await;
     let received = service.take_requests();
-    let ids: Vec<&str> = received.iter().map(|recorded| recorded.header("webhook-id")).collect();
+    let ids: Vec<&str> = received
+        .iter()
+        .map(|recorded| recorded.header("webhook-id"))
+        .collect();
     assert!(ids[0] == ids[1] && ids[1] == ids[2], "{ids:?}");
     assert_eq!(received[0].body, received[2].body);
     assert_ne!(ids[2], ids[3]);
@@ -345,7 +402,10 @@ async fn streams_ndjson_export() {
     let service = FakeService::new(move |_| (200, example.clone())).await;
     let (connector, subjects) = (service.connector(), [test_subject(1)]);
     let mut writer = CollectingWriter::default();
-    let evidence = connector.export(as_subjects(&subjects)[0], &mut writer).await.unwrap();
+    let evidence = connector
+        .export(as_subjects(&subjects)[0], &mut writer)
+        .await
+        .unwrap();
     assert_eq!(evidence.0["records"], 1);
     assert_eq!(evidence.found(), Some(true));
     let letter = "letters/1.txt: Dear Ada, see you";
@@ -395,15 +455,24 @@ async fn rejects_truncated_or_malformed_export() {
         let response = body.clone();
         let service = FakeService::new(move |_| (200, response.clone())).await;
         let (connector, subjects) = (service.connector(), [test_subject(1)]);
-        let result = connector.export(as_subjects(&subjects)[0], &mut CollectingWriter::default()).await;
+        let result = connector
+            .export(as_subjects(&subjects)[0], &mut CollectingWriter::default())
+            .await;
         assert_eq!(result.is_ok(), is_valid, "{result:?}");
     }
     // Without an export URL, the error names the missing field.
     let service = FakeService::new(|_| (200, String::new())).await;
-    let connector = webhook_connector(&target(&service.url), service.credentials.path(), TEST_LIMITS);
+    let connector = webhook_connector(
+        &target(&service.url),
+        service.credentials.path(),
+        TEST_LIMITS,
+    );
     let subjects = [test_subject(1)];
     let first_subject: Subject<'_> = as_subjects(&subjects)[0];
-    let failure = connector.export(first_subject, &mut CollectingWriter::default()).await.unwrap_err();
+    let failure = connector
+        .export(first_subject, &mut CollectingWriter::default())
+        .await
+        .unwrap_err();
     assert!(failure.detail.contains("exportURL"), "{failure}");
 }
 
@@ -425,7 +494,9 @@ async fn operation_timeout_covers_all_batches() {
     assert!(started_at.elapsed() < Duration::from_secs(30));
     let timeouts = presences.iter().flat_map(|s| s.as_ref().err());
     assert_eq!(
-        timeouts.filter(|f| f.reason == FailureReason::Timeout).count(),
+        timeouts
+            .filter(|f| f.reason == FailureReason::Timeout)
+            .count(),
         400
     );
 }

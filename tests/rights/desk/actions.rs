@@ -1,15 +1,17 @@
 //! Tests the actions that users perform on requests through the desk's forms.
 
-use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, SubjectMessage, RequestState};
-use domicile::ledger::{RequestAction, ActionOutcome};
+use domicile::ledger::model::{
+    Identifiers, PrivacyRequestKind, RequestState, SubjectMessage, Submission,
+};
+use domicile::ledger::{ActionOutcome, RequestAction};
 use domicile::rights::export_format::{self, FrameTag};
 
-use super::fixture::{DeskFixture, CANARY, PageResponse, team_lead, read_only_user};
 use super::canary_submission;
-use crate::with_timeout;
+use super::fixture::{CANARY, DeskFixture, PageResponse, read_only_user, team_lead};
 use crate::ledger::fixture::new_deletion;
 use crate::log::captured_logs;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 fn unverified_submission(kind: PrivacyRequestKind) -> Submission {
     Submission {
@@ -30,13 +32,28 @@ async fn approval_opens_next_request_and_is_shown_to_other_users() {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
         let targets = fixture.targets();
-        let first = fixture.ledger.submit(&unverified_submission(PrivacyRequestKind::Deletion), &targets).await;
-        let second = fixture.ledger.submit(&unverified_submission(PrivacyRequestKind::Deletion), &targets).await;
+        let first = fixture
+            .ledger
+            .submit(
+                &unverified_submission(PrivacyRequestKind::Deletion),
+                &targets,
+            )
+            .await;
+        let second = fixture
+            .ledger
+            .submit(
+                &unverified_submission(PrivacyRequestKind::Deletion),
+                &targets,
+            )
+            .await;
         let path = format!("/requests/{first}");
         let page = fixture.get(&path).await;
         let approve = format!("{path}/approve");
         let response = fixture.submit_form(&page, &approve, "").await;
-        assert_eq!(redirect_location(&response), format!("/requests/{second}?done={first}"));
+        assert_eq!(
+            redirect_location(&response),
+            format!("/requests/{second}?done={first}")
+        );
         assert_eq!(fixture.ledger.state(first).await, RequestState::Open);
         let after = fixture.get(redirect_location(&response)).await;
         assert!(
@@ -52,18 +69,24 @@ async fn approval_opens_next_request_and_is_shown_to_other_users() {
         let conflict = fixture.submit_form(&page, &refuse, "reason=other").await;
         assert_eq!(conflict.status, 409, "{conflict:?}");
         assert!(
-            conflict.text
+            conflict
+                .text
                 .contains("ada@example.com approved the request just now."),
             "{}",
             conflict.text
         );
         let reloaded = fixture.get(&path).await;
         assert!(
-            reloaded.text.contains("ada@example.com approved the request"),
+            reloaded
+                .text
+                .contains("ada@example.com approved the request"),
             "{}",
             reloaded.text
         );
-        assert!(!reloaded.text.contains(&approve), "it can't be approved twice");
+        assert!(
+            !reloaded.text.contains(&approve),
+            "it can't be approved twice"
+        );
         // After the last pending request, the redirect leads back to that request.
         let last = format!("/requests/{second}");
         let page = fixture.get(&last).await;
@@ -110,20 +133,36 @@ async fn extends_closes_withdraws_and_retries_requests() {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
         let targets = fixture.targets();
-        let correction = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Correction), &targets).await;
-        let opt_out = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::OptOut), &targets).await;
-        let no_match = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &targets).await;
+        let correction = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Correction), &targets)
+            .await;
+        let opt_out = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::OptOut), &targets)
+            .await;
+        let no_match = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Deletion), &targets)
+            .await;
         fixture.ledger.finish_steps("a", Some(false)).await;
         fixture.ledger.finish_steps("b", Some(false)).await;
         for (id, action, fields, state) in [
-            (correction, "extend", "reason=complexity", RequestState::InReview),
+            (
+                correction,
+                "extend",
+                "reason=complexity",
+                RequestState::InReview,
+            ),
             (correction, "close", "", RequestState::Closed),
             (opt_out, "withdraw", "", RequestState::Withdrawn),
             (no_match, "retry", "", RequestState::Open),
         ] {
             let path = format!("/requests/{id}");
             let page = fixture.get(&path).await;
-            let response = fixture.submit_form(&page, &format!("{path}/{action}"), fields).await;
+            let response = fixture
+                .submit_form(&page, &format!("{path}/{action}"), fields)
+                .await;
             assert_eq!(response.status, 303, "{action}: {response:?}");
             assert_eq!(fixture.ledger.state(id).await, state, "{action}");
         }
@@ -143,14 +182,21 @@ async fn hides_and_rejects_actions_without_permission() {
         let mut fixture = DeskFixture::new().await;
         let id = fixture
             .ledger
-            .submit(&unverified_submission(PrivacyRequestKind::Deletion), &fixture.targets())
+            .submit(
+                &unverified_submission(PrivacyRequestKind::Deletion),
+                &fixture.targets(),
+            )
             .await;
         let path = format!("/requests/{id}");
         fixture.set_user(team_lead("ada"));
         let page = fixture.get(&path).await;
         fixture.set_user(read_only_user(true, true));
         let read_only_page = fixture.get(&path).await;
-        assert!(!read_only_page.text.contains("<form method=\"post\""), "{}", read_only_page.text);
+        assert!(
+            !read_only_page.text.contains("<form method=\"post\""),
+            "{}",
+            read_only_page.text
+        );
         for action in ["approve", "refuse", "withdraw", "extend"] {
             let forbidden = fixture
                 .submit_form(&page, &format!("{path}/{action}"), "reason=other")
@@ -162,7 +208,10 @@ async fn hides_and_rejects_actions_without_permission() {
                 forbidden.text
             );
         }
-        assert_eq!(fixture.ledger.state(id).await, RequestState::AwaitingApproval);
+        assert_eq!(
+            fixture.ledger.state(id).await,
+            RequestState::AwaitingApproval
+        );
     })
     .await;
 }
@@ -176,7 +225,10 @@ async fn action_is_applied_once_if_failover_loses_commit_response() {
         fixture.set_user(team_lead("ada"));
         let id = fixture
             .ledger
-            .submit(&unverified_submission(PrivacyRequestKind::Deletion), &fixture.targets())
+            .submit(
+                &unverified_submission(PrivacyRequestKind::Deletion),
+                &fixture.targets(),
+            )
             .await;
         let path = format!("/requests/{id}");
         let page = fixture.get(&path).await;
@@ -253,10 +305,14 @@ async fn viewing_subject_requires_permission_and_is_audited() {
         let reloaded = fixture.get(&path).await;
         assert!(!reloaded.text.contains(CANARY));
         // Viewing the subject does not invalidate forms that were loaded earlier.
-        let closed = fixture.submit_form(&page, &format!("{path}/close"), "").await;
+        let closed = fixture
+            .submit_form(&page, &format!("{path}/close"), "")
+            .await;
         assert_eq!(closed.status, 303, "{closed:?}");
         let letters = fixture.get(&format!("{path}/letters")).await;
-        fixture.submit_form(&letters, &format!("{path}/letter"), "").await;
+        fixture
+            .submit_form(&letters, &format!("{path}/letter"), "")
+            .await;
         let gone = fixture.submit_form(&page, &path, "").await;
         assert_eq!((gone.status, count_data_accesses(&fixture).await), (410, 1));
         let message_count = fixture
@@ -267,7 +323,10 @@ async fn viewing_subject_requires_permission_and_is_audited() {
 
         fixture.set_user(read_only_user(true, true));
         let forbidden = fixture.submit_form(&page, &path, "").await;
-        assert_eq!((forbidden.status, count_data_accesses(&fixture).await), (403, 1));
+        assert_eq!(
+            (forbidden.status, count_data_accesses(&fixture).await),
+            (403, 1)
+        );
         assert!(
             forbidden.text.contains("RBAC verb identify"),
             "{}",
@@ -317,7 +376,13 @@ async fn export_can_be_downloaded_until_it_is_delivered() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
-        let id = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Access), &fixture.targets()).await;
+        let id = fixture
+            .ledger
+            .submit(
+                &canary_submission(PrivacyRequestKind::Access),
+                &fixture.targets(),
+            )
+            .await;
         let mut stream = Vec::new();
         export_format::write_frame(&mut stream, FrameTag::Collection, b"public.customer");
         export_format::write_frame(&mut stream, FrameTag::Record, b"{\"id\": 4711}");
@@ -328,7 +393,9 @@ async fn export_can_be_downloaded_until_it_is_delivered() {
         let page = fixture.get(&path).await;
         // The export can be downloaded any number of times.
         for _ in 0..2 {
-            let download = fixture.submit_form(&page, &format!("{path}/copy"), "").await;
+            let download = fixture
+                .submit_form(&page, &format!("{path}/copy"), "")
+                .await;
             assert_eq!(download.status, 200, "{download:?}");
             assert!(download.text.starts_with("PK") && download.text.contains("manifest.json"));
             assert_eq!(download.headers["content-type"], "application/zip");
@@ -348,14 +415,20 @@ async fn export_can_be_downloaded_until_it_is_delivered() {
             text: fetched.text.replace("/hand-over", "/close"),
             ..fetched
         };
-        let closed = fixture.submit_form(&altered, &format!("{path}/close"), "").await;
+        let closed = fixture
+            .submit_form(&altered, &format!("{path}/close"), "")
+            .await;
         assert_eq!(closed.status, 403, "{closed:?}");
         fixture.set_user(team_lead("ada"));
-        let delivered = fixture.submit_form(&page, &format!("{path}/hand-over"), "").await;
+        let delivered = fixture
+            .submit_form(&page, &format!("{path}/hand-over"), "")
+            .await;
         assert_eq!(delivered.status, 303, "{delivered:?}");
         assert_eq!(fixture.ledger.state(id).await, RequestState::Closed);
         assert!(fixture.get(&path).await.text.contains("Response sent"));
-        let gone = fixture.submit_form(&page, &format!("{path}/copy"), "").await;
+        let gone = fixture
+            .submit_form(&page, &format!("{path}/copy"), "")
+            .await;
         assert_eq!(gone.status, 410);
     })
     .await;
@@ -395,7 +468,15 @@ async fn bulk_approval_changes_only_selected_requests() {
         let targets = fixture.targets();
         let mut ids = Vec::new();
         for _ in 0..4 {
-            ids.push(fixture.ledger.submit(&unverified_submission(PrivacyRequestKind::Deletion), &targets).await);
+            ids.push(
+                fixture
+                    .ledger
+                    .submit(
+                        &unverified_submission(PrivacyRequestKind::Deletion),
+                        &targets,
+                    )
+                    .await,
+            );
         }
         let all_tasks = fixture.get("/").await;
         assert!(
@@ -416,7 +497,11 @@ async fn bulk_approval_changes_only_selected_requests() {
         let selection = format!("deed=approve&r={}&r={}", ids[0], ids[1]);
         let response = fixture.submit_form(&page, "/several", &selection).await;
         assert_eq!(response.status, 200, "{response:?}");
-        assert!(response.text.contains("1 request approved"), "{}", response.text);
+        assert!(
+            response.text.contains("1 request approved"),
+            "{}",
+            response.text
+        );
         assert!(
             response.text.contains("already handled by another user"),
             "{}",
@@ -441,15 +526,24 @@ async fn bulk_approval_changes_only_selected_requests() {
         let outdated_form = "deed=approve&all=2&until=2020-01-01T00:00:00Z";
         let outdated = fixture.submit_form(&page, "/several", outdated_form).await;
         assert!(
-            outdated.text.contains("submitted after you loaded the list"),
+            outdated
+                .text
+                .contains("submitted after you loaded the list"),
             "{}",
             outdated.text
         );
-        let rest = fixture.submit_form(&page, "/several", "deed=approve&all=2").await;
+        let rest = fixture
+            .submit_form(&page, "/several", "deed=approve&all=2")
+            .await;
         assert!(rest.text.contains("2 requests approved"), "{}", rest.text);
         assert_eq!(states().await, [Open, Withdrawn, Open, Open]);
-        let wrong_action = fixture.submit_form(&page, "/several", "deed=close&all=2").await;
-        assert_eq!(wrong_action.status, 403, "requests that await approval cannot be closed in bulk");
+        let wrong_action = fixture
+            .submit_form(&page, "/several", "deed=close&all=2")
+            .await;
+        assert_eq!(
+            wrong_action.status, 403,
+            "requests that await approval cannot be closed in bulk"
+        );
     })
     .await;
 }
@@ -461,7 +555,10 @@ async fn renders_letters_and_records_when_they_are_sent() {
         fixture.set_user(team_lead("ada"));
         let id = fixture
             .ledger
-            .submit(&canary_submission(PrivacyRequestKind::Correction), &fixture.targets())
+            .submit(
+                &canary_submission(PrivacyRequestKind::Correction),
+                &fixture.targets(),
+            )
             .await;
         let path = format!("/requests/{id}");
         let letters = format!("{path}/letters");
@@ -484,13 +581,16 @@ async fn renders_letters_and_records_when_they_are_sent() {
             request.text
         );
         assert!(
-            fixture.get(&letters)
+            fixture
+                .get(&letters)
                 .await
                 .text
                 .contains("You marked this letter as sent on")
         );
         // The final response is offered once the request is closed.
-        fixture.submit_form(&request, &format!("{path}/close"), "").await;
+        fixture
+            .submit_form(&request, &format!("{path}/close"), "")
+            .await;
         let page = fixture.get(&letters).await;
         assert!(
             page.text.contains("We have corrected your personal data"),
@@ -499,7 +599,8 @@ async fn renders_letters_and_records_when_they_are_sent() {
         );
         assert_eq!(fixture.submit_form(&page, &letter, "").await.status, 303);
         assert!(
-            fixture.get(&path)
+            fixture
+                .get(&path)
                 .await
                 .text
                 .contains("You sent the final response")
@@ -514,11 +615,13 @@ async fn uses_custom_letter_templates_and_reports_their_errors() {
         let mut fixture = DeskFixture::new().await;
         let id = fixture
             .ledger
-            .submit(&canary_submission(PrivacyRequestKind::Deletion), &fixture.targets())
+            .submit(
+                &canary_submission(PrivacyRequestKind::Deletion),
+                &fixture.targets(),
+            )
             .await;
         let dir = crate::servers::temp_dir();
-        let write =
-            |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
+        let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
         write("receipt.de", "Wir haben <b>Ihre</b> Nummer {reference}.");
         write("receipt.fr", "Bonjour {nom}");
         write("signature", "Example Inc.");
@@ -541,7 +644,8 @@ async fn uses_custom_letter_templates_and_reports_their_errors() {
         );
         for english in [
             fixture.get(&format!("{letters}?language=en")).await,
-            fixture.get_with_headers(&letters, &[("accept-language", "fr,en-GB;q=0.8,de;q=0.5")])
+            fixture
+                .get_with_headers(&letters, &[("accept-language", "fr,en-GB;q=0.8,de;q=0.5")])
                 .await,
         ] {
             assert!(
@@ -570,12 +674,23 @@ async fn finds_requests_by_subject_identifier() {
         };
         let uppercase = with_email(format!(" {}@Mail.example", CANARY.to_uppercase()));
         let open = fixture.ledger.submit(&uppercase, &targets).await;
-        let closed = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::OptOut), &targets).await;
+        let closed = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::OptOut), &targets)
+            .await;
         let action = RequestAction::Close {
             outcome: Some("done".to_owned()),
         };
-        fixture.ledger.gateway.apply_action(closed, "ben", &action).await.unwrap();
-        let completed = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &targets).await;
+        fixture
+            .ledger
+            .gateway
+            .apply_action(closed, "ben", &action)
+            .await
+            .unwrap();
+        let completed = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Deletion), &targets)
+            .await;
         fixture.ledger.finish_steps("a", Some(true)).await;
         fixture.ledger.finish_steps("b", Some(true)).await;
         let other = fixture
@@ -605,19 +720,25 @@ async fn finds_requests_by_subject_identifier() {
                 .contains("No requests match this identifier")
         );
         assert_eq!(count_data_accesses(&fixture).await, 2);
-        let unknown = fixture.submit_form(&page, "/find", "identifier=shoe&value=44").await;
+        let unknown = fixture
+            .submit_form(&page, "/find", "identifier=shoe&value=44")
+            .await;
         assert_eq!(redirect_location(&unknown), "/find");
         // Search results are visible only to the user who ran the search.
-        let own_search = fixture.submit_form(&page, "/find", "identifier=email&value=a").await;
+        let own_search = fixture
+            .submit_form(&page, "/find", "identifier=email&value=a")
+            .await;
         assert!(
-            fixture.get(redirect_location(&own_search))
+            fixture
+                .get(redirect_location(&own_search))
                 .await
                 .text
                 .contains("No requests match this identifier")
         );
         fixture.set_user(team_lead("ben"));
         assert!(
-            !fixture.get(redirect_location(&own_search))
+            !fixture
+                .get(redirect_location(&own_search))
                 .await
                 .text
                 .contains("No requests match this identifier")

@@ -4,13 +4,13 @@ use domicile::cli::attest::{VerifyArgs, verify};
 use domicile::desk::user::{Permissions, User};
 use domicile::ledger::RequestAction;
 use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::{Submission, PrivacyRequestKind};
+use domicile::ledger::model::{PrivacyRequestKind, Submission};
 
-use super::fixture::{DeskFixture, CANARY, auditor, team_lead, read_only_user};
 use super::canary_submission;
-use crate::with_timeout;
+use super::fixture::{CANARY, DeskFixture, auditor, read_only_user, team_lead};
 use crate::ledger::audit_log::AuditLogSigner;
 use crate::servers::temp_dir;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn downloaded_audit_log_verifies_offline() {
@@ -25,7 +25,8 @@ async fn downloaded_audit_log_verifies_offline() {
         let request_path = format!("/requests/{id}");
         let page = fixture.get(&request_path).await;
         fixture.submit_form(&page, &request_path, "").await;
-        fixture.ledger
+        fixture
+            .ledger
             .gateway
             .apply_action(id, "user/ben", &RequestAction::Approve)
             .await
@@ -34,14 +35,21 @@ async fn downloaded_audit_log_verifies_offline() {
         for path in ["/record", "/record/file"] {
             let rejected = fixture.get(path).await;
             assert_eq!(rejected.status, 403, "{path}");
-            assert!(rejected.text.contains("RBAC verb audit"), "{}", rejected.text);
+            assert!(
+                rejected.text.contains("RBAC verb audit"),
+                "{}",
+                rejected.text
+            );
         }
 
         let permissions = Permissions {
             audit: true,
             ..read_only_user(true, true).permissions
         };
-        fixture.set_user(User { permissions, ..team_lead("eve") });
+        fixture.set_user(User {
+            permissions,
+            ..team_lead("eve")
+        });
         let page = fixture.get("/record").await;
         assert!(page.text.contains("href=\"/record/file\""), "{}", page.text);
         let file = fixture.get("/record/file").await;
@@ -68,7 +76,10 @@ async fn downloaded_audit_log_verifies_offline() {
         );
         assert!(output.contains("signed    up to entry 2"), "{output}");
         let rejected = verify_log(&file.text.replace("approve", "refuse")).unwrap_err();
-        assert!(rejected.contains("FAILED: entry 2 of the file"), "{rejected}");
+        assert!(
+            rejected.contains("FAILED: entry 2 of the file"),
+            "{rejected}"
+        );
     })
     .await;
 }
@@ -109,7 +120,12 @@ async fn audit_entries_are_sentences_with_labeled_details() {
             reason: RefusalReason::Exempt,
             section: Some("Art. 17(3)(b)".to_owned()),
         });
-        fixture.ledger.gateway.apply_action(id, "user/ben", &deny).await.unwrap();
+        fixture
+            .ledger
+            .gateway
+            .apply_action(id, "user/ben", &deny)
+            .await
+            .unwrap();
         // The filter matches the words on the page as well as the stored entry.
         for query in ["", "denied", "legal+exemption", "refuse"] {
             let page = fixture.get(&format!("/record?text={query}")).await.text;

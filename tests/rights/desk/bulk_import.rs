@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use regex::Regex;
 
-use super::fixture::{DeskFixture, CANARY, PageResponse, team_lead};
-use crate::with_timeout;
+use super::fixture::{CANARY, DeskFixture, PageResponse, team_lead};
 use crate::log::captured_logs;
+use crate::with_timeout;
 
 const IMPORT_PATH: &str = "/file/table";
 const BOUNDARY: &str = "between-the-parts";
@@ -38,12 +38,22 @@ async fn post_multipart(fixture: &DeskFixture, path: &str, parts: Vec<Vec<u8>>) 
 }
 
 async fn upload(fixture: &DeskFixture, csv: &str) -> PageResponse {
-    post_multipart(fixture, IMPORT_PATH, vec![multipart_part("file", true, csv.as_bytes())]).await
+    post_multipart(
+        fixture,
+        IMPORT_PATH,
+        vec![multipart_part("file", true, csv.as_bytes())],
+    )
+    .await
 }
 
 /// Submits the page's form as a browser would. Each override sets the first field whose name starts
 /// with the given prefix.
-async fn submit_multipart_form(fixture: &DeskFixture, page: &PageResponse, path: &str, overrides: &[(&str, &str)]) -> PageResponse {
+async fn submit_multipart_form(
+    fixture: &DeskFixture,
+    page: &PageResponse,
+    path: &str,
+    overrides: &[(&str, &str)],
+) -> PageResponse {
     let (_, form) = page
         .text
         .split_once(&format!("action=\"{path}\">"))
@@ -185,9 +195,22 @@ async fn rejects_unsupported_and_oversized_uploads() {
         fixture.set_user(team_lead("ada"));
         let pdf_response = upload(&fixture, "%PDF-1.7").await;
         assert_eq!(pdf_response.status, 422);
-        assert!(pdf_response.text.contains("the file is a PDF"), "{}", pdf_response.text);
-        let no_file_response = post_multipart(&fixture, IMPORT_PATH, vec![multipart_part("do", false, b"look")]).await;
-        assert!(no_file_response.text.contains("Choose a file first"), "{}", no_file_response.text);
+        assert!(
+            pdf_response.text.contains("the file is a PDF"),
+            "{}",
+            pdf_response.text
+        );
+        let no_file_response = post_multipart(
+            &fixture,
+            IMPORT_PATH,
+            vec![multipart_part("do", false, b"look")],
+        )
+        .await;
+        assert!(
+            no_file_response.text.contains("Choose a file first"),
+            "{}",
+            no_file_response.text
+        );
         // The body never ends, so the desk must reject the upload without reading it.
         let endless = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
         let request = Request::post(IMPORT_PATH)

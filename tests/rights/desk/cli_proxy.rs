@@ -18,9 +18,9 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 use tokio_util::sync::CancellationToken;
 
-use crate::with_timeout;
 use crate::gateway::fixture::{GatewayFixture, WORKFLOW};
 use crate::servers::{domicile_binary, wait_until};
+use crate::with_timeout;
 
 /// Starts the workflow's desk as the operator would, and returns its HTTPS port.
 async fn start_desk(fixture: &GatewayFixture) -> u16 {
@@ -31,9 +31,13 @@ async fn start_desk(fixture: &GatewayFixture) -> u16 {
     }
     let dir = fixture.dir.path();
     let names = ["localhost", "consumers-desk.records.svc"];
-    fixture.ca.write_tls_secret_for(&dir.join("serving"), &names);
+    fixture
+        .ca
+        .write_tls_secret_for(&dir.join("serving"), &names);
     let desk_role = role(WORKFLOW, Role::Desk);
-    fixture.ca.write_tls_secret(&dir.join("desk-tls"), &desk_role);
+    fixture
+        .ca
+        .write_tls_secret(&dir.join("desk-tls"), &desk_role);
     std::fs::create_dir(dir.join("desk")).unwrap();
     std::fs::write(dir.join("desk/desk.json"), "{}").unwrap();
     let flag = |name: &str, path: &str| format!("--{name}={}", dir.join(path).display());
@@ -86,7 +90,9 @@ async fn handle_api_request(State(ca_pem): State<String>, request: Request) -> R
 async fn set_up_fake_cluster(dir: &Path, ca_pem: String, desk_port: u16) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let server = format!("http://{}", listener.local_addr().unwrap());
-    let app = Router::new().fallback(handle_api_request).with_state(ca_pem);
+    let app = Router::new()
+        .fallback(handle_api_request)
+        .with_state(ca_pem);
     tokio::spawn(async move { axum::serve(listener, app).await });
     let config = json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "c",
@@ -94,8 +100,9 @@ async fn set_up_fake_cluster(dir: &Path, ca_pem: String, desk_port: u16) {
         "clusters": [{"name": "c", "cluster": {"server": server}}], "users": [{"name": "u", "user": {}}],
     });
     std::fs::write(dir.join("kubeconfig"), config.to_string()).unwrap();
-    let kubectl =
-        format!("#!/bin/sh\necho 'Forwarding from 127.0.0.1:{desk_port} -> 8443'\nexec sleep 600\n");
+    let kubectl = format!(
+        "#!/bin/sh\necho 'Forwarding from 127.0.0.1:{desk_port} -> 8443'\nexec sleep 600\n"
+    );
     let path = dir.join("kubectl");
     std::fs::write(&path, kubectl).unwrap();
     let executable = <std::fs::Permissions as std::os::unix::fs::PermissionsExt>::from_mode(0o755);

@@ -4,13 +4,13 @@
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::RequestAction;
 use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::{Submission, PrivacyRequestKind, RequestState};
+use domicile::ledger::model::{PrivacyRequestKind, RequestState, Submission};
 use uuid::Uuid;
 
-use super::fixture::{DeskFixture, CANARY, auditor, read_only_user};
 use super::canary_submission;
-use crate::with_timeout;
+use super::fixture::{CANARY, DeskFixture, auditor, read_only_user};
 use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::with_timeout;
 
 /// Builds a history of past requests, viewed by an auditor.
 struct RequestHistory {
@@ -34,7 +34,9 @@ impl RequestHistory {
             review_if_no_match: false,
             ..canary_submission(kind)
         };
-        self.ledger().submit(&submission, &self.fixture.targets()).await
+        self.ledger()
+            .submit(&submission, &self.fixture.targets())
+            .await
     }
 
     /// Submits a deletion and completes it in both targets. `found` is whether they had data of the
@@ -49,7 +51,11 @@ impl RequestHistory {
 
     async fn submit_and_apply(&self, kind: PrivacyRequestKind, action: RequestAction) -> Uuid {
         let id = self.submit(kind, &[Regime::EuGdpr]).await;
-        self.ledger().gateway.apply_action(id, "ben", &action).await.unwrap();
+        self.ledger()
+            .gateway
+            .apply_action(id, "ben", &action)
+            .await
+            .unwrap();
         id
     }
 

@@ -12,7 +12,7 @@ use domicile::api::names::rights::{Role, role};
 use domicile::api::rights_workflow::Regime;
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
-use domicile::desk::user::{Permissions, Authenticator, User};
+use domicile::desk::user::{Authenticator, Permissions, User};
 use domicile::ledger::workflow_file::{Target, Workflow};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -96,7 +96,11 @@ fn new_owned_desk(ledger: &Ledger, hosts: &[&str], user: User) -> Desk {
     desk_with_authenticator(ledger, hosts, Arc::new(FixedAuthenticator(user)))
 }
 
-pub fn desk_with_authenticator(ledger: &Ledger, hosts: &[&str], authenticator: Arc<dyn Authenticator>) -> Desk {
+pub fn desk_with_authenticator(
+    ledger: &Ledger,
+    hosts: &[&str],
+    authenticator: Arc<dyn Authenticator>,
+) -> Desk {
     desk_for_workflow(ledger, &default_workflow(ledger, hosts), authenticator)
 }
 
@@ -107,7 +111,11 @@ pub fn desk_with_second_identifier(ledger: &Ledger, user: User) -> Arc<Desk> {
     workflow.identifiers.push("customerId".into());
     let system = json!({"type": "PostgreSQL", "erase": [{"table": "customer", "where": {"email": "email"}}]});
     workflow.targets[0].system = serde_json::from_value(system).unwrap();
-    Arc::new(desk_for_workflow(ledger, &workflow, Arc::new(FixedAuthenticator(user))))
+    Arc::new(desk_for_workflow(
+        ledger,
+        &workflow,
+        Arc::new(FixedAuthenticator(user)),
+    ))
 }
 
 /// Creates the desk of a workflow with the given name, targets and laws, and with two identifiers.
@@ -124,7 +132,11 @@ pub fn named_desk(
     workflow.identifiers.push("customerId".into());
     workflow.regimes = laws.to_vec();
     workflow.targets = targets.to_vec();
-    Arc::new(desk_for_workflow(ledger, &workflow, Arc::new(FixedAuthenticator(user))))
+    Arc::new(desk_for_workflow(
+        ledger,
+        &workflow,
+        Arc::new(FixedAuthenticator(user)),
+    ))
 }
 
 fn default_workflow(ledger: &Ledger, hosts: &[&str]) -> Workflow {
@@ -137,7 +149,11 @@ fn default_workflow(ledger: &Ledger, hosts: &[&str]) -> Workflow {
     .unwrap()
 }
 
-fn desk_for_workflow(ledger: &Ledger, workflow: &Workflow, authenticator: Arc<dyn Authenticator>) -> Desk {
+fn desk_for_workflow(
+    ledger: &Ledger,
+    workflow: &Workflow,
+    authenticator: Arc<dyn Authenticator>,
+) -> Desk {
     let tls = ledger.postgres.path(&role(&workflow.name, Role::Desk));
     Desk::new(workflow, &tls, ledger.key_dir.path(), authenticator).unwrap()
 }
@@ -145,7 +161,11 @@ fn desk_for_workflow(ledger: &Ledger, workflow: &Workflow, authenticator: Arc<dy
 impl DeskFixture {
     pub async fn new() -> Self {
         let ledger = Ledger::with_targets(&two_targets()).await;
-        let desk = new_desk(&ledger, &[&ledger.postgres.address], read_only_user(true, true));
+        let desk = new_desk(
+            &ledger,
+            &[&ledger.postgres.address],
+            read_only_user(true, true),
+        );
         Self {
             app: pages::router(desk.clone()),
             ledger,
@@ -155,7 +175,11 @@ impl DeskFixture {
 
     /// Replaces the desk with one that serves `user`.
     pub fn set_user(&mut self, user: User) {
-        self.set_desk(new_desk(&self.ledger, &[&self.ledger.postgres.address], user));
+        self.set_desk(new_desk(
+            &self.ledger,
+            &[&self.ledger.postgres.address],
+            user,
+        ));
     }
 
     /// Routes later requests to `desk`.

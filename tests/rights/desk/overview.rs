@@ -2,17 +2,22 @@
 
 use domicile::ledger::RequestAction;
 use domicile::ledger::desk::Overview;
-use domicile::ledger::model::{Submission, PrivacyRequestKind};
+use domicile::ledger::model::{PrivacyRequestKind, Submission};
 use jiff::SignedDuration;
 use uuid::Uuid;
 
-use super::fixture::{DeskFixture, CANARY};
 use super::canary_submission;
-use crate::with_timeout;
+use super::fixture::{CANARY, DeskFixture};
 use crate::ledger::fixture::now;
+use crate::with_timeout;
 
 /// Submits a request that was received `days` ago and is due 30 days after that.
-async fn submit(fixture: &DeskFixture, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
+async fn submit(
+    fixture: &DeskFixture,
+    kind: PrivacyRequestKind,
+    days: i64,
+    needs_approval: bool,
+) -> Uuid {
     let submission = Submission {
         received_at: now() - SignedDuration::from_hours(24 * days),
         needs_approval,
@@ -70,7 +75,11 @@ async fn trend_counts_by_week_of_receipt_and_stops_at_limit() {
             submit(&fixture, PrivacyRequestKind::Deletion, days, false).await;
         }
         let withdrawn = submit(&fixture, PrivacyRequestKind::Access, 14, false).await;
-        let closed = fixture.ledger.gateway.apply_action(withdrawn, "ben", &RequestAction::Withdraw);
+        let closed =
+            fixture
+                .ledger
+                .gateway
+                .apply_action(withdrawn, "ben", &RequestAction::Withdraw);
         closed.await.unwrap();
 
         let exact = query_overview(&fixture, 100).await;

@@ -2,11 +2,11 @@
 
 use domicile::ledger::RequestAction;
 use domicile::ledger::actions::{Refusal, RefusalReason};
-use domicile::ledger::model::{Submission, PrivacyRequestKind};
+use domicile::ledger::model::{PrivacyRequestKind, Submission};
 use uuid::Uuid;
 
-use super::fixture::{DeskFixture, team_lead};
 use super::canary_submission;
+use super::fixture::{DeskFixture, team_lead};
 use crate::with_timeout;
 
 async fn submit_for_approval(fixture: &DeskFixture, kind: PrivacyRequestKind) -> Uuid {
@@ -71,7 +71,12 @@ async fn closed_requests_can_be_filtered_by_refusal() {
             (PrivacyRequestKind::Deletion, &RequestAction::Withdraw),
         ] {
             let id = submit_for_approval(&fixture, kind).await;
-            fixture.ledger.gateway.apply_action(id, "user/ben", action).await.unwrap();
+            fixture
+                .ledger
+                .gateway
+                .apply_action(id, "user/ben", action)
+                .await
+                .unwrap();
             ids.push(id);
         }
         for (query, expected) in [

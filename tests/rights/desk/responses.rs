@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::actions::Letter;
-use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, RequestState};
-use domicile::ledger::{RequestAction, AttemptResult};
+use domicile::ledger::model::{Identifiers, PrivacyRequestKind, RequestState, Submission};
+use domicile::ledger::{AttemptResult, RequestAction};
 use domicile::rules::deadlines::{compute_deadlines, rules, year_at};
 use jiff::{SignedDuration, Timestamp, ToSpan as _, Zoned};
 use uuid::Uuid;
 
-use super::fixture::{DeskFixture, CANARY, PageResponse, auditor, team_lead, read_only_user};
 use super::canary_submission;
-use crate::with_timeout;
+use super::fixture::{CANARY, DeskFixture, PageResponse, auditor, read_only_user, team_lead};
 use crate::ledger::fixture::now;
 use crate::log::captured_logs;
+use crate::with_timeout;
 
 const CCPA: &str = "California Consumer Privacy Act";
 const GDPR: &str = "General Data Protection Regulation";
@@ -45,10 +45,10 @@ impl DeskFixture {
             ..canary_submission(PrivacyRequestKind::Correction)
         };
         let due = compute_deadlines(regimes, submission.kind, received_at).unwrap();
-        let encrypted = self
-            .ledger
-            .keyring
-            .encrypt_submission(&submission, due.acknowledge_by, due.answer_by);
+        let encrypted =
+            self.ledger
+                .keyring
+                .encrypt_submission(&submission, due.acknowledge_by, due.answer_by);
         self.ledger
             .gateway
             .submit(&[encrypted.unwrap()], &self.targets())
@@ -58,7 +58,11 @@ impl DeskFixture {
     }
 
     async fn apply(&self, id: Uuid, action: &RequestAction) {
-        self.ledger.gateway.apply_action(id, "ben", action).await.unwrap();
+        self.ledger
+            .gateway
+            .apply_action(id, "ben", action)
+            .await
+            .unwrap();
     }
 
     async fn metrics(&self, regime: Regime, received_at: Timestamp) -> PageResponse {
@@ -90,7 +94,9 @@ async fn refused_request_keeps_task_and_contact_until_response_is_sent() {
                 "reason=other",
             )
             .await;
-        let next = fixture.get(refused.headers["location"].to_str().unwrap()).await;
+        let next = fixture
+            .get(refused.headers["location"].to_str().unwrap())
+            .await;
         assert_shows(&next, &format!("href=\"{letters}\">Send response"));
         assert_shows(&fixture.get("/").await, "Send response <b>1</b>");
         assert_shows(&fixture.get("/?what=respond").await, &id.to_string());
@@ -109,7 +115,8 @@ async fn refused_request_keeps_task_and_contact_until_response_is_sent() {
         }
         let audited = "SELECT count(*) FROM ledger.record WHERE entry::jsonb ->> 'act' = 'look'";
         assert_eq!(
-            fixture.ledger
+            fixture
+                .ledger
                 .superuser
                 .query_one(audited, &[])
                 .await
@@ -122,7 +129,10 @@ async fn refused_request_keeps_task_and_contact_until_response_is_sent() {
 
         fixture.set_user(team_lead("ada"));
         assert_eq!(
-            fixture.submit_form(&page, &format!("{path}/letter"), "").await.status,
+            fixture
+                .submit_form(&page, &format!("{path}/letter"), "")
+                .await
+                .status,
             303
         );
         assert_shows(&fixture.get("/").await, "All tasks <b>0</b>");
@@ -177,7 +187,9 @@ async fn overdue_acknowledgment_is_late_task_until_recorded() {
             .await;
         // The GDPR sets the response deadline of this one, and the CCPA its acknowledgment deadline.
         let recent = fixture.submit_correction(&LAWS, now()).await;
-        fixture.submit_correction(&[Regime::EuGdpr], days_ago(24)).await;
+        fixture
+            .submit_correction(&[Regime::EuGdpr], days_ago(24))
+            .await;
         let list = fixture.get("/").await;
         assert_shows(&list, "Acknowledge <b>2</b>");
         assert_shows(
@@ -205,17 +217,19 @@ async fn overdue_acknowledgment_is_late_task_until_recorded() {
             "Acknowledge by</dt><dd class=\"due late\">",
         );
 
-        fixture.apply(
-            overdue,
-            &RequestAction::Letter {
-                letter: Letter::Extension,
-            },
-        )
-        .await;
+        fixture
+            .apply(
+                overdue,
+                &RequestAction::Letter {
+                    letter: Letter::Extension,
+                },
+            )
+            .await;
         assert_shows(&fixture.get("/").await, "Acknowledge <b>2</b>");
         let letters = fixture.get(&format!("{path}/letters")).await;
         assert_eq!(
-            fixture.submit_form(&letters, &format!("{path}/letter"), "")
+            fixture
+                .submit_form(&letters, &format!("{path}/letter"), "")
                 .await
                 .status,
             303
@@ -277,12 +291,15 @@ async fn register_and_search_show_entered_date_of_receipt() {
             "kind=deletion&channel=operator&received={day}&who.email={CANARY}%40mail.example"
         );
         assert_eq!(
-            fixture.submit_form(&fixture.get("/file").await, "/file", &fields)
+            fixture
+                .submit_form(&fixture.get("/file").await, "/file", &fields)
                 .await
                 .status,
             303
         );
-        let register = fixture.get(&format!("/register.csv?year={}", day.year())).await;
+        let register = fixture
+            .get(&format!("/register.csv?year={}", day.year()))
+            .await;
         assert_shows(&register, &format!(",{day},\"by letter"));
         assert_eq!(
             register.text.lines().last().unwrap().rsplit(',').nth(1),
@@ -291,19 +308,25 @@ async fn register_and_search_show_entered_date_of_receipt() {
         );
         let cell = day.strftime("<td>%-d %b %Y</td>").to_string();
         assert_shows(
-            &fixture.get(&format!("/register?year={}&sample=1", day.year()))
+            &fixture
+                .get(&format!("/register?year={}&sample=1", day.year()))
                 .await,
             &cell,
         );
         let search = format!("identifier=email&value={CANARY}%40mail.example");
-        let found = fixture.submit_form(&fixture.get("/find").await, "/find", &search).await;
+        let found = fixture
+            .submit_form(&fixture.get("/find").await, "/find", &search)
+            .await;
         assert_shows(
-            &fixture.get(found.headers["location"].to_str().unwrap()).await,
+            &fixture
+                .get(found.headers["location"].to_str().unwrap())
+                .await,
             &cell,
         );
 
         // In California, both the receipt and the deadline are on the day before the UTC date.
-        fixture.submit_correction(&[Regime::UsCaCcpa], "2020-03-03T02:30:00Z".parse().unwrap())
+        fixture
+            .submit_correction(&[Regime::UsCaCcpa], "2020-03-03T02:30:00Z".parse().unwrap())
             .await;
         let register = fixture.get("/register.csv?year=2020").await;
         for cells in [
@@ -322,7 +345,13 @@ async fn deleting_undownloaded_export_needs_confirmation() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
-        let id = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Access), &fixture.targets()).await;
+        let id = fixture
+            .ledger
+            .submit(
+                &canary_submission(PrivacyRequestKind::Access),
+                &fixture.targets(),
+            )
+            .await;
         for target in fixture.targets() {
             fixture.ledger.export(&target, &[b"data"], true).await;
         }
@@ -332,11 +361,20 @@ async fn deleting_undownloaded_export_needs_confirmation() {
         assert_shows(&confirmation, "The export was never downloaded");
         page.text = page.text.replace("/hand-over", "/close");
         assert_eq!(
-            fixture.submit_form(&page, &format!("{path}/close"), "").await.status,
+            fixture
+                .submit_form(&page, &format!("{path}/close"), "")
+                .await
+                .status,
             409
         );
         assert_eq!(fixture.ledger.state(id).await, RequestState::Ready);
-        assert_eq!(fixture.submit_form(&confirmation, &deliver, "").await.status, 303);
+        assert_eq!(
+            fixture
+                .submit_form(&confirmation, &deliver, "")
+                .await
+                .status,
+            303
+        );
         assert_eq!(fixture.ledger.state(id).await, RequestState::Closed);
         assert_shows(&fixture.get(&path).await, "Response not recorded");
     })
@@ -349,7 +387,10 @@ async fn superseding_request_requires_valid_replacement() {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
         let targets = fixture.targets();
-        let id = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &targets).await;
+        let id = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Deletion), &targets)
+            .await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(100),
             reason: "identifier",
@@ -368,8 +409,14 @@ async fn superseding_request_requires_valid_replacement() {
         );
         assert_eq!(page.text.matches("<button class=\"first\">").count(), 1);
 
-        let other_kind = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::OptOut), &targets).await;
-        let withdrawn = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &targets).await;
+        let other_kind = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::OptOut), &targets)
+            .await;
+        let withdrawn = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Deletion), &targets)
+            .await;
         fixture.apply(withdrawn, &RequestAction::Withdraw).await;
         for (reference, error) in [
             (String::new(), "Enter the full reference"),
@@ -379,15 +426,20 @@ async fn superseding_request_requires_valid_replacement() {
             (withdrawn.to_string(), "without being fulfilled"),
         ] {
             assert_shows(
-                &fixture.submit_form(&page, &supersede, &format!("replacement={reference}"))
+                &fixture
+                    .submit_form(&page, &supersede, &format!("replacement={reference}"))
                     .await,
                 error,
             );
         }
         assert_eq!(fixture.ledger.state(id).await, RequestState::Open);
-        let replacement = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Deletion), &targets).await;
+        let replacement = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Deletion), &targets)
+            .await;
         assert_eq!(
-            fixture.submit_form(&page, &supersede, &format!("replacement=+{replacement}"))
+            fixture
+                .submit_form(&page, &supersede, &format!("replacement=+{replacement}"))
                 .await
                 .status,
             303

@@ -1,18 +1,24 @@
 //! Tests opening a request by the reference that a letter or a list shows.
 
 use domicile::ledger::RequestAction;
-use domicile::ledger::model::{Submission, PrivacyRequestKind};
+use domicile::ledger::model::{PrivacyRequestKind, Submission};
 use uuid::Uuid;
 
-use super::fixture::{DeskFixture, CANARY, read_only_user};
 use super::canary_submission;
+use super::fixture::{CANARY, DeskFixture, read_only_user};
 use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn opens_request_by_reference() {
     with_timeout(async {
         let fixture = DeskFixture::new().await;
-        let id = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Access), &fixture.targets()).await;
+        let id = fixture
+            .ledger
+            .submit(
+                &canary_submission(PrivacyRequestKind::Access),
+                &fixture.targets(),
+            )
+            .await;
         let list = fixture.get("/open").await;
         let search = async |text: &str| {
             let response = fixture
@@ -43,7 +49,10 @@ async fn short_reference_finds_open_and_closed_requests() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
         let targets = fixture.targets();
-        let first = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Access), &targets).await;
+        let first = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Access), &targets)
+            .await;
         let short = first.to_string()[24..].to_uppercase();
         assert_eq!(search(&fixture, &short).await, format!("/requests/{first}"));
         let unknown = fixture.get(&search(&fixture, "000000000000").await).await;
@@ -56,9 +65,16 @@ async fn short_reference_finds_open_and_closed_requests() {
             ..canary_submission(PrivacyRequestKind::OptOut)
         };
         let second = fixture.ledger.submit(&same_suffix, &targets).await;
-        let withdrawn = fixture.ledger.gateway.apply_action(second, "ben", &RequestAction::Withdraw);
+        let withdrawn =
+            fixture
+                .ledger
+                .gateway
+                .apply_action(second, "ben", &RequestAction::Withdraw);
         withdrawn.await.unwrap();
-        let other = fixture.ledger.submit(&canary_submission(PrivacyRequestKind::Access), &targets).await;
+        let other = fixture
+            .ledger
+            .submit(&canary_submission(PrivacyRequestKind::Access), &targets)
+            .await;
         let results = search(&fixture, &short).await;
         let page = fixture.get(&results).await.text;
         let listed = [first, second, other].map(|id| page.contains(&format!("/requests/{id}")));
@@ -68,7 +84,9 @@ async fn short_reference_finds_open_and_closed_requests() {
         let tasks = fixture.get("/").await;
         fixture.set_user(read_only_user(true, false));
         let fields = format!("reference={short}");
-        let denied = fixture.submit_form(&tasks, "/find/reference", &fields).await;
+        let denied = fixture
+            .submit_form(&tasks, "/find/reference", &fields)
+            .await;
         assert_eq!(denied.headers["location"], "/requests/unknown");
         assert_eq!(fixture.get(&results).await.status, 403);
     })

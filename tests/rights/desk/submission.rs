@@ -7,9 +7,12 @@ use domicile::api::rights_desk::RequestKind;
 use domicile::ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use jiff::{ToSpan as _, Zoned};
 
-use super::fixture::{DeskFixture, CANARY, PageResponse, new_desk, team_lead, read_only_user, desk_with_second_identifier};
-use crate::with_timeout;
+use super::fixture::{
+    CANARY, DeskFixture, PageResponse, desk_with_second_identifier, new_desk, read_only_user,
+    team_lead,
+};
 use crate::log::captured_logs;
+use crate::with_timeout;
 
 /// Asserts that the response redirects to a receipt and returns the new request's ID.
 fn submitted_id(page: &PageResponse) -> String {
@@ -40,7 +43,11 @@ async fn resubmitted_form_creates_one_request() {
         let view = fixture.ledger.get_request(id.parse().unwrap()).await;
         assert_eq!(
             (view.kind, view.channel, view.state),
-            (PrivacyRequestKind::Deletion, Channel::Operator, RequestState::Open)
+            (
+                PrivacyRequestKind::Deletion,
+                Channel::Operator,
+                RequestState::Open
+            )
         );
         let receipt = fixture.get(&format!("/filed/{id}")).await;
         assert!(
@@ -58,7 +65,9 @@ async fn resubmitted_form_creates_one_request() {
 
         // If the user goes back and changes the form, the desk reports a conflict and keeps the
         // input. Submitting that page creates a new request.
-        let changed = fixture.submit_form(&form, "/file", &self::form_fields("access")).await;
+        let changed = fixture
+            .submit_form(&form, "/file", &self::form_fields("access"))
+            .await;
         assert_eq!(changed.status, 409, "{changed:?}");
         assert!(
             changed
@@ -68,7 +77,11 @@ async fn resubmitted_form_creates_one_request() {
             "{}",
             changed.text
         );
-        let other = submitted_id(&fixture.submit_form(&changed, "/file", &self::form_fields("access")).await);
+        let other = submitted_id(
+            &fixture
+                .submit_form(&changed, "/file", &self::form_fields("access"))
+                .await,
+        );
         assert_ne!(other, id);
 
         for page in [receipt, request] {
@@ -86,9 +99,15 @@ async fn second_person_rule_prevents_self_approval() {
         let ledger = &fixture.ledger;
         let strict = new_desk(ledger, &[&ledger.postgres.address], team_lead("ada"));
         let strict = Arc::into_inner(strict).unwrap();
-        fixture.set_desk(Arc::new(strict.with_two_person_approval(&[RequestKind::Deletion])));
+        fixture.set_desk(Arc::new(
+            strict.with_two_person_approval(&[RequestKind::Deletion]),
+        ));
         let form = fixture.get("/file").await;
-        let id = submitted_id(&fixture.submit_form(&form, "/file", &form_fields("deletion")).await);
+        let id = submitted_id(
+            &fixture
+                .submit_form(&form, "/file", &form_fields("deletion"))
+                .await,
+        );
         let receipt = fixture.get(&format!("/filed/{id}")).await;
         assert!(
             receipt
@@ -101,7 +120,8 @@ async fn second_person_rule_prevents_self_approval() {
         let approve = format!("{path}/approve");
         let submitter_page = fixture.get(&path).await;
         assert!(
-            submitter_page.text
+            submitter_page
+                .text
                 .contains("You submitted this request, so another user"),
             "{}",
             submitter_page.text
@@ -155,7 +175,11 @@ async fn shows_validation_errors_at_fields_and_keeps_input() {
             ">ada</textarea>",
             CANARY,
         ] {
-            assert!(invalid.text.contains(expected), "{expected}: {}", invalid.text);
+            assert!(
+                invalid.text.contains(expected),
+                "{expected}: {}",
+                invalid.text
+            );
         }
         // The desk applies the same validation as the gateway.
         let too_old = fixture
@@ -167,7 +191,8 @@ async fn shows_validation_errors_at_fields_and_keeps_input() {
             .await;
         assert_eq!(too_old.status, 422, "{too_old:?}");
         assert!(
-            too_old.text
+            too_old
+                .text
                 .contains("the time of receipt is more than 90 days ago"),
             "{}",
             too_old.text
@@ -178,7 +203,9 @@ async fn shows_validation_errors_at_fields_and_keeps_input() {
         );
 
         fixture.set_user(read_only_user(true, true));
-        let forbidden = fixture.submit_form(&form, "/file", &form_fields("deletion")).await;
+        let forbidden = fixture
+            .submit_form(&form, "/file", &form_fields("deletion"))
+            .await;
         assert_eq!(forbidden.status, 403);
         assert!(
             forbidden.text.contains("RBAC verb create"),
@@ -187,9 +214,13 @@ async fn shows_validation_errors_at_fields_and_keeps_input() {
         );
         let ledger = &fixture.ledger;
         let closing_desk = new_desk(ledger, &[&ledger.postgres.address], team_lead("ada"));
-        let closing_desk = Arc::into_inner(closing_desk).unwrap().with_new_requests_rejected(true);
+        let closing_desk = Arc::into_inner(closing_desk)
+            .unwrap()
+            .with_new_requests_rejected(true);
         fixture.set_desk(Arc::new(closing_desk));
-        let unavailable = fixture.submit_form(&form, "/file", &form_fields("deletion")).await;
+        let unavailable = fixture
+            .submit_form(&form, "/file", &form_fields("deletion"))
+            .await;
         assert_eq!(unavailable.status, 503);
         assert!(fixture.ledger.counts().await.empty, "nothing was submitted");
     })
@@ -204,7 +235,10 @@ async fn missing_required_identifier_needs_confirmation() {
         let checkbox = "name=\"incomplete\"";
         assert!(!fixture.get("/file").await.text.contains(checkbox));
 
-        fixture.set_desk(desk_with_second_identifier(&fixture.ledger, team_lead("ada")));
+        fixture.set_desk(desk_with_second_identifier(
+            &fixture.ledger,
+            team_lead("ada"),
+        ));
         let form = fixture.get("/file").await;
         assert!(form.text.contains(">Customer ID</label>"), "{}", form.text);
         let fields = "kind=deletion&channel=operator&who.customerId=c-1";
@@ -228,14 +262,24 @@ async fn missing_required_identifier_needs_confirmation() {
 async fn configured_identifier_labels_replace_the_derived_ones() {
     with_timeout(async {
         let mut fixture = DeskFixture::new().await;
-        let labeled = Arc::into_inner(desk_with_second_identifier(&fixture.ledger, team_lead("ada"))).unwrap();
+        let labeled = Arc::into_inner(desk_with_second_identifier(
+            &fixture.ledger,
+            team_lead("ada"),
+        ))
+        .unwrap();
         let labels = [("email".to_owned(), "Login <email>".to_owned())];
         fixture.set_desk(Arc::new(labeled.with_identifier_labels(labels.into())));
         let form = fixture.get("/file").await;
         assert!(form.text.contains(">Customer ID</label>"), "{}", form.text);
-        let id = submitted_id(&fixture.submit_form(&form, "/file", &form_fields("deletion")).await);
+        let id = submitted_id(
+            &fixture
+                .submit_form(&form, "/file", &form_fields("deletion"))
+                .await,
+        );
         let path = format!("/requests/{id}");
-        let subject = fixture.submit_form(&fixture.get(&path).await, &path, "").await;
+        let subject = fixture
+            .submit_form(&fixture.get(&path).await, &path, "")
+            .await;
         for page in [form, subject, fixture.get("/find").await] {
             assert!(page.text.contains(">Login &lt;email&gt;<"), "{}", page.text);
         }
@@ -251,7 +295,11 @@ async fn resubmission_keeps_original_date_of_receipt() {
         fixture.set_user(team_lead("ada"));
         let day = Zoned::now().date() - 10.days();
         let fields = form_fields("access").replace("received=", &format!("received={day}"));
-        let id = submitted_id(&fixture.submit_form(&fixture.get("/file").await, "/file", &fields).await);
+        let id = submitted_id(
+            &fixture
+                .submit_form(&fixture.get("/file").await, "/file", &fields)
+                .await,
+        );
         let request = fixture.get(&format!("/requests/{id}")).await;
         let shown = day.strftime("<dt>Received</dt><dd>%-d %b %Y").to_string();
         assert!(request.text.contains(&shown), "{}", request.text);
@@ -261,9 +309,17 @@ async fn resubmission_keeps_original_date_of_receipt() {
             &format!("value=\"{day}\""),
             "value=\"access\" required checked",
         ] {
-            assert!(resubmit_form.text.contains(expected), "{expected}: {}", resubmit_form.text);
+            assert!(
+                resubmit_form.text.contains(expected),
+                "{expected}: {}",
+                resubmit_form.text
+            );
         }
-        assert!(!resubmit_form.text.contains(CANARY), "{}", resubmit_form.text);
+        assert!(
+            !resubmit_form.text.contains(CANARY),
+            "{}",
+            resubmit_form.text
+        );
         assert_eq!(fixture.get("/file?again=nothing").await.status, 200);
     })
     .await;
@@ -275,7 +331,9 @@ async fn points_out_duplicate_open_request() {
         let mut fixture = DeskFixture::new().await;
         fixture.set_user(team_lead("ada"));
         let submit = async |fixture: &DeskFixture, fields: &str| {
-            let response = fixture.submit_form(&fixture.get("/file").await, "/file", fields).await;
+            let response = fixture
+                .submit_form(&fixture.get("/file").await, "/file", fields)
+                .await;
             let receipt = fixture
                 .get(response.headers["location"].to_str().unwrap())
                 .await;
@@ -285,7 +343,11 @@ async fn points_out_duplicate_open_request() {
         assert!(!receipt.contains("already has"), "{receipt}");
         let (_, receipt) = submit(&fixture, &form_fields("access")).await;
         assert!(!receipt.contains("already has"), "{receipt}");
-        let (_, receipt) = submit(&fixture, &form_fields("deletion").replace("zanzibar", "Zanzibar")).await;
+        let (_, receipt) = submit(
+            &fixture,
+            &form_fields("deletion").replace("zanzibar", "Zanzibar"),
+        )
+        .await;
         let note = format!("already has <a href=\"/requests/{first}\">");
         assert!(receipt.contains(&note), "{receipt}");
 
@@ -311,16 +373,27 @@ async fn rejects_overlong_message_without_truncating_it() {
             "{}",
             form.text
         );
-        let with_message =
-            |length| format!("{}&message={}", form_fields("correction"), "x".repeat(length));
-        let rejected = fixture.submit_form(&form, "/file", &with_message(4001)).await;
+        let with_message = |length| {
+            format!(
+                "{}&message={}",
+                form_fields("correction"),
+                "x".repeat(length)
+            )
+        };
+        let rejected = fixture
+            .submit_form(&form, "/file", &with_message(4001))
+            .await;
         assert_eq!(rejected.status, 422);
         assert!(
             rejected.text.contains(&"x".repeat(4001)),
             "{}",
             rejected.text
         );
-        submitted_id(&fixture.submit_form(&form, "/file", &with_message(4000)).await);
+        submitted_id(
+            &fixture
+                .submit_form(&form, "/file", &with_message(4000))
+                .await,
+        );
     })
     .await;
 }

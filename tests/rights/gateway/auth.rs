@@ -6,12 +6,12 @@ use axum::body::Body;
 use axum::http::Request;
 use serde_json::Value;
 
-use super::fixture::GatewayFixture;
 use super::client::{GatewayClient, post_request};
 use super::fake_api_server::ApiServerMode;
+use super::fixture::GatewayFixture;
 use super::{assert_no_leak, count_open_requests, deletion_request};
-use crate::with_timeout;
 use crate::servers::TestCa;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_unauthenticated_and_unauthorized_callers() {
@@ -28,7 +28,10 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
         // No token, a token without permission, an invalid token, and a token for another audience.
         let mut anonymous = GatewayClient::new(https, &gateway.ca_pem, None, None);
         let response = anonymous.submit(None, &submission).await;
-        assert_eq!((response.status, response.problem_type()), (401, "unauthenticated"));
+        assert_eq!(
+            (response.status, response.problem_type()),
+            (401, "unauthenticated")
+        );
         assert!(
             response.headers["www-authenticate"]
                 .to_str()
@@ -74,7 +77,11 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
                     .body(Body::empty())
                     .unwrap()
             };
-            assert_eq!(anonymous.send(new_request()).await.status, 401, "{method} {path}");
+            assert_eq!(
+                anonymous.send(new_request()).await.status,
+                401,
+                "{method} {path}"
+            );
             let response = gateway.client("stranger-token").send(new_request()).await;
             assert_eq!(
                 (response.status, response.problem_type()),
@@ -89,7 +96,10 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
                 "{token}"
             );
         }
-        let response = gateway.client("stranger-token").submit(None, &submission).await;
+        let response = gateway
+            .client("stranger-token")
+            .submit(None, &submission)
+            .await;
         assert!(
             response
                 .text
@@ -100,7 +110,10 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
         assert_eq!(reader.submit(None, &submission).await.status, 403);
         assert_eq!(reader.get("/v1/counts").await.status, 403);
         assert_eq!(count_open_requests(&fixture).await, 0);
-        let accepted = gateway.client("forms-token").submit(None, &submission).await;
+        let accepted = gateway
+            .client("forms-token")
+            .submit(None, &submission)
+            .await;
         assert_eq!(accepted.status, 201);
         assert_eq!(
             reader
@@ -116,7 +129,8 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
 
         // Client certificates: the trusted CA with an allowed name, the trusted CA with another
         // name, and an untrusted CA.
-        let client_with_certificate = |pair| GatewayClient::new(https, &gateway.ca_pem, None, Some(pair));
+        let client_with_certificate =
+            |pair| GatewayClient::new(https, &gateway.ca_pem, None, Some(pair));
         assert_eq!(
             client_with_certificate(client_ca.issue_pem(&["mailroom"]))
                 .submit(None, &submission)
@@ -124,8 +138,13 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
                 .status,
             201
         );
-        let response = client_with_certificate(client_ca.issue_pem(&["cellar"])).submit(None, &submission).await;
-        assert_eq!((response.status, response.problem_type()), (403, "forbidden"));
+        let response = client_with_certificate(client_ca.issue_pem(&["cellar"]))
+            .submit(None, &submission)
+            .await;
+        assert_eq!(
+            (response.status, response.problem_type()),
+            (403, "forbidden")
+        );
         let forged = TestCa::new().issue_pem(&["mailroom"]);
         let refused = client_with_certificate(forged)
             .try_send(post_request("/v1/requests", None, &submission))
@@ -134,7 +153,12 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
         // A gateway without `--client-ca` ignores client certificates.
         let gateway_without_ca = fixture.start_gateway(&[]).await;
         let pair = client_ca.issue_pem(&["mailroom"]);
-        let mut client = GatewayClient::new(gateway_without_ca.addresses.https, &gateway_without_ca.ca_pem, None, Some(pair));
+        let mut client = GatewayClient::new(
+            gateway_without_ca.addresses.https,
+            &gateway_without_ca.ca_pem,
+            None,
+            Some(pair),
+        );
         assert_eq!(client.submit(None, &submission).await.status, 401);
 
         // Reviews are cached per token and verb, and cached callers are still served while the API
@@ -165,7 +189,10 @@ async fn rejects_unauthenticated_and_unauthorized_callers() {
             let started_at = Instant::now();
             assert_eq!(client.submit(None, &submission).await.status, 201);
             let elapsed = started_at.elapsed();
-            assert!(elapsed < Duration::from_secs(2), "{elapsed:?} for a cached caller");
+            assert!(
+                elapsed < Duration::from_secs(2),
+                "{elapsed:?} for a cached caller"
+            );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         assert_no_leak(&fixture);

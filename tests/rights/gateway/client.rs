@@ -98,7 +98,10 @@ impl GatewayClient {
 
     /// Sends a request. Returns an error if the connection fails or no response arrives within 40
     /// seconds.
-    pub async fn try_send(&mut self, mut request: Request<Body>) -> Result<GatewayResponse, String> {
+    pub async fn try_send(
+        &mut self,
+        mut request: Request<Body>,
+    ) -> Result<GatewayResponse, String> {
         let headers = request.headers_mut();
         headers.insert("host", "localhost".parse().unwrap());
         if let Some(token) = &self.token {
@@ -153,7 +156,8 @@ impl GatewayClient {
 
     /// Submits a data subject request, with an optional idempotency key.
     pub async fn submit(&mut self, idempotency_key: Option<&str>, body: &Value) -> GatewayResponse {
-        self.send(post_request("/v1/requests", idempotency_key, body)).await
+        self.send(post_request("/v1/requests", idempotency_key, body))
+            .await
     }
 }
 

@@ -5,16 +5,16 @@ use std::io::{Cursor, Read as _};
 use std::time::Duration;
 
 use domicile::ledger::Ledger;
-use domicile::ledger::model::Evidence;
 use domicile::ledger::encryption::Keyring;
+use domicile::ledger::model::Evidence;
 use domicile::rights::export_format::{self, CHUNK_BYTES, FrameTag};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::fixture::{GatewayFixture, RunningGateway, targets};
 use super::{CANARY, assert_no_leak};
-use crate::with_timeout;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 fn request_of_kind(kind: &str) -> Value {
     json!({"kind": kind, "identifiers": {"customerId": CANARY}, "regimes": ["eu-gdpr"]})
@@ -77,12 +77,17 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&[]).await;
         let worker = fixture.worker();
-        worker.publish_targets(1, &fixture.workflow().targets).await.unwrap();
+        worker
+            .publish_targets(1, &fixture.workflow().targets)
+            .await
+            .unwrap();
         let (mut forms, mut officer) = (
             gateway.client("forms-token"),
             gateway.client("officer-token"),
         );
-        let submitted = forms.submit(Some("copy-1"), &request_of_kind("access")).await;
+        let submitted = forms
+            .submit(Some("copy-1"), &request_of_kind("access"))
+            .await;
         assert_eq!(
             (submitted.status, &submitted.body["state"]),
             (201, &json!("open")),
@@ -102,7 +107,10 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
         assert_eq!(ready.body["steps"][0]["outcome"], "exported");
         // The verbs to submit, read and update requests do not grant access to the exported data.
         let rejected = forms.get(&archive_path).await;
-        assert_eq!((rejected.status, rejected.problem_type()), (403, "forbidden"));
+        assert_eq!(
+            (rejected.status, rejected.problem_type()),
+            (403, "forbidden")
+        );
 
         // Abort near the start, in the middle and just before the end.
         for byte_count in [100, 1_000_000, 1_990_000] {
@@ -144,7 +152,10 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
                 .contains("officer")
         );
         let second_download = officer.get(&archive_path).await;
-        assert_eq!((second_download.status, second_download.problem_type()), (410, "archive-gone"));
+        assert_eq!(
+            (second_download.status, second_download.problem_type()),
+            (410, "archive-gone")
+        );
         let chunk_count = "SELECT count(*) FROM ledger.piece";
         let chunk_count: i64 = fixture
             .superuser()
@@ -156,7 +167,10 @@ async fn export_is_downloaded_once_and_survives_aborted_downloads() {
         assert_eq!(chunk_count, 0);
         // Submitting again with the same idempotency key returns the closed request.
         assert_eq!(
-            forms.submit(Some("copy-1"), &request_of_kind("access")).await.status,
+            forms
+                .submit(Some("copy-1"), &request_of_kind("access"))
+                .await
+                .status,
             200
         );
         assert_no_leak(&fixture);
@@ -216,7 +230,10 @@ async fn corrections_and_opt_outs_stay_in_review_until_closed_manually() {
         }
         let archive_path = format!("/v1/requests/{}/archive", opt_out.id());
         let no_export = gateway.client("officer-token").get(&archive_path).await;
-        assert_eq!((no_export.status, no_export.problem_type()), (409, "wrong-state"));
+        assert_eq!(
+            (no_export.status, no_export.problem_type()),
+            (409, "wrong-state")
+        );
         wait_until("the opt-out appears in the metrics", async || {
             let metric = r#"rights_other_requests{type="opt-out",state="in-review"} "#;
             gateway.metric(metric).await == Some(1.0)

@@ -48,14 +48,17 @@ impl Default for State {
             for verb in ["create", "get", "list", "update"] {
                 let grant = ["records", super::fixture::WORKFLOW, verb].map(str::to_owned);
                 let [namespace, name, verb] = grant;
-                state.grants.insert((user.to_owned(), namespace, name, verb));
+                state
+                    .grants
+                    .insert((user.to_owned(), namespace, name, verb));
             }
         }
         // A user with the same verbs, but in another namespace.
         let identity = ("stranger".to_owned(), "domicile".to_owned());
         state.tokens.insert("stranger-token".to_owned(), identity);
         for verb in ["create", "get", "list", "update"] {
-            let grant = ["stranger", "elsewhere", super::fixture::WORKFLOW, verb].map(str::to_owned);
+            let grant =
+                ["stranger", "elsewhere", super::fixture::WORKFLOW, verb].map(str::to_owned);
             let [user, namespace, name, verb] = grant;
             state.grants.insert((user, namespace, name, verb));
         }
@@ -152,7 +155,12 @@ impl FakeApiServer {
             }
             "/apis/authorization.k8s.io/v1/subjectaccessreviews" => {
                 let attributes = &spec["resourceAttributes"];
-                let resource = [&attributes["group"], &attributes["resource"], &attributes["subresource"]].map(text);
+                let resource = [
+                    &attributes["group"],
+                    &attributes["resource"],
+                    &attributes["subresource"],
+                ]
+                .map(text);
                 assert_eq!(resource, ["domicile.dev", "rightsworkflows", "requests"]);
                 let requested = (
                     text(&spec["user"]),

@@ -40,8 +40,12 @@ impl GatewayFixture {
             log_min_duration_statement = 0\nlog_parameter_max_length = -1\nlog_parameter_max_length_on_error = -1\n";
         let hba = "local all postgres trust\nhostssl all +domicile_rights all cert\n";
         let postgres = PostgresServer::start(&ca, settings, hba).await;
-        let client = connect(&postgres.superuser_config("postgres")).await.unwrap();
-        roles::ensure_roles_and_database(&client, WORKFLOW).await.unwrap();
+        let client = connect(&postgres.superuser_config("postgres"))
+            .await
+            .unwrap();
+        roles::ensure_roles_and_database(&client, WORKFLOW)
+            .await
+            .unwrap();
 
         let fixture = Self {
             postgres,
@@ -49,11 +53,17 @@ impl GatewayFixture {
             kube: Arc::default(),
             dir: temp_dir(),
         };
-        migrate(&mut fixture.superuser().await, WORKFLOW).await.unwrap();
+        migrate(&mut fixture.superuser().await, WORKFLOW)
+            .await
+            .unwrap();
         for component in [Role::Gateway, Role::Worker] {
-            fixture.ca.write_tls_secret(&fixture.tls_dir(component), &role(WORKFLOW, component));
+            fixture
+                .ca
+                .write_tls_secret(&fixture.tls_dir(component), &role(WORKFLOW, component));
         }
-        fixture.ca.write_tls_secret(&fixture.path("serving"), "localhost");
+        fixture
+            .ca
+            .write_tls_secret(&fixture.path("serving"), "localhost");
         fixture.write_keys();
         std::fs::write(
             fixture.path("workflow.json"),

@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::fixture::GatewayFixture;
 use super::canary_request;
+use super::fixture::GatewayFixture;
 use crate::with_timeout;
 
 /// The request can be read, listed and withdrawn. Only an extension fails, because the regime's
@@ -15,7 +15,10 @@ async fn serves_request_with_unknown_regime() {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&[]).await;
         let mut client = gateway.client("forms-token");
-        let path = format!("/v1/requests/{}", client.submit(None, &canary_request(1)).await.id());
+        let path = format!(
+            "/v1/requests/{}",
+            client.submit(None, &canary_request(1)).await.id()
+        );
         let sql = "UPDATE ledger.request SET regimes = '{xx-new,eu-gdpr}'";
         let changed = fixture.superuser().await.execute(sql, &[]).await.unwrap();
         assert_eq!(changed, 1);

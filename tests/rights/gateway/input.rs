@@ -11,11 +11,13 @@ use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::fixture::{GatewayFixture, CANARY};
 use super::client::post_request;
-use super::{assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error};
-use crate::with_timeout;
+use super::fixture::{CANARY, GatewayFixture};
+use super::{
+    assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error,
+};
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rejects_invalid_input_and_stores_valid_input_verbatim() {
@@ -202,7 +204,8 @@ async fn invalid_bulk_item_does_not_block_the_others() {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&["--rate=10", "--burst=3000"]).await;
         let mut client = gateway.client("forms-token");
-        let item = |n: usize| json!({"request": canary_request(n), "idempotencyKey": format!("k-{n}")});
+        let item =
+            |n: usize| json!({"request": canary_request(n), "idempotencyKey": format!("k-{n}")});
         let mut items: Vec<Value> = (0..100).map(item).collect();
         items[41]["request"]["identifiers"] = json!({"email": format!("{CANARY}-41")});
         items[42]["request"]["regimes"] = json!([format!("{CANARY}-42")]);
@@ -233,7 +236,8 @@ async fn invalid_bulk_item_does_not_block_the_others() {
             results[42]["problem"]["errors"][0]["pointer"],
             "/requests/42/request/regimes/0"
         );
-        let totals = ["accepted", "repeated", "refused"].map(|n| response.body[n].as_u64().unwrap());
+        let totals =
+            ["accepted", "repeated", "refused"].map(|n| response.body[n].as_u64().unwrap());
         assert_eq!(totals, [98, 1, 3]);
         assert_eq!(count_open_requests(&fixture).await, 98);
         for n in [0, 40, 43, 99] {
@@ -280,7 +284,10 @@ async fn invalid_bulk_item_does_not_block_the_others() {
             }
         }
         let limited = limited.expect("the rate limit is reached");
-        assert_eq!((limited.status, limited.problem_type()), (429, "rate-limited"));
+        assert_eq!(
+            (limited.status, limited.problem_type()),
+            (429, "rate-limited")
+        );
         assert!(limited.headers.contains_key("retry-after"));
         assert_no_leak(&fixture);
     })

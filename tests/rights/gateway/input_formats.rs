@@ -7,8 +7,8 @@ use axum::body::Body;
 use domicile::ledger::encryption::Keyring;
 use serde_json::{Value, json};
 
-use super::fixture::{GatewayFixture, CANARY};
-use super::client::{GatewayResponse, GatewayClient, post_request};
+use super::client::{GatewayClient, GatewayResponse, post_request};
+use super::fixture::{CANARY, GatewayFixture};
 use super::{assert_no_leak, count_open_requests, deletion_request};
 use crate::with_timeout;
 
@@ -25,7 +25,8 @@ async fn accepts_utf8_bom_and_explains_malformed_json() {
         let fixture = GatewayFixture::new().await;
         let gateway = fixture.start_gateway(&[]).await;
         let mut client = gateway.client("forms-token");
-        let single = format!(r#"{{"kind":"deletion","identifiers":{{"customerId":"{CANARY}-Zoë"}}}}"#);
+        let single =
+            format!(r#"{{"kind":"deletion","identifiers":{{"customerId":"{CANARY}-Zoë"}}}}"#);
         let bulk = format!(r#"{{"requests":[{{"request":{single}}}]}}"#);
 
         for (path, text, status) in [
@@ -58,7 +59,10 @@ async fn accepts_utf8_bom_and_explains_malformed_json() {
                 ),
             ] {
                 let response = post_raw(&mut client, path, body).await;
-                assert_eq!((response.status, response.problem_type()), (400, "malformed-json"));
+                assert_eq!(
+                    (response.status, response.problem_type()),
+                    (400, "malformed-json")
+                );
                 assert!(response.text.contains(cause), "{cause}: {response:?}");
                 assert!(!response.text.contains(CANARY), "{response:?}");
             }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::fixture::GatewayFixture;
 use super::client::post_request;
+use super::fixture::GatewayFixture;
 use super::{assert_no_leak, canary_request, count_open_requests};
-use crate::with_timeout;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sheds_excess_load_and_drains_in_flight_requests_on_shutdown() {
@@ -27,15 +27,22 @@ async fn sheds_excess_load_and_drains_in_flight_requests_on_shutdown() {
         let mut tasks = tokio::task::JoinSet::new();
         for n in 0..40 {
             let mut client = gateway.client("forms-token");
-            tasks.spawn(async move { client.submit(Some(&format!("load-{n}")), &canary_request(n)).await });
-        }
-        wait_until("all slots are taken and the remaining requests are rejected", async || {
-            gateway.metric("rights_requests_in_flight ").await == Some(8.0)
-                && gateway
-                    .metric(r#"rights_refused_total{reason="overloaded"} "#)
+            tasks.spawn(async move {
+                client
+                    .submit(Some(&format!("load-{n}")), &canary_request(n))
                     .await
-                    == Some(32.0)
-        })
+            });
+        }
+        wait_until(
+            "all slots are taken and the remaining requests are rejected",
+            async || {
+                gateway.metric("rights_requests_in_flight ").await == Some(8.0)
+                    && gateway
+                        .metric(r#"rights_refused_total{reason="overloaded"} "#)
+                        .await
+                        == Some(32.0)
+            },
+        )
         .await;
         superuser.batch_execute("COMMIT").await.unwrap();
         let mut accepted = Vec::new();
@@ -122,7 +129,8 @@ async fn acknowledged_requests_survive_ledger_crash() {
                     // Retry with the same idempotency key until the request is acknowledged, as a
                     // real client would.
                     loop {
-                        let request = post_request("/v1/requests", Some(&key), &canary_request(&key));
+                        let request =
+                            post_request("/v1/requests", Some(&key), &canary_request(&key));
                         let response = client.try_send(request).await.expect("a response");
                         match response.status {
                             200 | 201 => break acknowledged.push(response.id()),
@@ -142,7 +150,10 @@ async fn acknowledged_requests_survive_ledger_crash() {
         }
         for round in 0..3 {
             let before = count_open_requests(&fixture).await;
-            wait_until("submissions are stored", async || count_open_requests(&fixture).await > before + 100).await;
+            wait_until("submissions are stored", async || {
+                count_open_requests(&fixture).await > before + 100
+            })
+            .await;
             fixture.postgres.kill();
             if round == 1 {
                 // Keep PostgreSQL down for longer than a request waits. Clients must get a 503
@@ -158,7 +169,10 @@ async fn acknowledged_requests_survive_ledger_crash() {
             fixture.postgres.start_process().await;
         }
         let before = count_open_requests(&fixture).await;
-        wait_until("submissions are stored", async || count_open_requests(&fixture).await > before + 100).await;
+        wait_until("submissions are stored", async || {
+            count_open_requests(&fixture).await > before + 100
+        })
+        .await;
         stop.store(true, Ordering::Relaxed);
         let (mut ids, mut unavailable) = (Vec::new(), 0);
         while let Some(joined) = tasks.join_next().await {

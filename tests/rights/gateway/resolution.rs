@@ -4,17 +4,17 @@
 use std::time::Duration;
 
 use domicile::api::rights_workflow::AcceptedOmission;
-use domicile::ledger::model::{Evidence, Finding, FinalOutcome, Severity};
+use domicile::ledger::model::{Evidence, FinalOutcome, Finding, Severity};
 use domicile::ledger::workflow_file::Workflow;
-use domicile::ledger::{FinishedStep, AttemptResult, Ledger};
+use domicile::ledger::{AttemptResult, FinishedStep, Ledger};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::fixture::{GatewayFixture, RunningGateway};
 use super::client::GatewayClient;
 use super::deletion_request;
-use crate::with_timeout;
+use super::fixture::{GatewayFixture, RunningGateway};
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 /// Starts a ledger and a gateway. Also returns a worker that has published the workflow's targets,
 /// and a client that may submit, read and update requests.
@@ -22,7 +22,10 @@ async fn start() -> (GatewayFixture, RunningGateway, Ledger, GatewayClient) {
     let fixture = GatewayFixture::new().await;
     let gateway = fixture.start_gateway(&[]).await;
     let worker = fixture.worker();
-    worker.publish_targets(1, &fixture.workflow().targets).await.unwrap();
+    worker
+        .publish_targets(1, &fixture.workflow().targets)
+        .await
+        .unwrap();
     let client = gateway.client("forms-token");
     (fixture, gateway, worker, client)
 }
@@ -31,8 +34,13 @@ async fn start() -> (GatewayFixture, RunningGateway, Ledger, GatewayClient) {
 /// number of steps.
 async fn finish_steps(worker: &Ledger, target: &str, result: impl Fn() -> AttemptResult) -> usize {
     let lease = Duration::from_secs(60);
-    let claimed = worker.claim_erasures(target, "here", "w", 100, lease).await.unwrap();
-    let target_config = super::fixture::targets().into_iter().find(|t| t.name == target);
+    let claimed = worker
+        .claim_erasures(target, "here", "w", 100, lease)
+        .await
+        .unwrap();
+    let target_config = super::fixture::targets()
+        .into_iter()
+        .find(|t| t.name == target);
     let rules = target_config.unwrap().rules_digest();
     let finished = claimed.iter().map(|c| FinishedStep {
         step: c.step,
@@ -89,7 +97,10 @@ async fn request_without_match_needs_review_unless_submitted_in_bulk() {
             "an open request cannot be closed"
         );
         for target in ["accounts", "sessions"] {
-            assert_eq!(finish_steps(&worker, target, || done_result(false)).await, 3);
+            assert_eq!(
+                finish_steps(&worker, target, || done_result(false)).await,
+                3
+            );
         }
         assert_eq!(request_state(&mut client, &bulk).await, "nobody-found");
         assert_eq!(ids_in_state(&mut client, "nobody-found").await, [bulk]);
@@ -127,8 +138,14 @@ async fn request_without_match_needs_review_unless_submitted_in_bulk() {
         // After the rule is corrected, a retry finds the data subject.
         let (status, body) = post_action(&mut client, &misspelled, "retry").await;
         assert_eq!((status, &body["state"]), (200, &json!("open")), "{body}");
-        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
-        assert_eq!(finish_steps(&worker, "sessions", || done_result(false)).await, 1);
+        assert_eq!(
+            finish_steps(&worker, "accounts", || done_result(true)).await,
+            1
+        );
+        assert_eq!(
+            finish_steps(&worker, "sessions", || done_result(false)).await,
+            1
+        );
         assert_eq!(request_state(&mut client, &misspelled).await, "closed");
         assert_eq!(post_action(&mut client, &misspelled, "close").await.0, 409);
 
@@ -142,7 +159,11 @@ async fn request_without_match_needs_review_unless_submitted_in_bulk() {
         assert_eq!(closed_counts, [r#"1 "closed""#, r#"2 "nobody-found""#]);
         let mut reader = gateway.client("reader-token");
         for action in ["close", "retry"] {
-            assert_eq!(post_action(&mut reader, &misspelled, action).await.0, 403, "{action}");
+            assert_eq!(
+                post_action(&mut reader, &misspelled, action).await.0,
+                403,
+                "{action}"
+            );
         }
     })
     .await;
@@ -154,11 +175,16 @@ async fn failing_request_reports_cause_and_next_retry() {
         let (_fixture, gateway, worker, mut client) = start().await;
         let detail = "loan refers to patron: list loan in erase, too";
         let finding = Finding::new(Severity::Omission, "letters shows patron and isn't listed");
-        let reported = worker.report_findings("accounts", "here", None, &[finding]).await;
+        let reported = worker
+            .report_findings("accounts", "here", None, &[finding])
+            .await;
         assert_eq!(reported, Ok(true));
         let failure = Some(("missing", "there is no table reader"));
         let ttl = Duration::from_secs(60);
-        worker.report_target_health("sessions", "here", failure, ttl).await.unwrap();
+        worker
+            .report_target_health("sessions", "here", failure, ttl)
+            .await
+            .unwrap();
 
         let id = client.submit(None, &deletion_request("c-1")).await.id();
         let retry_later = || AttemptResult::Retry {
@@ -215,7 +241,10 @@ async fn failing_request_reports_cause_and_next_retry() {
             );
             assert!(body["steps"][0]["nextTry"].is_null(), "{body}");
         }
-        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
+        assert_eq!(
+            finish_steps(&worker, "accounts", || done_result(true)).await,
+            1
+        );
     })
     .await;
 }
@@ -229,7 +258,12 @@ fn remove_target(fixture: &GatewayFixture, target: &str) -> Workflow {
     workflow
 }
 
-async fn retire_target(gateway: &RunningGateway, token: &str, target: &str, reason: &str) -> (u16, Value) {
+async fn retire_target(
+    gateway: &RunningGateway,
+    token: &str,
+    target: &str,
+    reason: &str,
+) -> (u16, Value) {
     let path = format!("/v1/targets/{target}/retire");
     let body = json!({"reason": reason});
     let response = gateway.client(token).post(&path, &body).await;
@@ -244,7 +278,10 @@ async fn retiring_removed_target_completes_its_steps() {
         let mut pending = deletion_request("c-2");
         pending["needsApproval"] = json!(true);
         let pending = client.submit(None, &pending).await.id();
-        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
+        assert_eq!(
+            finish_steps(&worker, "accounts", || done_result(true)).await,
+            1
+        );
 
         // A target that is still in the workflow cannot be retired.
         let token = "forms-token";
@@ -271,7 +308,10 @@ async fn retiring_removed_target_completes_its_steps() {
             (&json!("sessions"), &json!(true))
         );
         let detail = step["heldUp"]["detail"].as_str().unwrap();
-        assert!(detail.contains("POST /v1/targets/sessions/retire"), "{detail}");
+        assert!(
+            detail.contains("POST /v1/targets/sessions/retire"),
+            "{detail}"
+        );
         wait_until("the metrics count the retired steps", async || {
             gateway
                 .metric(r#"rights_retired_steps{sink="sessions"} "#)
@@ -292,10 +332,16 @@ async fn retiring_removed_target_completes_its_steps() {
                 .0,
             422
         );
-        assert_eq!(retire_target(&gateway, token, "a%00b", "renamed").await.0, 404);
+        assert_eq!(
+            retire_target(&gateway, token, "a%00b", "renamed").await.0,
+            404
+        );
         for affected in [2, 0] {
             let response = retire_target(&gateway, token, "sessions", "switched-off").await;
-            assert_eq!(response, (200, json!({"requests": affected, "complete": true})));
+            assert_eq!(
+                response,
+                (200, json!({"requests": affected, "complete": true}))
+            );
         }
         let view = client.get(&format!("/v1/requests/{id}")).await.body;
         assert_eq!(view["state"], "closed", "{view}");
@@ -306,7 +352,10 @@ async fn retiring_removed_target_completes_its_steps() {
             step["evidence"]["by"].as_str().unwrap().contains("forms"),
             "{step}"
         );
-        assert_eq!(request_state(&mut client, &pending).await, "awaiting-approval");
+        assert_eq!(
+            request_state(&mut client, &pending).await,
+            "awaiting-approval"
+        );
     })
     .await;
 }
@@ -320,13 +369,19 @@ async fn supersede_closes_request_that_lacks_an_identifier() {
         let id = client.submit(None, &deletion_request("ada")).await.id();
         let (status, body) = post_action(&mut client, &id, "supersede").await;
         assert_eq!(status, 409, "{body}");
-        assert_eq!(finish_steps(&worker, "accounts", || done_result(true)).await, 1);
+        assert_eq!(
+            finish_steps(&worker, "accounts", || done_result(true)).await,
+            1
+        );
         let missing_identifier = || AttemptResult::Retry {
             after: Duration::from_secs(300),
             reason: "identifier",
             detail: "the request carries no email".to_owned(),
         };
-        assert_eq!(finish_steps(&worker, "sessions", missing_identifier).await, 1);
+        assert_eq!(
+            finish_steps(&worker, "sessions", missing_identifier).await,
+            1
+        );
         assert_eq!(request_state(&mut client, &id).await, "open");
         for _ in 0..2 {
             let (status, body) = post_action(&mut client, &id, "supersede").await;
@@ -336,7 +391,10 @@ async fn supersede_closes_request_that_lacks_an_identifier() {
             assert_eq!(step["evidence"]["reason"], "filed-anew", "{body}");
         }
         let unknown_id = uuid::Uuid::nil().to_string();
-        assert_eq!(post_action(&mut client, &unknown_id, "supersede").await.0, 404);
+        assert_eq!(
+            post_action(&mut client, &unknown_id, "supersede").await.0,
+            404
+        );
     })
     .await;
 }
@@ -380,7 +438,10 @@ async fn omission_holds_request_and_is_reported_with_its_remedy() {
         let accepted =
             json!([{"target": "accounts", "omission": "audit.history", "reason": "NobodyInIt"}]);
         let accepted: Vec<AcceptedOmission> = serde_json::from_value(accepted).unwrap();
-        worker.publish_accepted_omissions(1, &accepted).await.unwrap();
+        worker
+            .publish_accepted_omissions(1, &accepted)
+            .await
+            .unwrap();
         assert_eq!(worker.resume_held_requests().await, Ok(1));
         let view = client.get(&format!("/v1/requests/{id}")).await.body;
         assert_eq!(
@@ -389,11 +450,14 @@ async fn omission_holds_request_and_is_reported_with_its_remedy() {
         );
         let expected = json!([{"about": "audit.history", "accepted": {"reason": "NobodyInIt"}}]);
         assert_eq!(view["steps"][0]["omissions"], expected);
-        wait_until("the metrics show no finding and no held request", async || {
-            let findings = gateway.metric(r#"rights_rule_findings{sink="accounts"} "#);
-            findings.await == Some(0.0)
-                && gateway.metric("rights_held_requests ").await == Some(0.0)
-        })
+        wait_until(
+            "the metrics show no finding and no held request",
+            async || {
+                let findings = gateway.metric(r#"rights_rule_findings{sink="accounts"} "#);
+                findings.await == Some(0.0)
+                    && gateway.metric("rights_held_requests ").await == Some(0.0)
+            },
+        )
         .await;
     })
     .await;

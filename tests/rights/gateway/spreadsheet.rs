@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::cli::bulk_import::submission::{self, GatewayResponse, SubmitOptions};
 use domicile::ledger::model::PrivacyRequestKind;
-use domicile::table::settings::{WorkflowContext, ImportSettings};
-use domicile::table::{ParsedSpreadsheet, results, parse_spreadsheet};
+use domicile::table::settings::{ImportSettings, WorkflowContext};
+use domicile::table::{ParsedSpreadsheet, parse_spreadsheet, results};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +23,10 @@ pub(super) async fn submit_spreadsheet(
     let deliver_response = AtomicBool::new(!drop_first_response);
     let send = async |body: &Value| {
         let response = client.lock().await.post("/v1/requests/bulk", body).await;
-        anyhow::ensure!(deliver_response.swap(true, Ordering::Relaxed), "the connection broke");
+        anyhow::ensure!(
+            deliver_response.swap(true, Ordering::Relaxed),
+            "the connection broke"
+        );
         Ok(GatewayResponse {
             status: response.status,
             retry_after: None,

@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::http::Request;
 use domicile::api::rights_desk::RequestKind;
 use domicile::cli::bulk_import::submission::AWAITING_APPROVAL;
-use domicile::table::settings::{WorkflowContext, ImportSettings};
 use domicile::table::parse_spreadsheet;
+use domicile::table::settings::{ImportSettings, WorkflowContext};
 
 use super::fixture::RunningGateway;
 use super::*;
@@ -39,7 +39,13 @@ async fn submit(gateway: &RunningGateway, user: &str, body: &Value) -> GatewayRe
 }
 
 /// Posts an action. `Value::Null` sends no body.
-async fn post_action(gateway: &RunningGateway, user: &str, id: &str, action: &str, body: &Value) -> GatewayResponse {
+async fn post_action(
+    gateway: &RunningGateway,
+    user: &str,
+    id: &str,
+    action: &str,
+    body: &Value,
+) -> GatewayResponse {
     let mut client = gateway.client(&format!("{user}-token"));
     let path = format!("/v1/requests/{id}/{action}");
     if body.is_null() {
@@ -54,7 +60,12 @@ async fn post_action(gateway: &RunningGateway, user: &str, id: &str, action: &st
 async fn audit_log(fixture: &GatewayFixture, id: &str) -> Vec<String> {
     let query = "SELECT concat_ws(' ', entry::jsonb ->> 'act', entry::jsonb ->> 'by') FROM ledger.record \
                  WHERE request::text = $1 ORDER BY id";
-    let rows = fixture.superuser().await.query(query, &[&id]).await.unwrap();
+    let rows = fixture
+        .superuser()
+        .await
+        .query(query, &[&id])
+        .await
+        .unwrap();
     rows.iter().map(|row| row.get(0)).collect()
 }
 
@@ -80,13 +91,17 @@ async fn spreadsheet_from_clerk_is_audited_and_waits_for_approval() {
             "Customer ID,Email,Request,Received\nc-30,person30@example.com,deletion,{received}\n"
         );
         let sheet = parse_spreadsheet(csv.as_bytes(), &ImportSettings::default(), &facts).unwrap();
-        let first = spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
+        let first =
+            spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false)
+                .await;
         let outcome = first.outcomes.values().next().unwrap();
         assert_eq!(
             (&*outcome.result, &*outcome.reason),
             ("filed", AWAITING_APPROVAL)
         );
-        let repeated = spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false).await;
+        let repeated =
+            spreadsheet::submit_spreadsheet(&sheet, gateway.client("clerk-token"), &facts, false)
+                .await;
         assert_eq!(
             repeated.outcomes.values().next().unwrap().result,
             "filed before"
@@ -144,7 +159,10 @@ async fn two_person_rule_applies_to_staff_but_not_to_integrations() {
             assert_eq!(submitted.body["state"], "awaiting-approval");
             let id = submitted.id();
             let self_approval = post_action(&gateway, "ada", &id, "approve", &Value::Null).await;
-            assert_eq!((self_approval.status, self_approval.problem_type()), (409, "wrong-state"));
+            assert_eq!(
+                (self_approval.status, self_approval.problem_type()),
+                (409, "wrong-state")
+            );
             let second_approval = post_action(&gateway, "ben", &id, "approve", &Value::Null).await;
             assert_eq!(second_approval.body["state"], "open");
             assert_eq!(
@@ -157,7 +175,10 @@ async fn two_person_rule_applies_to_staff_but_not_to_integrations() {
         let opt_out = json!({"kind": "opt-out", "identifiers": {"customerId": "c-2"}});
         let opt_out = submit(&gateway, "clerk", &opt_out).await;
         assert_eq!(opt_out.body["state"], "in-review");
-        assert_eq!(audit_log(&fixture, &opt_out.id()).await, ["file user/clerk"]);
+        assert_eq!(
+            audit_log(&fixture, &opt_out.id()).await,
+            ["file user/clerk"]
+        );
 
         // The rule does not list access requests, so the submitter may approve after verifying the identity.
         let access =
@@ -181,7 +202,10 @@ async fn staff_need_desk_verbs_to_refuse_and_to_deliver() {
         let fixture = GatewayFixture::new().await;
         let gateway = start_gateway(&fixture, &[]).await;
         let worker = fixture.worker();
-        worker.publish_targets(1, &fixture.workflow().targets).await.unwrap();
+        worker
+            .publish_targets(1, &fixture.workflow().targets)
+            .await
+            .unwrap();
         for (kind, action, body, verb) in [
             ("deletion", "refuse", json!({"reason": "other"}), "approve"),
             (

@@ -4,8 +4,8 @@
 use domicile::api::names::rights::Role;
 use domicile::ledger::actions::{ConditionalOutcome, Refusal, RefusalReason, RequestVersion};
 use domicile::ledger::data_access::SubjectAccess;
-use domicile::ledger::model::{Submission, PrivacyRequestKind, RequestState};
-use domicile::ledger::{RequestAction, ActionOutcome, LedgerError};
+use domicile::ledger::model::{PrivacyRequestKind, RequestState, Submission};
+use domicile::ledger::{ActionOutcome, LedgerError, RequestAction};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -58,7 +58,10 @@ async fn audits_each_applied_action_once_and_no_failed_action() {
         // A gateway of an earlier release does not pass the user.
         let legacy_call = format!("SELECT gateway.withdraw('{id}')");
         fixture.superuser.batch_execute(&legacy_call).await.unwrap();
-        assert_eq!(action(RequestAction::Retry).await, Ok(ActionOutcome::TooLate));
+        assert_eq!(
+            action(RequestAction::Retry).await,
+            Ok(ActionOutcome::TooLate)
+        );
 
         let entries = audit_entries(&fixture, id).await;
         let actions: Vec<_> = entries.iter().map(|e| (&e["act"], &e["by"])).collect();
@@ -67,7 +70,10 @@ async fn audits_each_applied_action_once_and_no_failed_action() {
             (json!("extend"), json!("user/ben")),
             (json!("withdraw"), Value::Null),
         ];
-        assert_eq!(actions, expected.each_ref().map(|(action, by)| (action, by)));
+        assert_eq!(
+            actions,
+            expected.each_ref().map(|(action, by)| (action, by))
+        );
         assert_eq!(entries[1]["details"]["reason"], "complexity");
         assert_eq!(entries[0]["request"], id.to_string());
         assert!(!format!("{entries:?}").contains("canary"));
@@ -92,8 +98,14 @@ async fn concurrent_action_conflicts_and_names_the_other_user() {
                 console.apply_action_if_unchanged(id, "ben", &refuse, version),
             );
             let (winner, conflict) = match (ada.unwrap(), ben.unwrap()) {
-                (ConditionalOutcome::Attempted(ActionOutcome::Applied), ConditionalOutcome::Conflict(Some(by))) => ("ada", by),
-                (ConditionalOutcome::Conflict(Some(by)), ConditionalOutcome::Attempted(ActionOutcome::Applied)) => ("ben", by),
+                (
+                    ConditionalOutcome::Attempted(ActionOutcome::Applied),
+                    ConditionalOutcome::Conflict(Some(by)),
+                ) => ("ada", by),
+                (
+                    ConditionalOutcome::Conflict(Some(by)),
+                    ConditionalOutcome::Attempted(ActionOutcome::Applied),
+                ) => ("ben", by),
                 other => panic!("{other:?}"),
             };
             assert_eq!(conflict.by.as_deref(), Some(winner));
@@ -101,7 +113,8 @@ async fn concurrent_action_conflicts_and_names_the_other_user() {
         }
         // A double click, or a retry after a lost response, is applied once.
         let id = fixture.submit(&unverified_deletion(), &two_targets()).await;
-        let approve = || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version);
+        let approve =
+            || console.apply_action_if_unchanged(id, "ada", &RequestAction::Approve, version);
         let outcomes = tokio::join!(approve(), approve(), approve());
         let applied = || Ok(ConditionalOutcome::Attempted(ActionOutcome::Applied));
         assert_eq!(outcomes, (applied(), applied(), applied()));
@@ -113,12 +126,17 @@ async fn concurrent_action_conflicts_and_names_the_other_user() {
         };
         fixture.finish_steps("a", Some(false)).await;
         fixture.finish_steps("b", Some(false)).await;
-        let late = console.apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, version).await;
+        let late = console
+            .apply_action_if_unchanged(id, "ada", &RequestAction::Withdraw, version)
+            .await;
         assert_eq!(late, Ok(ConditionalOutcome::Conflict(None)));
         let unknown = console
             .apply_action_if_unchanged(Uuid::nil(), "ada", &RequestAction::Retry, version)
             .await;
-        assert_eq!(unknown, Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)));
+        assert_eq!(
+            unknown,
+            Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound))
+        );
     })
     .await;
 }
@@ -138,7 +156,10 @@ async fn refusal_closes_request_with_reason_unless_data_was_erased() {
             (PrivacyRequestKind::Deletion, RequestState::Withdrawn),
             (PrivacyRequestKind::Correction, RequestState::Closed),
         ] {
-            let submission = Submission { kind, ..unverified_deletion() };
+            let submission = Submission {
+                kind,
+                ..unverified_deletion()
+            };
             let id = fixture.submit(&submission, &two_targets()).await;
             assert_eq!(refuse(id).await, Ok(ActionOutcome::Applied));
             assert_eq!(refuse(id).await, Ok(ActionOutcome::AlreadyApplied));
@@ -151,13 +172,21 @@ async fn refusal_closes_request_with_reason_unless_data_was_erased() {
             );
             // A refusal is not a withdrawal by the data subject, even where both lead to the same
             // state.
-            let withdrawn = fixture.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await;
+            let withdrawn = fixture
+                .gateway
+                .apply_action(id, "ben", &RequestAction::Withdraw)
+                .await;
             assert_eq!(withdrawn, Ok(ActionOutcome::TooLate));
         }
-        let partly_erased = fixture.submit(&new_deletion("a@mail.example"), &two_targets()).await;
+        let partly_erased = fixture
+            .submit(&new_deletion("a@mail.example"), &two_targets())
+            .await;
         fixture.finish_steps("a", Some(true)).await;
         assert_eq!(refuse(partly_erased).await, Ok(ActionOutcome::TooLate));
-        assert_eq!(audit_entries(&fixture, partly_erased).await, Vec::<Value>::new());
+        assert_eq!(
+            audit_entries(&fixture, partly_erased).await,
+            Vec::<Value>::new()
+        );
         let row = fixture
             .superuser
             .query_one("SELECT count(*) FROM ledger.erased", &[]);
@@ -173,14 +202,20 @@ async fn audit_entries_are_retained_as_long_as_their_request() {
         let (open, closed) = (unverified_deletion(), unverified_deletion());
         let open = fixture.submit(&open, &two_targets()).await;
         let closed = fixture.submit(&closed, &two_targets()).await;
-        fixture.gateway.apply_action(open, "ben", &RequestAction::Approve).await.unwrap();
-        fixture.gateway
+        fixture
+            .gateway
+            .apply_action(open, "ben", &RequestAction::Approve)
+            .await
+            .unwrap();
+        fixture
+            .gateway
             .apply_action(closed, "ben", &RequestAction::Withdraw)
             .await
             .unwrap();
         assert_eq!(fixture.worker.purge_closed_requests(1).await, Ok(0));
         assert_eq!(audit_entries(&fixture, closed).await.len(), 1);
-        fixture.superuser
+        fixture
+            .superuser
             .batch_execute(
                 "UPDATE ledger.record SET at = at - interval '2 months'; \
                  UPDATE ledger.closed SET closed_at = closed_at - interval '2 months'",
@@ -190,7 +225,11 @@ async fn audit_entries_are_retained_as_long_as_their_request() {
         assert_eq!(fixture.worker.purge_closed_requests(1).await, Ok(1));
         assert_eq!(audit_entries(&fixture, closed).await.len(), 0);
         let search_hashes_sql = "SELECT DISTINCT request FROM ledger.mention";
-        let remaining = fixture.superuser.query_one(search_hashes_sql, &[]).await.unwrap();
+        let remaining = fixture
+            .superuser
+            .query_one(search_hashes_sql, &[])
+            .await
+            .unwrap();
         assert_eq!(remaining.get::<_, Uuid>(0), open);
         assert_eq!(
             audit_entries(&fixture, open).await.len(),

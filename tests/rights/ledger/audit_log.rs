@@ -10,13 +10,13 @@ use axum::response::IntoResponse as _;
 use domicile::api::names::rights::{Role, database};
 use domicile::api::{Region, RightsWorkflow};
 use domicile::ledger::RequestAction;
-use domicile::ledger::model::Submission;
 use domicile::ledger::audit_log::log_restore;
+use domicile::ledger::model::Submission;
 use domicile::operator::common::context::{Context, Metrics};
 use domicile::operator::common::settings::Settings;
 use domicile::operator::workflow::audit_log::sign_head;
+use domicile::rules::audit_log::export::{ExportEntry, ExportHeader, ExportTrailer, to_json_line};
 use domicile::rules::audit_log::verify::{AuditLogVerifier, VerifiedAuditLog};
-use domicile::rules::audit_log::export::{ExportHeader, ExportTrailer, ExportEntry, to_json_line};
 use domicile::rules::residency::attestation::chain::{ChainError, TrustAnchors};
 use jiff::Timestamp;
 use kube::runtime::events::{Recorder, Reporter};
@@ -28,10 +28,10 @@ use uuid::Uuid;
 
 use super::fixture::*;
 use super::ledger_fixture::{LedgerFixture, two_targets};
-use crate::with_timeout;
 use crate::clusters::run_checked;
 use crate::postgres_server::PORT;
 use crate::servers::postgres_bin_dir;
+use crate::with_timeout;
 
 /// A fake Kubernetes API server that stores the operator's objects by URL path.
 #[derive(Clone, Default)]
@@ -148,12 +148,20 @@ impl AuditLogSigner {
 
 /// Reads the audit log in this session, as the desk exports it.
 async fn read_entries(superuser: &Session) -> Vec<ExportEntry> {
-    let row = superuser.query_one("SELECT desk.record(0, 100000)", &[]).await;
+    let row = superuser
+        .query_one("SELECT desk.record(0, 100000)", &[])
+        .await;
     serde_json::from_value(row.unwrap().get(0)).unwrap()
 }
 
-fn verify_entries(entries: &[ExportEntry], trusted: &TrustAnchors) -> Result<VerifiedAuditLog, ChainError> {
-    let mut verifier = AuditLogVerifier::from_header(&to_json_line(&ExportHeader::new("records", "w")).unwrap(), trusted)?;
+fn verify_entries(
+    entries: &[ExportEntry],
+    trusted: &TrustAnchors,
+) -> Result<VerifiedAuditLog, ChainError> {
+    let mut verifier = AuditLogVerifier::from_header(
+        &to_json_line(&ExportHeader::new("records", "w")).unwrap(),
+        trusted,
+    )?;
     let mut trailer = ExportTrailer::default();
     for entry in entries {
         trailer.add_entry(entry);
@@ -169,7 +177,9 @@ async fn assert_verifies(superuser: &Session) -> VerifiedAuditLog {
 
 async fn verification_error(superuser: &Session) -> String {
     let verified = verify_entries(&read_entries(superuser).await, &TrustAnchors::default());
-    verified.expect_err("the audit log was tampered with").to_string()
+    verified
+        .expect_err("the audit log was tampered with")
+        .to_string()
 }
 
 fn unverified_deletion() -> Submission {
@@ -190,7 +200,11 @@ async fn write_audit_entries(fixture: &LedgerFixture, requests: usize) -> Vec<Uu
         } else {
             RequestAction::Withdraw
         };
-        fixture.gateway.apply_action(id, "user/ben", &action).await.unwrap();
+        fixture
+            .gateway
+            .apply_action(id, "user/ben", &action)
+            .await
+            .unwrap();
         ids.push(id);
     }
     ids
@@ -214,17 +228,24 @@ async fn signs_entries_without_waiting_for_or_blocking_transactions() {
         // Actions are not blocked while another transaction extends the chain.
         let linking = fixture.postgres.superuser(&database("w")).await;
         write_audit_entries(&fixture, 1).await;
-        linking.batch_execute("BEGIN; SELECT ledger.link()")
+        linking
+            .batch_execute("BEGIN; SELECT ledger.link()")
             .await
             .unwrap();
         let concurrent_ids = write_audit_entries(&fixture, 4).await;
         linking.batch_execute("COMMIT").await.unwrap();
-        let (first, second) = (fixture.postgres.superuser(&database("w")).await, &fixture.superuser);
+        let (first, second) = (
+            fixture.postgres.superuser(&database("w")).await,
+            &fixture.superuser,
+        );
         let (first, second) = tokio::join!(read_entries(&first), read_entries(second));
         assert_eq!(first, second);
         signer.sign(&fixture.postgres).await;
         let verified = assert_verifies(&fixture.superuser).await;
-        assert_eq!((verified.entries, verified.checkpoint.previous_signed), (8, Some(3)));
+        assert_eq!(
+            (verified.entries, verified.checkpoint.previous_signed),
+            (8, Some(3))
+        );
         let entries = read_entries(&fixture.superuser).await;
         assert_eq!(signer.signed_head(), entries[7].hash);
         for id in concurrent_ids {
@@ -235,7 +256,11 @@ async fn signs_entries_without_waiting_for_or_blocking_transactions() {
         }
         assert!(!format!("{entries:?}").contains("canary"));
         // A gateway may call the observer's functions, but cannot store a signature.
-        let gateway = fixture.postgres.connect_primary("w", Role::Gateway).await.unwrap();
+        let gateway = fixture
+            .postgres
+            .connect_primary("w", Role::Gateway)
+            .await
+            .unwrap();
         let forged = "SELECT observer.sign(8, '{}')";
         gateway.client.batch_execute(forged).await.unwrap();
         assert_eq!(read_entries(&fixture.superuser).await, entries);
@@ -276,19 +301,24 @@ async fn verification_detects_tampering() {
             let change = change
                 .replace("$1", &number.to_string())
                 .replace("$2", &other.to_string());
-            fixture.superuser
+            fixture
+                .superuser
                 .batch_execute(&format!("BEGIN; {change}"))
                 .await
                 .unwrap();
             let message = verification_error(&fixture.superuser).await;
             fixture.superuser.batch_execute("ROLLBACK").await.unwrap();
             let mentions = [' ', ','].map(|end| format!("entry {number}{end}"));
-            assert!(mentions.iter().any(|n| message.contains(n)), "{change}: {message}");
+            assert!(
+                mentions.iter().any(|n| message.contains(n)),
+                "{change}: {message}"
+            );
         }
         assert_verifies(&fixture.superuser).await;
 
         // The operator detects a truncated log and records the loss in every later signature.
-        fixture.superuser
+        fixture
+            .superuser
             .batch_execute("DELETE FROM ledger.record WHERE number > 22")
             .await
             .unwrap();
@@ -303,7 +333,9 @@ async fn verification_detects_tampering() {
             .lock()
             .unwrap()
             .iter()
-            .any(|(path, has_event)| path.contains("/events/") && has_event["reason"] == "RecordBroken");
+            .any(|(path, has_event)| {
+                path.contains("/events/") && has_event["reason"] == "RecordBroken"
+            });
         assert!(has_event, "no RecordBroken event was emitted");
         let trusted = TrustAnchors {
             since: Some(signer.signed_head()),
@@ -352,16 +384,20 @@ async fn restore_ledger(from: &PostgresFixture, to: &PostgresFixture) {
         command.arg(server.dir.path());
         command
     };
-    run_checked(pg_command("pg_dump", from)
-        .args(["--format=custom", &name, "--file"])
-        .arg(&file));
+    run_checked(
+        pg_command("pg_dump", from)
+            .args(["--format=custom", &name, "--file"])
+            .arg(&file),
+    );
     let superuser = to.superuser("postgres").await;
     let drop_sql = format!("DROP DATABASE \"{name}\" WITH (FORCE)");
     superuser.batch_execute(&drop_sql).await.unwrap();
     let mut command = pg_command("pg_restore", to);
-    run_checked(command
-        .args(["--create", "--exit-on-error", "--dbname=postgres"])
-        .arg(&file));
+    run_checked(
+        command
+            .args(["--create", "--exit-on-error", "--dbname=postgres"])
+            .arg(&file),
+    );
     let restored = to.superuser(&name).await;
     log_restore(&restored).await.unwrap();
 }

@@ -2,7 +2,7 @@
 //! enum value that they do not know.
 
 use domicile::ledger::model::RequestState;
-use domicile::ledger::{RequestAction, ActionOutcome};
+use domicile::ledger::{ActionOutcome, RequestAction};
 use serde_json::{Value, json};
 
 use super::REGION;
@@ -19,8 +19,15 @@ async fn maps_new_states_to_values_that_older_clients_know() {
         let unmatched = fixture.submit(&unique_deletion(false), &targets[..1]).await;
         fixture.finish_steps("a", Some(false)).await;
         let open = fixture.submit(&unique_deletion(true), &targets).await;
-        fixture.worker.publish_targets(1, &targets[..1]).await.unwrap();
-        let retired = fixture.gateway.retire_target("b", "switched-off", "desk").await;
+        fixture
+            .worker
+            .publish_targets(1, &targets[..1])
+            .await
+            .unwrap();
+        let retired = fixture
+            .gateway
+            .retire_target("b", "switched-off", "desk")
+            .await;
         assert_eq!(retired, Ok(Some(1)));
         assert_eq!(fixture.state(in_review).await, RequestState::InReview);
         assert_eq!(fixture.state(unmatched).await, RequestState::NobodyFound);
@@ -54,7 +61,10 @@ async fn maps_new_states_to_values_that_older_clients_know() {
         assert!(requests[0]["nearest_deadline"].is_string());
         assert_eq!(counts["steps"][0]["target"], "a");
         assert_eq!(
-            fixture.gateway.apply_action(in_review, "ben", &RequestAction::Withdraw).await,
+            fixture
+                .gateway
+                .apply_action(in_review, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::Applied)
         );
     })

@@ -7,13 +7,13 @@ use std::time::Duration;
 use domicile::api::names::rights::Role;
 use domicile::ledger::model::Evidence;
 use domicile::ledger::model::FinalOutcome;
-use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, AttemptResult, Lease};
+use domicile::ledger::{ActionOutcome, AttemptResult, ClaimedStep, Lease, RequestAction};
 use uuid::Uuid;
 
 use super::fixture::*;
-use super::{REGION, LEASE_DURATION, absent_result, claim_steps, sample_evidence, step_result};
-use crate::with_timeout;
+use super::{LEASE_DURATION, REGION, absent_result, claim_steps, sample_evidence, step_result};
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_claims_are_disjoint_and_ordered_by_deadline() {
@@ -59,7 +59,11 @@ async fn concurrent_claims_are_disjoint_and_ordered_by_deadline() {
             let worker_steps = task.await.unwrap();
             // No request was submitted in the meantime, so each worker receives deadlines in
             // ascending order.
-            assert!(worker_steps.windows(2).all(|w| w[0].deadline <= w[1].deadline));
+            assert!(
+                worker_steps
+                    .windows(2)
+                    .all(|w| w[0].deadline <= w[1].deadline)
+            );
             for claimed in worker_steps {
                 assert!(claimed_ids.insert(claimed.step), "a step was claimed twice");
             }
@@ -111,7 +115,10 @@ async fn claims_by_deadline_then_receipt_across_region_changes() {
                     .map(|c| c.step.request),
             );
         }
-        assert_eq!(claimed_ids, expected.iter().map(|e| e.2).collect::<Vec<_>>());
+        assert_eq!(
+            claimed_ids,
+            expected.iter().map(|e| e.2).collect::<Vec<_>>()
+        );
     })
     .await;
 }
@@ -146,7 +153,10 @@ async fn expired_lease_is_reassigned_and_cannot_finish_step() {
         assert_ne!(second[0].lease, stalled[0].lease);
         // The expired lease counts as a failure, which makes a crashed worker visible.
         assert_eq!((second[0].attempts, second[0].failures), (2, 1));
-        assert_eq!(worker.finish_steps(&[absent_result(&stalled[0])]).await, Ok(vec![false]));
+        assert_eq!(
+            worker.finish_steps(&[absent_result(&stalled[0])]).await,
+            Ok(vec![false])
+        );
         assert_eq!(
             worker
                 .renew_leases(
@@ -190,16 +200,18 @@ async fn claim_lost_in_failover_cannot_finish_step() {
             .submit(&[request], &[target("crm", &[REGION])])
             .await
             .unwrap();
-        superuser.batch_execute("CREATE TABLE public.before AS SELECT * FROM ledger.step")
+        superuser
+            .batch_execute("CREATE TABLE public.before AS SELECT * FROM ledger.step")
             .await
             .unwrap();
         let lost = claim_steps(&worker, "crm", 1).await;
         // The new primary has the row as it was before the claim.
-        superuser.batch_execute(
-            "DELETE FROM ledger.step; INSERT INTO ledger.step SELECT * FROM public.before",
-        )
-        .await
-        .unwrap();
+        superuser
+            .batch_execute(
+                "DELETE FROM ledger.step; INSERT INTO ledger.step SELECT * FROM public.before",
+            )
+            .await
+            .unwrap();
         assert_eq!(
             worker.finish_steps(&[absent_result(&lost[0])]).await,
             Ok(vec![false]),
@@ -212,7 +224,10 @@ async fn claim_lost_in_failover_cannot_finish_step() {
             worker.finish_steps(&[absent_result(&lost[0])]).await,
             Ok(vec![false])
         );
-        assert_eq!(worker.finish_steps(&[absent_result(&second[0])]).await, Ok(vec![true]));
+        assert_eq!(
+            worker.finish_steps(&[absent_result(&second[0])]).await,
+            Ok(vec![true])
+        );
     })
     .await;
 }
@@ -234,7 +249,13 @@ async fn concurrently_finished_last_steps_close_the_request() {
         ];
         for round in 0..10 {
             let submissions: Vec<_> = (0..40)
-                .map(|n| encrypt_submission(&keyring, &new_deletion(&format!("{round}-{n}@example.org")), 30))
+                .map(|n| {
+                    encrypt_submission(
+                        &keyring,
+                        &new_deletion(&format!("{round}-{n}@example.org")),
+                        30,
+                    )
+                })
                 .collect();
             gateway.submit(&submissions, &targets).await.unwrap();
             let mut tasks = Vec::new();
@@ -251,7 +272,14 @@ async fn concurrently_finished_last_steps_close_the_request() {
                     });
                     for batch in claimed.chunks(13) {
                         let batch: Vec<_> = batch.iter().map(absent_result).collect();
-                        assert!(worker.finish_steps(&batch).await.unwrap().iter().all(|b| *b));
+                        assert!(
+                            worker
+                                .finish_steps(&batch)
+                                .await
+                                .unwrap()
+                                .iter()
+                                .all(|b| *b)
+                        );
                     }
                 }));
             }
@@ -304,7 +332,9 @@ async fn counts_released_unverified_and_at_risk_steps() {
         released.unverified_evidence = Some(sample_evidence());
         assert_eq!(worker.finish_steps(&[released]).await, Ok(vec![true]));
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         let second = claim_steps(&worker, "crm", 1).await;
@@ -315,7 +345,10 @@ async fn counts_released_unverified_and_at_risk_steps() {
         // cause.
         let ttl = Duration::from_secs(60);
         let failure = Some(("credentials", "no password"));
-        worker.report_target_health("crm", REGION, failure, ttl).await.unwrap();
+        worker
+            .report_target_health("crm", REGION, failure, ttl)
+            .await
+            .unwrap();
         let counts = observer.counts().await.unwrap();
         let target_failure = counts.steps[0].target_failure.as_ref().unwrap();
         assert_eq!(
@@ -328,7 +361,10 @@ async fn counts_released_unverified_and_at_risk_steps() {
         );
         let view = gateway.get_request(request.id).await.unwrap().unwrap();
         assert_eq!(view.steps[0].target_failure.as_ref(), Some(target_failure));
-        worker.report_target_health("crm", REGION, None, ttl).await.unwrap();
+        worker
+            .report_target_health("crm", REGION, None, ttl)
+            .await
+            .unwrap();
         let counts = observer.counts().await.unwrap();
         assert_eq!(
             (counts.steps[0].failing, &counts.steps[0].target_failure),
@@ -336,12 +372,19 @@ async fn counts_released_unverified_and_at_risk_steps() {
         );
 
         // A success without evidence counts as a failed attempt.
-        let unverified = step_result(&second[0], AttemptResult::Done(FinalOutcome::Absent, Evidence::default()));
+        let unverified = step_result(
+            &second[0],
+            AttemptResult::Done(FinalOutcome::Absent, Evidence::default()),
+        );
         assert_eq!(worker.finish_steps(&[unverified]).await, Ok(vec![true]));
         let view = gateway.get_request(request.id).await.unwrap().unwrap();
         assert_eq!(view.steps[0].outcome, None);
         assert_eq!(view.steps[0].last_failure.as_deref(), Some("no-evidence"));
-        assert_eq!(claim_steps(&worker, "crm", 1).await, [], "the step is backing off");
+        assert_eq!(
+            claim_steps(&worker, "crm", 1).await,
+            [],
+            "the step is backing off"
+        );
 
         let counts = observer.counts().await.unwrap();
         assert_eq!((counts.steps[0].at_risk, counts.steps[0].waiting), (1, 1));
@@ -354,12 +397,13 @@ async fn counts_released_unverified_and_at_risk_steps() {
         );
         assert_eq!(counts.requests[0].overdue, 0);
         assert_eq!(counts.nearest_deadline(), Some(request.answer_by));
-        superuser.batch_execute(
-            "UPDATE ledger.request SET answer_by = now() - interval '1 minute'; \
+        superuser
+            .batch_execute(
+                "UPDATE ledger.request SET answer_by = now() - interval '1 minute'; \
              UPDATE ledger.step SET deadline = now() - interval '1 minute'",
-        )
-        .await
-        .unwrap();
+            )
+            .await
+            .unwrap();
         let counts = observer.counts().await.unwrap();
         assert_eq!(
             (counts.requests[0].overdue, counts.steps[0].overdue),
@@ -403,7 +447,13 @@ async fn purges_old_closed_requests_but_keeps_erased_hashes() {
         .unwrap();
         assert_eq!(worker.purge_closed_requests(24).await, Ok(5));
         assert_eq!(worker.purge_closed_requests(24).await, Ok(0));
-        assert!(gateway.get_request(submissions[0].id).await.unwrap().is_some());
+        assert!(
+            gateway
+                .get_request(submissions[0].id)
+                .await
+                .unwrap()
+                .is_some()
+        );
         assert_eq!(gateway.get_request(submissions[9].id).await, Ok(None));
         let erased: i64 = superuser
             .query_one("SELECT count(*) FROM ledger.erased", &[])

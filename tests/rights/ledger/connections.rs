@@ -8,9 +8,9 @@ use domicile::ledger::{Ledger, LedgerError};
 use uuid::Uuid;
 
 use super::fixture::*;
-use crate::with_timeout;
 use crate::postgres_server::PORT;
 use crate::servers::TestCa;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unresponsive_hosts_do_not_delay_connecting() {
@@ -28,9 +28,10 @@ async fn unresponsive_hosts_do_not_delay_connecting() {
                 listener
             })
             .collect();
-        database
-            .hosts
-            .insert(3, format!("{}99", fixture.address.strip_suffix('1').unwrap()));
+        database.hosts.insert(
+            3,
+            format!("{}99", fixture.address.strip_suffix('1').unwrap()),
+        );
         let name = role("w", Role::Gateway);
         let ledger = Ledger::new(&database, &name, &fixture.path(&name), 4, "test").unwrap();
         let started_at = Instant::now();
@@ -51,10 +52,14 @@ async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
         let fixture = PostgresFixture::start(&[]).await;
         fixture.create_ledger("w").await;
         let superuser = fixture.superuser("postgres").await;
-        superuser.batch_execute("ALTER SYSTEM SET default_transaction_read_only = on")
+        superuser
+            .batch_execute("ALTER SYSTEM SET default_transaction_read_only = on")
             .await
             .unwrap();
-        superuser.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        superuser
+            .batch_execute("SELECT pg_reload_conf()")
+            .await
+            .unwrap();
         // The client's startup options override the server's read-only default, so the test has to
         // restart the server as a standby.
         let ledger = fixture.ledger("w", Role::Gateway);
@@ -81,7 +86,10 @@ async fn rejects_standby_with_timeout_and_recovers_after_promotion() {
             tokio::spawn(async move { ledger.get_request(Uuid::nil()).await })
         };
         let superuser = fixture.superuser("postgres").await;
-        superuser.batch_execute("SELECT pg_promote()").await.unwrap();
+        superuser
+            .batch_execute("SELECT pg_promote()")
+            .await
+            .unwrap();
         assert_eq!(pending_call.await.unwrap(), Ok(None));
     })
     .await;
@@ -158,19 +166,26 @@ async fn listener_receives_notifications_after_server_restart() {
         assert!(is_notified().await);
         let listening_sessions = async || -> i64 {
             let superuser = fixture.superuser("postgres").await;
-            superuser.query_one(
-                "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'",
-                &[],
-            )
-            .await
-            .unwrap()
-            .get(0)
+            superuser
+                .query_one(
+                    "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'LISTEN%'",
+                    &[],
+                )
+                .await
+                .unwrap()
+                .get(0)
         };
         assert_eq!(listening_sessions().await, 1);
         fixture.kill();
-        assert!(is_notified().await, "the listener signals when the connection is lost");
+        assert!(
+            is_notified().await,
+            "the listener signals when the connection is lost"
+        );
         fixture.start_process().await;
-        assert!(is_notified().await, "the listener signals when it reconnects");
+        assert!(
+            is_notified().await,
+            "the listener signals when it reconnects"
+        );
         notifier.notify();
         assert!(is_notified().await);
     })

@@ -8,17 +8,17 @@ use domicile::api::names::rights::Role;
 use domicile::ledger::demand::DemandClient;
 use domicile::ledger::model::Submission;
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{RequestAction, AttemptResult, BatchStats};
-use domicile::rules::scaling::{BacklogError, TargetQueue, StepDuration, BacklogSample};
+use domicile::ledger::{AttemptResult, BatchStats, RequestAction};
+use domicile::rules::scaling::{BacklogError, BacklogSample, StepDuration, TargetQueue};
 use jiff::SignedDuration;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
 use super::fixture::*;
 use super::ledger_fixture::LedgerFixture;
-use super::{REGION, LEASE_DURATION, absent_result, claim_steps, step_result, scale};
-use crate::with_timeout;
+use super::{LEASE_DURATION, REGION, absent_result, claim_steps, scale, step_result};
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 const OTHER_REGION: &str = "there";
 
@@ -132,8 +132,13 @@ async fn counts_only_runnable_steps_and_reports_busy_workers() {
             ..new_deletion("parked@example.org")
         };
         fixture.submit(&parked, &crm).await;
-        assert_eq!(fixture.read_demand().await.total_steps, 0, "the request awaits approval");
-        fixture.gateway
+        assert_eq!(
+            fixture.read_demand().await.total_steps,
+            0,
+            "the request awaits approval"
+        );
+        fixture
+            .gateway
             .apply_action(parked.id, "ben", &RequestAction::Approve)
             .await
             .unwrap();
@@ -142,7 +147,8 @@ async fn counts_only_runnable_steps_and_reports_busy_workers() {
         }
         let claimed = claim_steps(&fixture.worker, "crm", 2).await;
         let short_lease = Duration::from_millis(300);
-        fixture.worker
+        fixture
+            .worker
             .claim_erasures("crm", REGION, "worker-2", 1, short_lease)
             .await
             .unwrap();
@@ -152,7 +158,10 @@ async fn counts_only_runnable_steps_and_reports_busy_workers() {
         .await;
         let sample = fixture.read_demand().await;
         assert_eq!(sample.busy_workers, BTreeSet::from(["worker-1".to_owned()]));
-        assert_eq!((sample.total_steps, target_queue(&sample, "crm").leased), (5, 2));
+        assert_eq!(
+            (sample.total_steps, target_queue(&sample, "crm").leased),
+            (5, 2)
+        );
 
         // One step succeeds. The other fails, so it stays in the backlog without a lease.
         let retry = AttemptResult::Retry {
@@ -163,7 +172,10 @@ async fn counts_only_runnable_steps_and_reports_busy_workers() {
         let results = [absent_result(&claimed[0]), step_result(&claimed[1], retry)];
         fixture.worker.finish_steps(&results).await.unwrap();
         let sample = fixture.read_demand().await;
-        assert_eq!((sample.total_steps, target_queue(&sample, "crm").leased), (4, 0));
+        assert_eq!(
+            (sample.total_steps, target_queue(&sample, "crm").leased),
+            (4, 0)
+        );
         assert_eq!(sample.busy_workers, BTreeSet::new());
     })
     .await;
@@ -186,7 +198,10 @@ async fn counts_moved_target_in_new_region_and_ignores_removed_target() {
         fixture.set_publish_time(70).await;
         let sample = fixture.read_demand().await;
         assert_eq!(sample.total_steps, 3);
-        assert_eq!(target_queue(&sample, "crm").regions, regions(&[OTHER_REGION]));
+        assert_eq!(
+            target_queue(&sample, "crm").regions,
+            regions(&[OTHER_REGION])
+        );
         assert_eq!(due_buckets(&sample, "crm"), [(30, 3)]);
         assert_eq!(sample.queues.len(), 1);
 
@@ -196,7 +211,10 @@ async fn counts_moved_target_in_new_region_and_ignores_removed_target() {
         fixture.superuser.batch_execute(backdate).await.unwrap();
         assert!(!target_queue(&fixture.read_demand().await, "crm").target_failing);
         let report_health = async |failure| {
-            let result = fixture.worker.report_target_health("crm", OTHER_REGION, failure, LEASE_DURATION).await;
+            let result = fixture
+                .worker
+                .report_target_health("crm", OTHER_REGION, failure, LEASE_DURATION)
+                .await;
             result.unwrap();
             target_queue(&fixture.read_demand().await, "crm").target_failing
         };
@@ -215,7 +233,9 @@ async fn counts_target_added_while_scaled_to_zero() {
         let published = [target("crm", &[REGION])];
         fixture.worker.publish_targets(1, &published).await.unwrap();
         fixture.set_publish_time(-3_600).await;
-        fixture.submit_due_in(30, &[target("shop", &[REGION])]).await;
+        fixture
+            .submit_due_in(30, &[target("shop", &[REGION])])
+            .await;
         assert_eq!(due_buckets(&fixture.read_demand().await, "shop"), [(30, 1)]);
     })
     .await;
@@ -233,7 +253,11 @@ async fn step_duration_is_averaged_with_exponential_decay() {
             longest: seconds,
             fresh: 0.0,
         };
-        let step_duration = async || target_queue(&fixture.read_demand().await, "crm").step_duration.unwrap();
+        let step_duration = async || {
+            target_queue(&fixture.read_demand().await, "crm")
+                .step_duration
+                .unwrap()
+        };
         let assert_near = |step_duration: StepDuration, step: f64, longest: f64| {
             assert!(
                 (step_duration.mean / step - 1.0).abs() < 0.01,
@@ -244,16 +268,28 @@ async fn step_duration_is_averaged_with_exponential_decay() {
                 "{step_duration:?}, not {longest}"
             );
         };
-        fixture.worker.report_batch_stats("crm", REGION, ten_batches(2.0)).await.unwrap();
+        fixture
+            .worker
+            .report_batch_stats("crm", REGION, ten_batches(2.0))
+            .await
+            .unwrap();
         assert_near(step_duration().await, 0.02, 2.0);
         // Reports from another region have the same weight.
-        fixture.worker.report_batch_stats("crm", OTHER_REGION, ten_batches(4.0)).await.unwrap();
+        fixture
+            .worker
+            .report_batch_stats("crm", OTHER_REGION, ten_batches(4.0))
+            .await
+            .unwrap();
         assert_near(step_duration().await, 0.03, 4.0);
         // After 20 minutes (two half-lives), the earlier reports have a quarter of the weight of a
         // new one.
         let backdate = "UPDATE ledger.pace SET said_at = said_at - interval '20 minutes'";
         fixture.superuser.batch_execute(backdate).await.unwrap();
-        fixture.worker.report_batch_stats("crm", REGION, ten_batches(8.0)).await.unwrap();
+        fixture
+            .worker
+            .report_batch_stats("crm", REGION, ten_batches(8.0))
+            .await
+            .unwrap();
         let step = (0.25 * 0.02 + 0.25 * 0.04 + 0.08) / 1.5;
         assert_near(step_duration().await, step, 8.0);
     })
@@ -265,7 +301,8 @@ async fn counts_recent_arrivals_including_finished_ones() {
     with_timeout(async {
         let fixture = LedgerFixture::new().await;
         let crm = [target("crm", &[REGION])];
-        let recent_arrivals = async || target_queue(&fixture.read_demand().await, "crm").recent_arrivals;
+        let recent_arrivals =
+            async || target_queue(&fixture.read_demand().await, "crm").recent_arrivals;
         let earlier = jiff::Timestamp::now() - SignedDuration::from_secs(90);
         let seconds = u64::try_from(earlier.as_second()).unwrap();
         let old = Submission {
@@ -283,7 +320,11 @@ async fn counts_recent_arrivals_including_finished_ones() {
             longest: 1.0,
             fresh: 40.0,
         };
-        fixture.worker.report_batch_stats("crm", REGION, stats).await.unwrap();
+        fixture
+            .worker
+            .report_batch_stats("crm", REGION, stats)
+            .await
+            .unwrap();
         assert!((41..=42).contains(&recent_arrivals().await));
         let earlier = "UPDATE ledger.pace SET said_at = said_at - interval '10 minutes'";
         fixture.superuser.batch_execute(earlier).await.unwrap();
@@ -303,15 +344,19 @@ async fn free_connections_exclude_sessions_of_other_roles() {
         let superuser = fixture.create_ledger("w").await;
         let free_connections = async || query_demand(&fixture).await.connection_capacity.unwrap();
         // Only the superuser's session and the querying session remain.
-        wait_until("the setup sessions have closed", async || free_connections().await == 24).await;
+        wait_until("the setup sessions have closed", async || {
+            free_connections().await == 24
+        })
+        .await;
         let mut sessions = Vec::new();
         for (ledger_role, expected) in [(Role::Gateway, 21), (Role::Worker, 21)] {
             for _ in 0..3 {
                 sessions.push(fixture.connect_primary("w", ledger_role).await.unwrap());
             }
-            wait_until("only sessions of other roles than the worker are subtracted", async || {
-                free_connections().await == expected
-            })
+            wait_until(
+                "only sessions of other roles than the worker are subtracted",
+                async || free_connections().await == expected,
+            )
             .await;
         }
         drop((sessions, superuser));

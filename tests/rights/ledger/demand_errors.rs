@@ -3,7 +3,9 @@
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::demand::DemandClient;
-use domicile::rules::scaling::{BacklogError, PoolState, ScalingDecision, Autoscaler, ScalingSettings};
+use domicile::rules::scaling::{
+    Autoscaler, BacklogError, PoolState, ScalingDecision, ScalingSettings,
+};
 use nix::sys::signal::Signal;
 use tokio_postgres::Client;
 
@@ -29,7 +31,10 @@ struct PoolScaler {
 impl PoolScaler {
     async fn tick(&mut self, postgres: &PostgresFixture) -> ScalingDecision {
         self.now += SAMPLE_INTERVAL_SECS;
-        let sample = self.client.read(postgres.connect_primary("w", Role::Observer)).await;
+        let sample = self
+            .client
+            .read(postgres.connect_primary("w", Role::Observer))
+            .await;
         let workers = self.workers.unwrap_or(INITIAL_WORKERS);
         let pool = PoolState {
             region: REGION.to_owned(),
@@ -66,14 +71,15 @@ impl PoolScaler {
 /// Replaces `observer.demand()` with a function that runs `body`. The original must have been
 /// renamed to `observer.truth()`.
 async fn override_demand(superuser: &Client, body: &str) {
-    superuser.batch_execute(&format!(
-        "DROP FUNCTION IF EXISTS observer.demand(); \
+    superuser
+        .batch_execute(&format!(
+            "DROP FUNCTION IF EXISTS observer.demand(); \
          CREATE FUNCTION observer.demand() RETURNS jsonb LANGUAGE plpgsql SECURITY DEFINER AS $$ \
          DECLARE d jsonb := observer.truth(); BEGIN {body}; END $$; \
          GRANT EXECUTE ON FUNCTION observer.demand() TO \"rights-w-observer\""
-    ))
-    .await
-    .unwrap();
+        ))
+        .await
+        .unwrap();
 }
 
 type ErrorMatcher = fn(BacklogError) -> bool;
@@ -95,9 +101,21 @@ const FAULTY_RESPONSES: [(&str, &str, ErrorMatcher); 23] = [
     ("JSON's null", "RETURN 'null'", IS_INCONSISTENT),
     ("an empty object", "RETURN '{}'", IS_INCONSISTENT),
     ("an empty list", "RETURN '[]'", IS_INCONSISTENT),
-    ("a missing queue list", "RETURN d - 'lanes'", IS_INCONSISTENT),
-    ("a missing step count", "RETURN d - 'steps'", IS_INCONSISTENT),
-    ("a missing list of busy workers", "RETURN d - 'busy'", IS_INCONSISTENT),
+    (
+        "a missing queue list",
+        "RETURN d - 'lanes'",
+        IS_INCONSISTENT,
+    ),
+    (
+        "a missing step count",
+        "RETURN d - 'steps'",
+        IS_INCONSISTENT,
+    ),
+    (
+        "a missing list of busy workers",
+        "RETURN d - 'busy'",
+        IS_INCONSISTENT,
+    ),
     (
         "an empty queue list",
         "RETURN d || '{\"lanes\": []}'",
@@ -170,11 +188,20 @@ const FAULTY_RESPONSES: [(&str, &str, ErrorMatcher); 23] = [
 async fn idle_ledger() -> (LedgerFixture, usize) {
     let fixture = LedgerFixture::new().await;
     let targets = [target("a", &[REGION]), target("b", &[REGION])];
-    fixture.submit(&new_deletion("a@example.org"), &targets).await;
+    fixture
+        .submit(&new_deletion("a@example.org"), &targets)
+        .await;
     let scale_down_samples = PoolScaler::samples_until_scale_down(&fixture.postgres).await;
-    assert!(scale_down_samples > 2, "a single sample must not trigger a scale-down");
+    assert!(
+        scale_down_samples > 2,
+        "a single sample must not trigger a scale-down"
+    );
     let rename_original = "ALTER FUNCTION observer.demand() RENAME TO truth";
-    fixture.superuser.batch_execute(rename_original).await.unwrap();
+    fixture
+        .superuser
+        .batch_execute(rename_original)
+        .await
+        .unwrap();
     override_demand(&fixture.superuser, "RETURN d").await;
     (fixture, scale_down_samples)
 }
@@ -192,18 +219,30 @@ async fn assert_no_scale_down(
 ) {
     let mut scaler = PoolScaler::default();
     for _ in 1..scale_down_samples {
-        assert_eq!(scaler.tick(&fixture.postgres).await.error, None, "before {case}");
+        assert_eq!(
+            scaler.tick(&fixture.postgres).await.error,
+            None,
+            "before {case}"
+        );
     }
     assert_eq!(scaler.workers, Some(INITIAL_WORKERS));
     inject().await;
     let decision = scaler.tick(&fixture.postgres).await;
     let error = decision.error;
     assert!(error.is_some_and(expected), "{case}: {error:?}");
-    assert_eq!(scaler.workers, Some(INITIAL_WORKERS), "scaled down by {case}");
+    assert_eq!(
+        scaler.workers,
+        Some(INITIAL_WORKERS),
+        "scaled down by {case}"
+    );
     recover().await;
     for _ in 1..scale_down_samples {
         scaler.tick(&fixture.postgres).await;
-        assert_eq!(scaler.workers, Some(INITIAL_WORKERS), "scaled down right after {case}");
+        assert_eq!(
+            scaler.workers,
+            Some(INITIAL_WORKERS),
+            "scaled down right after {case}"
+        );
     }
 }
 
@@ -295,7 +334,9 @@ async fn only_observer_and_gateway_can_read_demand() {
             (Role::Gateway, true),
             (Role::Worker, false),
         ] {
-            let sample = DemandClient::default().read(fixture.postgres.connect_primary("w", ledger_role)).await;
+            let sample = DemandClient::default()
+                .read(fixture.postgres.connect_primary("w", ledger_role))
+                .await;
             assert_eq!(sample.is_ok(), allowed, "{ledger_role:?}: {sample:?}");
         }
     })

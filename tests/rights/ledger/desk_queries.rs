@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use domicile::ledger::desk::{RequestRow, OpenFilter, TaskKind};
-use domicile::ledger::model::{Submission, Finding, PrivacyRequestKind, RequestState, Severity};
-use domicile::ledger::{RequestAction, AttemptResult};
+use domicile::ledger::desk::{OpenFilter, RequestRow, TaskKind};
+use domicile::ledger::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
+use domicile::ledger::{AttemptResult, RequestAction};
 use nix::sys::signal::Signal;
 use uuid::Uuid;
 
 use super::fixture::*;
 use super::ledger_fixture::*;
 use super::{REGION, claim_steps, step_result};
-use crate::with_timeout;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 fn request_of_kind(kind: PrivacyRequestKind) -> Submission {
     Submission {
@@ -40,7 +40,11 @@ async fn lists_manual_tasks_by_legal_deadline() {
         let fixture = LedgerFixture::with_targets(&targets).await;
         let submit = async |submission: &Submission, days| -> Uuid {
             let encrypted = encrypt_submission(&fixture.keyring, submission, days);
-            fixture.gateway.submit(&[encrypted], &targets).await.unwrap();
+            fixture
+                .gateway
+                .submit(&[encrypted], &targets)
+                .await
+                .unwrap();
             submission.id
         };
         // A request without a match and an export that is ready. Both are done in both targets.
@@ -61,7 +65,9 @@ async fn lists_manual_tasks_by_legal_deadline() {
         // A request that lacks the identifier that both targets need, and an ordinary deletion.
         let missing_identifier = submit(&unique_deletion(true), 5).await;
         for target in ["a", "b"] {
-            fixture.finish_next_step(target, retry_result("identifier")).await;
+            fixture
+                .finish_next_step(target, retry_result("identifier"))
+                .await;
         }
         submit(&unique_deletion(true), 40).await;
 
@@ -104,9 +110,15 @@ async fn lists_manual_tasks_by_legal_deadline() {
             paged.push(last.id);
         }
         assert_eq!(paged, [correction, unverified, unmatched]);
-        let approvals = reader.list_tasks(&[TaskKind::Approve], None, 10).await.unwrap();
+        let approvals = reader
+            .list_tasks(&[TaskKind::Approve], None, 10)
+            .await
+            .unwrap();
         assert_eq!(ids(&approvals.value.entries), [unverified]);
-        assert_eq!(approvals.value.counts, tasks.value.counts, "the counts ignore the filter");
+        assert_eq!(
+            approvals.value.counts, tasks.value.counts,
+            "the counts ignore the filter"
+        );
     })
     .await;
 }
@@ -129,7 +141,9 @@ async fn blocker_is_listed_once_for_all_affected_requests() {
         for tries in 1..=5 {
             assert_eq!(blockers().await, [], "after {} tries", tries - 1);
             for step in claim_steps(&fixture.worker, "a", 10).await {
-                fixture.report_result(step_result(&step, retry_result("refused"))).await;
+                fixture
+                    .report_result(step_result(&step, retry_result("refused")))
+                    .await;
             }
         }
         let refused = blockers().await;
@@ -141,7 +155,8 @@ async fn blocker_is_listed_once_for_all_affected_requests() {
 
         // A target-wide failure replaces the target's other blockers.
         let down = Some(("unreachable", "start it"));
-        fixture.worker
+        fixture
+            .worker
             .report_target_health("a", REGION, down, Duration::from_secs(60))
             .await
             .unwrap();
@@ -150,7 +165,11 @@ async fn blocker_is_listed_once_for_all_affected_requests() {
         assert_eq!((&*down[0].reason, down[0].waiting), ("unreachable", 3));
 
         // Target `a` is removed from the workflow, and the rules of target `b` have an omission.
-        fixture.worker.publish_targets(2, &targets[1..]).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(2, &targets[1..])
+            .await
+            .unwrap();
         let history = Finding::new(Severity::Omission, "list it").with_object("audit.history");
         let rules = targets[1].rules_digest();
         let accepted = fixture
@@ -209,7 +228,8 @@ async fn filters_and_paginates_request_lists() {
         assert_eq!(ids(&rest), submitted[2..4]);
         let deletions = list_open(&open_states, Some(PrivacyRequestKind::Deletion), None, 10).await;
         assert_eq!(ids(&deletions), [submitted[0], submitted[2]]);
-        let corrections = list_open(&open_states, Some(PrivacyRequestKind::Correction), None, 10).await;
+        let corrections =
+            list_open(&open_states, Some(PrivacyRequestKind::Correction), None, 10).await;
         assert_eq!(ids(&corrections), [submitted[1], submitted[4]]);
         let rest = list_open(
             &open_states,
@@ -225,7 +245,8 @@ async fn filters_and_paginates_request_lists() {
         for target in ["a", "b"] {
             assert_eq!(fixture.finish_steps(target, Some(true)).await, 2);
         }
-        fixture.gateway
+        fixture
+            .gateway
             .apply_action(
                 submitted[1],
                 "ben",
@@ -235,23 +256,42 @@ async fn filters_and_paginates_request_lists() {
             )
             .await
             .unwrap();
-        fixture.gateway
+        fixture
+            .gateway
             .apply_action(submitted[3], "ben", &RequestAction::Withdraw)
             .await
             .unwrap();
         let final_states = [RequestState::Closed, RequestState::Withdrawn];
-        let closed = reader.list_closed(&final_states, None, None, 10).await.unwrap().value;
+        let closed = reader
+            .list_closed(&final_states, None, None, 10)
+            .await
+            .unwrap()
+            .value;
         assert_eq!(ids(&closed)[..2], [submitted[3], submitted[1]]);
         assert_eq!(closed.len(), 4);
         assert_eq!(closed[1].outcome.as_deref(), Some("refused"));
         let before = Some(closed[0].cursor());
-        let rest = reader.list_closed(&final_states, None, before, 10).await.unwrap().value;
+        let rest = reader
+            .list_closed(&final_states, None, before, 10)
+            .await
+            .unwrap()
+            .value;
         assert_eq!(rest, closed[1..]);
         let refused = reader
-            .list_closed(&final_states, Some(PrivacyRequestKind::Correction), None, 10)
+            .list_closed(
+                &final_states,
+                Some(PrivacyRequestKind::Correction),
+                None,
+                10,
+            )
             .await;
         assert_eq!(ids(&refused.unwrap().value), [submitted[1]]);
-        let details = reader.get_request(submitted[1]).await.unwrap().value.unwrap();
+        let details = reader
+            .get_request(submitted[1])
+            .await
+            .unwrap()
+            .value
+            .unwrap();
         assert_eq!(details.view.state, RequestState::Closed);
         assert_eq!(reader.get_request(Uuid::nil()).await.unwrap().value, None);
     })
@@ -287,7 +327,11 @@ async fn reads_from_standby_and_reports_staleness_when_primary_hangs() {
         fixture.postgres.signal(Signal::SIGSTOP);
         let started_at = std::time::Instant::now();
         let result = reader.get_request(id).await.unwrap();
-        assert!(result.value.is_some() && result.is_fresh(), "{:?}", result.age());
+        assert!(
+            result.value.is_some() && result.is_fresh(),
+            "{:?}",
+            result.age()
+        );
         assert!(
             started_at.elapsed() < Duration::from_secs(1),
             "{:?}",
@@ -309,7 +353,10 @@ async fn reads_from_standby_and_reports_staleness_when_primary_hangs() {
         .await;
         standby.kill();
         fixture.postgres.kill();
-        assert!(reader.get_request(id).await.is_err(), "all instances are down");
+        assert!(
+            reader.get_request(id).await.is_err(),
+            "all instances are down"
+        );
         tracker_task.abort();
     })
     .await;

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::model::RequestState;
-use domicile::ledger::{RequestAction, ActionOutcome, SubmitResult, LedgerError};
+use domicile::ledger::{ActionOutcome, LedgerError, RequestAction, SubmitResult};
 use uuid::Uuid;
 
 use super::fixture::*;
 use super::{REGION, absent_result, claim_steps};
-use crate::with_timeout;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn acknowledged_requests_survive_sigkill() {
@@ -98,10 +98,14 @@ const MISSING_SYNC_STANDBY: &[(&str, &str)] = &[("synchronous_standby_names", "g
 
 async fn disable_sync_replication(fixture: &PostgresFixture) {
     let superuser = fixture.superuser("postgres").await;
-    superuser.batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+    superuser
+        .batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''")
         .await
         .unwrap();
-    superuser.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    superuser
+        .batch_execute("SELECT pg_reload_conf()")
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -114,13 +118,14 @@ async fn submission_is_not_acknowledged_before_quorum_confirms() {
         let targets = Arc::new([target("crm", &[REGION])]);
         let request = encrypt_submission(&keyring, &new_deletion("a@example.org"), 30);
         let sync_rep_waiters = async || -> i64 {
-            superuser.query_one(
-                "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
-                &[],
-            )
-            .await
-            .unwrap()
-            .get(0)
+            superuser
+                .query_one(
+                    "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+                    &[],
+                )
+                .await
+                .unwrap()
+                .get(0)
         };
         let submit = || {
             let (gateway, targets, request) = (gateway.clone(), targets.clone(), request.clone());
@@ -129,12 +134,16 @@ async fn submission_is_not_acknowledged_before_quorum_confirms() {
         // If a statement is canceled while it waits for the standby, PostgreSQL reports success
         // with a warning.
         let first_attempt = submit();
-        wait_until("the commit waits for the standby", async || sync_rep_waiters().await == 1).await;
-        superuser.batch_execute(
-            "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
-        )
-        .await
-        .unwrap();
+        wait_until("the commit waits for the standby", async || {
+            sync_rep_waiters().await == 1
+        })
+        .await;
+        superuser
+            .batch_execute(
+                "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'",
+            )
+            .await
+            .unwrap();
         let result = first_attempt.await.unwrap();
         assert_eq!(
             result,
@@ -146,7 +155,10 @@ async fn submission_is_not_acknowledged_before_quorum_confirms() {
         // acknowledged as a duplicate.
         assert!(gateway.get_request(request.id).await.unwrap().is_some());
         let retry = submit();
-        wait_until("the commit waits for the standby", async || sync_rep_waiters().await == 1).await;
+        wait_until("the commit waits for the standby", async || {
+            sync_rep_waiters().await == 1
+        })
+        .await;
         let result = retry.await.unwrap();
         assert!(
             matches!(result, Err(LedgerError::Unavailable(_))),
@@ -160,10 +172,16 @@ async fn submission_is_not_acknowledged_before_quorum_confirms() {
             failed += 1;
         }
         assert_eq!(failed, 40);
-        assert!(sync_rep_waiters().await <= 16, "{}", sync_rep_waiters().await);
+        assert!(
+            sync_rep_waiters().await <= 16,
+            "{}",
+            sync_rep_waiters().await
+        );
         disable_sync_replication(&fixture).await;
         wait_until("the retry is acknowledged", async || {
-            gateway.submit(std::slice::from_ref(&request), &targets[..]).await
+            gateway
+                .submit(std::slice::from_ref(&request), &targets[..])
+                .await
                 == Ok(vec![SubmitResult::Duplicate(request.id)])
         })
         .await;
@@ -188,10 +206,14 @@ async fn claims_commit_locally_but_results_wait_for_quorum() {
             .submit(&submissions, &[target("crm", &[REGION])])
             .await
             .unwrap();
-        superuser.batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
+        superuser
+            .batch_execute("ALTER SYSTEM SET synchronous_standby_names = 'ghost'")
             .await
             .unwrap();
-        superuser.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+        superuser
+            .batch_execute("SELECT pg_reload_conf()")
+            .await
+            .unwrap();
         wait_until("synchronous_standby_names is applied", async || {
             let row = superuser
                 .query_one("SELECT current_setting('synchronous_standby_names')", &[])
@@ -203,7 +225,10 @@ async fn claims_commit_locally_but_results_wait_for_quorum() {
         let claimed = claim_steps(&worker, "crm", 1).await;
         assert_eq!(claimed.len(), 1);
         let renewed = worker
-            .renew_leases(&[(claimed[0].step, claimed[0].lease)], super::LEASE_DURATION)
+            .renew_leases(
+                &[(claimed[0].step, claimed[0].lease)],
+                super::LEASE_DURATION,
+            )
             .await;
         assert_eq!(renewed, Ok(vec![true]));
         let results = [absent_result(&claimed[0])];
@@ -211,11 +236,24 @@ async fn claims_commit_locally_but_results_wait_for_quorum() {
             worker.finish_steps(&results),
             gateway.apply_action(submissions[2].id, "ben", &RequestAction::Withdraw)
         );
-        assert!(matches!(finish_outcome, Err(LedgerError::Unavailable(_))), "{finish_outcome:?}");
-        assert!(matches!(withdraw_outcome, Err(LedgerError::Unavailable(_))), "{withdraw_outcome:?}");
+        assert!(
+            matches!(finish_outcome, Err(LedgerError::Unavailable(_))),
+            "{finish_outcome:?}"
+        );
+        assert!(
+            matches!(withdraw_outcome, Err(LedgerError::Unavailable(_))),
+            "{withdraw_outcome:?}"
+        );
         disable_sync_replication(&fixture).await;
         wait_until("both commits are visible", async || {
-            let state = async |id| gateway.get_request(id).await.ok().flatten().map(|v| v.state);
+            let state = async |id| {
+                gateway
+                    .get_request(id)
+                    .await
+                    .ok()
+                    .flatten()
+                    .map(|v| v.state)
+            };
             state(submissions[0].id).await == Some(RequestState::Closed)
                 && state(submissions[2].id).await == Some(RequestState::Withdrawn)
         })
@@ -226,7 +264,9 @@ async fn claims_commit_locally_but_results_wait_for_quorum() {
             "a repeated result is ignored"
         );
         assert_eq!(
-            gateway.apply_action(submissions[2].id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(submissions[2].id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
     })

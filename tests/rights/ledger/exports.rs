@@ -1,15 +1,17 @@
 //! Tests exports for access requests (claiming, completeness, delivery and expiry) and the request
 //! kinds that staff complete manually.
 
-use domicile::ledger::model::{Submission, Finding, PrivacyRequestKind, RequestState, Severity};
+use domicile::ledger::model::{Finding, PrivacyRequestKind, RequestState, Severity, Submission};
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, StoreChunkResult, Ledger, LedgerError, StepId};
+use domicile::ledger::{
+    ActionOutcome, ClaimedStep, Ledger, LedgerError, RequestAction, StepId, StoreChunkResult,
+};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::fixture::*;
-use super::ledger_fixture::{LedgerFixture, two_targets, unique_deletion, found_evidence};
-use super::{REGION, LEASE_DURATION, claim_steps};
+use super::ledger_fixture::{LedgerFixture, found_evidence, two_targets, unique_deletion};
+use super::{LEASE_DURATION, REGION, claim_steps};
 use crate::with_timeout;
 
 fn request_of_kind(kind: PrivacyRequestKind) -> Submission {
@@ -20,7 +22,9 @@ fn request_of_kind(kind: PrivacyRequestKind) -> Submission {
 }
 
 async fn claim_export(worker: &Ledger, target: &str) -> Option<ClaimedStep> {
-    let claimed = worker.claim_export(target, REGION, "worker-1", LEASE_DURATION).await;
+    let claimed = worker
+        .claim_export(target, REGION, "worker-1", LEASE_DURATION)
+        .await;
     claimed.unwrap()
 }
 
@@ -35,19 +39,34 @@ impl LedgerFixture {
             .unwrap();
         for (chunk, n) in chunks.iter().zip(0..) {
             let ciphertext = key.encrypt(step.step.queue, n, chunk).unwrap();
-            let stored = self.worker.store_chunk(step.step, step.lease, n, &ciphertext).await;
+            let stored = self
+                .worker
+                .store_chunk(step.step, step.lease, n, &ciphertext)
+                .await;
             assert_eq!(stored, Ok(StoreChunkResult::Stored));
         }
-        assert!(self.complete_export(&step, target, chunks.len(), found).await);
+        assert!(
+            self.complete_export(&step, target, chunks.len(), found)
+                .await
+        );
         step.step
     }
 
-    async fn complete_export(&self, step: &ClaimedStep, target: &Target, chunk_count: usize, found: bool) -> bool {
-        let (chunk_count, evidence) = (i32::try_from(chunk_count).unwrap(), found_evidence(Some(found)));
+    async fn complete_export(
+        &self,
+        step: &ClaimedStep,
+        target: &Target,
+        chunk_count: usize,
+        found: bool,
+    ) -> bool {
+        let (chunk_count, evidence) = (
+            i32::try_from(chunk_count).unwrap(),
+            found_evidence(Some(found)),
+        );
         let rules = target.rules_digest();
-        let completed = self
-            .worker
-            .complete_export(step.step, step.lease, chunk_count, &evidence, &rules);
+        let completed =
+            self.worker
+                .complete_export(step.step, step.lease, chunk_count, &evidence, &rules);
         completed.await.unwrap()
     }
 
@@ -104,7 +123,9 @@ async fn export_is_kept_until_delivered_and_then_deleted() {
     with_timeout(async {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
-        let id = fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
+        let id = fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Access), &targets)
+            .await;
         let large = vec![7; 250_000];
         let queue = fixture
             .export(&targets[0], &[b"one", &large, b""], true)
@@ -132,16 +153,21 @@ async fn export_is_kept_until_delivered_and_then_deleted() {
         let chunks = fixture.gateway.read_chunks(id, queue, 1).await.unwrap();
         assert_eq!(chunks.len(), 2);
         assert_eq!(*key.decrypt(queue, 1, &chunks[0].1).unwrap(), large);
-        assert!(key.decrypt(queue, 2, &chunks[0].1).is_err(), "a chunk is bound to its position");
+        assert!(
+            key.decrypt(queue, 2, &chunks[0].1).is_err(),
+            "a chunk is bound to its position"
+        );
 
         assert_eq!(
-            fixture.gateway
+            fixture
+                .gateway
                 .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                 .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            fixture.gateway
+            fixture
+                .gateway
                 .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                 .await,
             Ok(ActionOutcome::AlreadyApplied)
@@ -152,17 +178,25 @@ async fn export_is_kept_until_delivered_and_then_deleted() {
             (RequestState::Closed, "desk".to_owned())
         );
         assert_eq!(fixture.gateway.get_archive(id).await, Ok(None));
-        assert_eq!((fixture.chunk_count().await, fixture.erased_count().await), (0, 0));
+        assert_eq!(
+            (fixture.chunk_count().await, fixture.erased_count().await),
+            (0, 0)
+        );
 
         // An access request without a match goes to review, like a deletion.
-        let unmatched = fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
+        let unmatched = fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Access), &targets)
+            .await;
         for target in &targets {
             fixture.export(target, &[b""], false).await;
         }
         assert_eq!(fixture.state(unmatched).await, RequestState::InReview);
         assert_eq!(fixture.counts().await.nobody_found(), 1);
         assert_eq!(
-            fixture.gateway.apply_action(unmatched, "ben", &RequestAction::Retry).await,
+            fixture
+                .gateway
+                .apply_action(unmatched, "ben", &RequestAction::Retry)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         fixture.export(&targets[0], &[b"there"], true).await;
@@ -170,10 +204,16 @@ async fn export_is_kept_until_delivered_and_then_deleted() {
         assert_eq!(fixture.state(unmatched).await, RequestState::Ready);
         // A completed export can still be withdrawn, because nothing was erased.
         assert_eq!(
-            fixture.gateway.apply_action(unmatched, "ben", &RequestAction::Withdraw).await,
+            fixture
+                .gateway
+                .apply_action(unmatched, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::Applied)
         );
-        assert_eq!((fixture.chunk_count().await, fixture.erased_count().await), (0, 0));
+        assert_eq!(
+            (fixture.chunk_count().await, fixture.erased_count().await),
+            (0, 0)
+        );
     })
     .await;
 }
@@ -252,7 +292,9 @@ async fn manual_request_waits_until_staff_record_an_outcome() {
     with_timeout(async {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
-        let correction = fixture.submit(&request_of_kind(PrivacyRequestKind::Correction), &targets).await;
+        let correction = fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Correction), &targets)
+            .await;
         let opt_out = Submission {
             needs_approval: true,
             ..request_of_kind(PrivacyRequestKind::OptOut)
@@ -261,11 +303,17 @@ async fn manual_request_waits_until_staff_record_an_outcome() {
         assert_eq!(fixture.state(correction).await, RequestState::InReview);
         assert_eq!(fixture.state(opt_out).await, RequestState::AwaitingApproval);
         assert_eq!(
-            fixture.gateway.apply_action(opt_out, "ben", &RequestAction::Approve).await,
+            fixture
+                .gateway
+                .apply_action(opt_out, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            fixture.gateway.apply_action(opt_out, "ben", &RequestAction::Retry).await,
+            fixture
+                .gateway
+                .apply_action(opt_out, "ben", &RequestAction::Retry)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         assert_eq!(claim_steps(&fixture.worker, "a", 9).await, []);
@@ -275,14 +323,26 @@ async fn manual_request_waits_until_staff_record_an_outcome() {
 
         let close = async |id, outcome: Option<&str>| {
             let outcome = outcome.map(str::to_owned);
-            fixture.gateway.apply_action(id, "desk", &RequestAction::Close { outcome }).await
+            fixture
+                .gateway
+                .apply_action(id, "desk", &RequestAction::Close { outcome })
+                .await
         };
         assert_eq!(close(correction, None).await, Ok(ActionOutcome::TooLate));
         let free_text = close(correction, Some("she moved to Bonn")).await;
         assert_eq!(free_text, Err(LedgerError::Rejected("DR006".to_owned())));
-        assert_eq!(close(correction, Some("refused")).await, Ok(ActionOutcome::Applied));
-        assert_eq!(close(correction, Some("done")).await, Ok(ActionOutcome::AlreadyApplied));
-        assert_eq!(close(opt_out, Some("nobody-found")).await, Ok(ActionOutcome::Applied));
+        assert_eq!(
+            close(correction, Some("refused")).await,
+            Ok(ActionOutcome::Applied)
+        );
+        assert_eq!(
+            close(correction, Some("done")).await,
+            Ok(ActionOutcome::AlreadyApplied)
+        );
+        assert_eq!(
+            close(opt_out, Some("nobody-found")).await,
+            Ok(ActionOutcome::Applied)
+        );
         let view = fixture.get_request(correction).await;
         let decision = view.decision.unwrap();
         assert_eq!((view.state, view.steps.len()), (RequestState::Closed, 0));
@@ -301,12 +361,18 @@ async fn exports_are_counted_separately_and_mapped_for_older_clients() {
     with_timeout(async {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
-        let ready = fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
+        let ready = fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Access), &targets)
+            .await;
         for target in &targets {
             fixture.export(target, &[b"x"], true).await;
         }
-        let correction = fixture.submit(&request_of_kind(PrivacyRequestKind::Correction), &targets).await;
-        fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
+        let correction = fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Correction), &targets)
+            .await;
+        fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Access), &targets)
+            .await;
         fixture.submit(&unique_deletion(true), &targets).await;
 
         let counts = fixture.counts().await;
@@ -340,8 +406,9 @@ async fn exports_are_counted_separately_and_mapped_for_older_clients() {
             let row = fixture.superuser.query_one(sql, &[]).await.unwrap();
             row.get::<_, Option<Value>>(0).unwrap_or_default()
         };
-        let show =
-            async |function: &str, id| query_json(&format!("SELECT gateway.{function}('{id}')")).await;
+        let show = async |function: &str, id| {
+            query_json(&format!("SELECT gateway.{function}('{id}')")).await
+        };
         for function in ["show", "read"] {
             let view = show(function, ready).await;
             assert_eq!(view["state"], "open", "{function}");
@@ -373,14 +440,20 @@ async fn export_is_held_while_rules_have_an_omission() {
         let targets = [target("a", &[REGION])];
         let fixture = LedgerFixture::with_targets(&targets).await;
         let findings = [Finding::new(Severity::Omission, "list history")];
-        let accepted = fixture.worker.report_findings("a", REGION, None, &findings).await;
+        let accepted = fixture
+            .worker
+            .report_findings("a", REGION, None, &findings)
+            .await;
         assert_eq!(accepted, Ok(true));
-        let id = fixture.submit(&request_of_kind(PrivacyRequestKind::Access), &targets).await;
+        let id = fixture
+            .submit(&request_of_kind(PrivacyRequestKind::Access), &targets)
+            .await;
         fixture.export(&targets[0], &[b"one"], true).await;
         assert_eq!(fixture.state(id).await, RequestState::InReview);
         assert_eq!(fixture.gateway.get_archive(id).await, Ok(None));
         assert_eq!(
-            fixture.gateway
+            fixture
+                .gateway
                 .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                 .await,
             Ok(ActionOutcome::TooLate)

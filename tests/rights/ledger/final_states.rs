@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use domicile::ledger::model::{Finding, FinalOutcome, RequestState, Severity};
+use domicile::ledger::model::{FinalOutcome, Finding, RequestState, Severity};
 use domicile::ledger::workflow_file::LostKeys;
-use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult, StepState};
+use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction, StepState};
 use jiff::tz::TimeZone;
 
 use super::fixture::*;
 use super::ledger_fixture::*;
 use super::{REGION, claim_steps, step_result};
-use crate::with_timeout;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn distinguishes_no_match_from_completed_erasure() {
@@ -33,7 +33,12 @@ async fn distinguishes_no_match_from_completed_erasure() {
                 false,
                 RequestState::NobodyFound,
             ),
-            ("a match in one target", second_found(Some(true)), false, RequestState::Closed),
+            (
+                "a match in one target",
+                second_found(Some(true)),
+                false,
+                RequestState::Closed,
+            ),
             (
                 "unknown match, from a lost response or an earlier release",
                 second_found(None),
@@ -49,11 +54,15 @@ async fn distinguishes_no_match_from_completed_erasure() {
             if expected == RequestState::InReview {
                 // A reviewer retries the request, which again finds no match, and then closes it.
                 assert_eq!(
-                    fixture.gateway.apply_action(id, "ben", &RequestAction::Retry).await,
+                    fixture
+                        .gateway
+                        .apply_action(id, "ben", &RequestAction::Retry)
+                        .await,
                     Ok(ActionOutcome::Applied)
                 );
                 assert!(
-                    fixture.get_request(id)
+                    fixture
+                        .get_request(id)
                         .await
                         .steps
                         .iter()
@@ -61,20 +70,23 @@ async fn distinguishes_no_match_from_completed_erasure() {
                 );
                 fixture.finish_steps("a", Some(false)).await;
                 assert_eq!(
-                    fixture.gateway
+                    fixture
+                        .gateway
                         .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                         .await,
                     Ok(ActionOutcome::TooLate)
                 );
                 fixture.finish_steps("b", Some(false)).await;
                 assert_eq!(
-                    fixture.gateway
+                    fixture
+                        .gateway
                         .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                         .await,
                     Ok(ActionOutcome::Applied)
                 );
                 assert_eq!(
-                    fixture.gateway
+                    fixture
+                        .gateway
                         .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                         .await,
                     Ok(ActionOutcome::AlreadyApplied)
@@ -117,9 +129,14 @@ async fn distinguishes_no_match_from_completed_erasure() {
         let prior_evidence = next[0].prior_evidence.clone().unwrap();
         assert!(!prior_evidence.0.is_empty() && prior_evidence.found().is_none());
         // Releasing the step does not clear the possible erasure.
-        fixture.report_result(step_result(&next[0], AttemptResult::Release)).await;
+        fixture
+            .report_result(step_result(&next[0], AttemptResult::Release))
+            .await;
         assert_eq!(
-            fixture.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await,
+            fixture
+                .gateway
+                .apply_action(id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         let reclaimed = claim_steps(&fixture.worker, "a", 1).await;
@@ -127,11 +144,17 @@ async fn distinguishes_no_match_from_completed_erasure() {
 
         // A request can be withdrawn if every finished step reports no match, because nothing was
         // erased.
-        for (found, expected) in [(Some(false), ActionOutcome::Applied), (None, ActionOutcome::TooLate)] {
+        for (found, expected) in [
+            (Some(false), ActionOutcome::Applied),
+            (None, ActionOutcome::TooLate),
+        ] {
             let id = fixture.submit(&unique_deletion(true), &targets).await;
             assert_eq!(fixture.finish_steps("b", found).await, 1);
             assert_eq!(
-                fixture.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await,
+                fixture
+                    .gateway
+                    .apply_action(id, "ben", &RequestAction::Withdraw)
+                    .await,
                 Ok(expected)
             );
         }
@@ -161,7 +184,10 @@ async fn request_closes_only_when_done_in_all_current_targets() {
         // A worker with the older revision has no effect.
         fixture.worker.publish_targets(1, &only_a).await.unwrap();
         assert_eq!(
-            fixture.gateway.apply_action(pending, "ben", &RequestAction::Approve).await,
+            fixture
+                .gateway
+                .apply_action(pending, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(fixture.get_request(pending).await.steps.len(), 2);
@@ -173,7 +199,8 @@ async fn request_closes_only_when_done_in_all_current_targets() {
         );
         // Target `b` has not been searched yet, so the request cannot be closed as having no match.
         assert_eq!(
-            fixture.gateway
+            fixture
+                .gateway
                 .apply_action(review, "desk", &RequestAction::Close { outcome: None })
                 .await,
             Ok(ActionOutcome::TooLate)
@@ -190,24 +217,34 @@ async fn request_closes_only_when_done_in_all_current_targets() {
         let only_in_b = fixture.submit(&unique_deletion(false), &[b]).await;
         fixture.finish_steps("a", Some(false)).await;
         assert_eq!(
-            fixture.gateway.retire_target("b", "switched-off", "desk").await,
+            fixture
+                .gateway
+                .retire_target("b", "switched-off", "desk")
+                .await,
             Ok(None)
         );
         fixture.worker.publish_targets(3, &only_a).await.unwrap();
         assert!(fixture.get_request(stuck).await.steps[1].retired);
         assert!(
-            fixture.counts()
+            fixture
+                .counts()
                 .await
                 .steps
                 .iter()
                 .any(|s| s.target == "b" && s.retired)
         );
         assert_eq!(
-            fixture.gateway.retire_target("b", "switched-off", "desk").await,
+            fixture
+                .gateway
+                .retire_target("b", "switched-off", "desk")
+                .await,
             Ok(Some(2))
         );
         assert_eq!(
-            fixture.gateway.retire_target("b", "switched-off", "desk").await,
+            fixture
+                .gateway
+                .retire_target("b", "switched-off", "desk")
+                .await,
             Ok(Some(0))
         );
         let view = fixture.get_request(stuck).await;
@@ -239,7 +276,11 @@ async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
         let id = fixture.submit(&unique_deletion(false), &before_move).await;
         assert_eq!(claim_steps(&fixture.worker, "a", 1).await, []);
         // The workflow's revision is unchanged, because it is the target's store that moved.
-        fixture.worker.publish_targets(1, &[target("a", &[REGION])]).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(1, &[target("a", &[REGION])])
+            .await
+            .unwrap();
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(3_600),
             reason: "refused",
@@ -264,34 +305,58 @@ async fn moved_target_keeps_its_steps_and_failed_steps_can_be_retried() {
         // reporting them.
         let finding = Finding::new(Severity::Blocking, "table a isn't there");
         for region in [REGION, "there"] {
-            fixture.worker
+            fixture
+                .worker
                 .report_findings("a", region, None, std::slice::from_ref(&finding))
                 .await
                 .unwrap();
         }
-        fixture.worker.publish_targets(2, &[target("a", &[REGION])]).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(2, &[target("a", &[REGION])])
+            .await
+            .unwrap();
         let findings = fixture.counts().await.findings;
         assert_eq!(
-            (findings.len(), &findings[0].finding, findings[0].region.as_str()),
+            (
+                findings.len(),
+                &findings[0].finding,
+                findings[0].region.as_str()
+            ),
             (1, &finding, REGION)
         );
-        fixture.worker.report_findings("a", REGION, None, &[]).await.unwrap();
+        fixture
+            .worker
+            .report_findings("a", REGION, None, &[])
+            .await
+            .unwrap();
         assert_eq!(fixture.counts().await.findings, []);
 
         // No worker has checked the target for several minutes, for example because its pods cannot
         // start.
         assert_eq!(fixture.get_request(id).await.steps[0].target_failure, None);
-        fixture.superuser
+        fixture
+            .superuser
             .batch_execute(
                 "UPDATE ledger.target SET since = now() - interval '6 minutes'; \
                  UPDATE ledger.finding SET looked_at = now() - interval '6 minutes'",
             )
             .await
             .unwrap();
-        let target_failure = fixture.get_request(id).await.steps[0].target_failure.clone().unwrap();
+        let target_failure = fixture.get_request(id).await.steps[0]
+            .target_failure
+            .clone()
+            .unwrap();
         assert_eq!(target_failure.reason, "no-worker");
-        assert_eq!(fixture.counts().await.steps[0].target_failure, Some(target_failure));
-        fixture.worker.report_findings("a", REGION, None, &[]).await.unwrap();
+        assert_eq!(
+            fixture.counts().await.steps[0].target_failure,
+            Some(target_failure)
+        );
+        fixture
+            .worker
+            .report_findings("a", REGION, None, &[])
+            .await
+            .unwrap();
         assert_eq!(fixture.get_request(id).await.steps[0].target_failure, None);
     })
     .await;
@@ -317,24 +382,51 @@ async fn lost_keys_close_requests_as_unreadable_and_spare_later_ones() {
         let today = accepted_at.to_zoned(TimeZone::UTC).date();
         let lost_keys = |day| LostKeys { day, accepted_at };
         let yesterday = lost_keys(today.yesterday().ok());
-        assert_eq!(fixture.worker.close_unreadable_requests(&yesterday).await, Ok(0));
+        assert_eq!(
+            fixture.worker.close_unreadable_requests(&yesterday).await,
+            Ok(0)
+        );
         let sql = "UPDATE ledger.request SET epoch = epoch - 1 WHERE id = $1";
         assert_eq!(fixture.superuser.execute(sql, &[&old[0]]).await.unwrap(), 1);
-        assert_eq!(fixture.worker.close_unreadable_requests(&yesterday).await, Ok(1));
+        assert_eq!(
+            fixture.worker.close_unreadable_requests(&yesterday).await,
+            Ok(1)
+        );
         assert_eq!(fixture.state(old[1]).await, RequestState::Open);
-        assert_eq!(fixture.worker.close_unreadable_requests(&lost_keys(None)).await, Ok(1));
-        assert_eq!(fixture.worker.close_unreadable_requests(&lost_keys(None)).await, Ok(0));
+        assert_eq!(
+            fixture
+                .worker
+                .close_unreadable_requests(&lost_keys(None))
+                .await,
+            Ok(1)
+        );
+        assert_eq!(
+            fixture
+                .worker
+                .close_unreadable_requests(&lost_keys(None))
+                .await,
+            Ok(0)
+        );
         for id in old {
             assert_eq!(fixture.state(id).await, RequestState::Unreadable);
             assert_eq!(
-                fixture.gateway.apply_action(id, "ben", &RequestAction::Withdraw).await,
+                fixture
+                    .gateway
+                    .apply_action(id, "ben", &RequestAction::Withdraw)
+                    .await,
                 Ok(ActionOutcome::TooLate)
             );
         }
         assert_eq!(fixture.state(new).await, RequestState::Open);
-        let late = step_result(&claimed[0], AttemptResult::Done(FinalOutcome::Absent, found_evidence(Some(true))));
+        let late = step_result(
+            &claimed[0],
+            AttemptResult::Done(FinalOutcome::Absent, found_evidence(Some(true))),
+        );
         assert_eq!(fixture.worker.finish_steps(&[late]).await, Ok(vec![false]));
-        assert_eq!(closed_count(&fixture.counts().await, RequestState::Unreadable), 2);
+        assert_eq!(
+            closed_count(&fixture.counts().await, RequestState::Unreadable),
+            2
+        );
     })
     .await;
 }
@@ -344,7 +436,8 @@ async fn concurrent_finishes_add_missing_step_exactly_once() {
     with_timeout(async {
         let fixture = LedgerFixture::new().await;
         let targets = two_targets();
-        fixture.worker
+        fixture
+            .worker
             .publish_targets(
                 1,
                 &[targets.clone().into(), vec![target("c", &[REGION])]].concat(),
@@ -355,15 +448,25 @@ async fn concurrent_finishes_add_missing_step_exactly_once() {
             let submissions: Vec<_> = (0..40)
                 .map(|_| encrypt_submission(&fixture.keyring, &unique_deletion(false), 30))
                 .collect();
-            fixture.gateway.submit(&submissions, &targets).await.unwrap();
-            let (a, b) = tokio::join!(fixture.finish_steps("a", Some(false)), fixture.finish_steps("b", Some(false)));
+            fixture
+                .gateway
+                .submit(&submissions, &targets)
+                .await
+                .unwrap();
+            let (a, b) = tokio::join!(
+                fixture.finish_steps("a", Some(false)),
+                fixture.finish_steps("b", Some(false))
+            );
             assert_eq!((a, b), (40, 40));
             // Each request has received the missing step for target `c` exactly once.
             assert_eq!(fixture.finish_steps("c", Some(false)).await, 40);
         }
         let counts = fixture.counts().await;
         assert_eq!(
-            (counts.open(), closed_count(&counts, RequestState::NobodyFound)),
+            (
+                counts.open(),
+                closed_count(&counts, RequestState::NobodyFound)
+            ),
             (0, 400)
         );
     })

@@ -8,11 +8,11 @@ use std::time::Duration;
 use domicile::api::names::rights::{Role, database, owner, role};
 use domicile::api::rights_targets::TableErasure;
 use domicile::api::rights_workflow::Regime;
-use domicile::ledger::standby_reads::LedgerReader;
-use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind};
 use domicile::ledger::encryption::Keyring;
+use domicile::ledger::model::{Channel, Identifiers, PrivacyRequestKind, Submission};
+use domicile::ledger::standby_reads::LedgerReader;
 use domicile::ledger::workflow_file::{System, Target};
-use domicile::ledger::{Ledger, MigrationOutcome, EncryptedSubmission, migrate, roles};
+use domicile::ledger::{EncryptedSubmission, Ledger, MigrationOutcome, migrate, roles};
 use domicile::shared::postgres::StoreDatabase;
 use domicile::shared::postgres::{self, PgConnector};
 use jiff::Timestamp;
@@ -103,7 +103,11 @@ impl PostgresFixture {
     /// Like [`Self::create_ledger`], but with the schema version of an earlier release: 5, 11 or
     /// 22.
     pub async fn create_ledger_at_version(&self, workflow: &str, version: usize) -> Session {
-        assert!(RELEASED_SCHEMAS.iter().any(|(released, _)| *released == version));
+        assert!(
+            RELEASED_SCHEMAS
+                .iter()
+                .any(|(released, _)| *released == version)
+        );
         let session = self.create_roles(workflow).await;
         let mut sql = format!(
             "BEGIN; SET LOCAL ROLE \"{}\"; SET LOCAL search_path = pg_catalog; SET LOCAL check_function_bodies = off; \
@@ -151,7 +155,9 @@ impl PostgresFixture {
 
     async fn create_roles(&self, workflow: &str) -> Session {
         let postgres = self.superuser("postgres").await;
-        roles::ensure_roles_and_database(&postgres, workflow).await.unwrap();
+        roles::ensure_roles_and_database(&postgres, workflow)
+            .await
+            .unwrap();
         let session = self.superuser(&database(workflow)).await;
         for ledger_role in Role::ALL {
             let name = role(workflow, ledger_role);
@@ -205,7 +211,12 @@ impl PostgresFixture {
         let mut basebackup = Command::new(postgres_bin_dir().join("pg_basebackup"));
         basebackup.args(["-R", "-X", "stream", "-c", "fast", "--no-sync"]);
         basebackup.args(["-U", "postgres", "-p", &PORT.to_string(), "-h"]);
-        clusters::run_checked(basebackup.arg(primary.dir.path()).arg("-D").arg(standby.data_dir()));
+        clusters::run_checked(
+            basebackup
+                .arg(primary.dir.path())
+                .arg("-D")
+                .arg(standby.data_dir()),
+        );
         standby.start_process().await;
     }
 
@@ -309,7 +320,11 @@ pub fn new_deletion(email: &str) -> Submission {
 }
 
 /// Encrypts `submission` as a gateway does, with a deadline `days` after its receipt.
-pub fn encrypt_submission(keyring: &Keyring, submission: &Submission, days: i64) -> EncryptedSubmission {
+pub fn encrypt_submission(
+    keyring: &Keyring,
+    submission: &Submission,
+    days: i64,
+) -> EncryptedSubmission {
     let due = submission.received_at + Duration::from_secs(86_400 * u64::try_from(days).unwrap());
     keyring.encrypt_submission(submission, None, due).unwrap()
 }

@@ -1,10 +1,10 @@
 //! A fixture for one workflow's ledger, with helpers that act as the gateway and as a worker.
 
 use domicile::api::names::rights::Role;
-use domicile::ledger::model::{Evidence, Submission, FinalOutcome, RequestState};
 use domicile::ledger::encryption::Keyring;
+use domicile::ledger::model::{Evidence, FinalOutcome, RequestState, Submission};
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{LedgerCounts, FinishedStep, AttemptResult, Ledger, RequestView};
+use domicile::ledger::{AttemptResult, FinishedStep, Ledger, LedgerCounts, RequestView};
 use uuid::Uuid;
 
 use super::fixture::*;
@@ -124,7 +124,10 @@ pub fn unique_deletion(review_if_no_match: bool) -> Submission {
 }
 
 pub fn closed_count(counts: &LedgerCounts, state: RequestState) -> u64 {
-    let entry = counts.recently_closed.iter().find(|closed| closed.state == state);
+    let entry = counts
+        .recently_closed
+        .iter()
+        .find(|closed| closed.state == state);
     entry.map_or(0, |closed| closed.count)
 }
 

@@ -2,9 +2,11 @@
 //! each request's evidence names it.
 
 use domicile::api::rights_workflow::{AcceptedBecause, AcceptedOmission};
-use domicile::ledger::model::{Acceptance, Finding, Omission, FinalOutcome, RequestState, Severity};
+use domicile::ledger::model::{
+    Acceptance, FinalOutcome, Finding, Omission, RequestState, Severity,
+};
 use domicile::ledger::workflow_file::{System, Target};
-use domicile::ledger::{RequestAction, ActionOutcome, FinishedStep, AttemptResult};
+use domicile::ledger::{ActionOutcome, AttemptResult, FinishedStep, RequestAction};
 use uuid::Uuid;
 
 use super::ledger_fixture::*;
@@ -29,7 +31,9 @@ impl LedgerFixture {
     /// ledger accepted the report.
     async fn report_findings(&self, target: &Target, findings: &[Finding]) -> bool {
         let rules = target.rules_digest();
-        let accepted = self.worker.report_findings(&target.name, REGION, Some(&rules), findings);
+        let accepted = self
+            .worker
+            .report_findings(&target.name, REGION, Some(&rules), findings);
         accepted.await.unwrap()
     }
 
@@ -55,7 +59,11 @@ async fn omission_holds_requests_until_it_is_accepted() {
         let targets = two_targets();
         let fixture = LedgerFixture::with_targets(&targets).await;
         let advice = Finding::new(Severity::Advice, "an index would help");
-        assert!(fixture.report_findings(&targets[0], std::slice::from_ref(&advice)).await);
+        assert!(
+            fixture
+                .report_findings(&targets[0], std::slice::from_ref(&advice))
+                .await
+        );
         let first = fixture.submit(&unique_deletion(true), &targets).await;
         for target in ["a", "b"] {
             fixture.finish_steps(target, Some(true)).await;
@@ -67,7 +75,11 @@ async fn omission_holds_requests_until_it_is_accepted() {
         );
         assert_eq!(fixture.get_request(first).await.steps[0].omissions, []);
 
-        assert!(fixture.report_findings(&targets[0], &[history_omission(), advice]).await);
+        assert!(
+            fixture
+                .report_findings(&targets[0], &[history_omission(), advice])
+                .await
+        );
         let erased = fixture.submit(&unique_deletion(true), &targets).await;
         fixture.finish_steps("a", Some(true)).await;
         let unmatched = [
@@ -96,7 +108,10 @@ async fn omission_holds_requests_until_it_is_accepted() {
             assert_eq!(closed, Ok(ActionOutcome::TooLate));
         }
         assert_eq!(
-            fixture.gateway.apply_action(erased, "ben", &RequestAction::Withdraw).await,
+            fixture
+                .gateway
+                .apply_action(erased, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         let counts = fixture.counts().await;
@@ -105,17 +120,36 @@ async fn omission_holds_requests_until_it_is_accepted() {
 
         // Accepting other omissions has no effect, nor has an acceptance from a worker with another
         // revision.
-        let unrelated = [accepted_omission("b", "audit.history"), accepted_omission("a", "audit")];
-        fixture.worker.publish_accepted_omissions(1, &unrelated).await.unwrap();
+        let unrelated = [
+            accepted_omission("b", "audit.history"),
+            accepted_omission("a", "audit"),
+        ];
+        fixture
+            .worker
+            .publish_accepted_omissions(1, &unrelated)
+            .await
+            .unwrap();
         let matching = [accepted_omission("a", "audit.history")];
-        fixture.worker.publish_accepted_omissions(2, &matching).await.unwrap();
+        fixture
+            .worker
+            .publish_accepted_omissions(2, &matching)
+            .await
+            .unwrap();
         assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
-        fixture.worker.publish_accepted_omissions(1, &matching).await.unwrap();
+        fixture
+            .worker
+            .publish_accepted_omissions(1, &matching)
+            .await
+            .unwrap();
         assert_eq!(fixture.worker.resume_held_requests().await, Ok(3));
         assert_eq!(fixture.worker.resume_held_requests().await, Ok(0));
         assert_eq!(
             fixture.states(&ids).await,
-            [RequestState::Closed, RequestState::InReview, RequestState::NobodyFound]
+            [
+                RequestState::Closed,
+                RequestState::InReview,
+                RequestState::NobodyFound
+            ]
         );
         let acceptance = Acceptance {
             reason: "KeptKnowingly".to_owned(),
@@ -123,17 +157,27 @@ async fn omission_holds_requests_until_it_is_accepted() {
         };
         for id in ids {
             let view = fixture.get_request(id).await;
-            assert_eq!(view.steps[0].omissions[0].accepted, Some(acceptance.clone()));
+            assert_eq!(
+                view.steps[0].omissions[0].accepted,
+                Some(acceptance.clone())
+            );
             assert!(!view.held);
         }
         let counts = fixture.counts().await;
         assert_eq!((counts.held, counts.nobody_found()), (0, 1));
-        let history_finding = counts.findings.iter().find(|f| f.finding == history_omission());
+        let history_finding = counts
+            .findings
+            .iter()
+            .find(|f| f.finding == history_omission());
         assert_eq!(history_finding.unwrap().accepted, Some(acceptance));
         // A request without a match still needs the usual manual review.
         let closed = fixture
             .gateway
-            .apply_action(unmatched[0], "desk", &RequestAction::Close { outcome: None })
+            .apply_action(
+                unmatched[0],
+                "desk",
+                &RequestAction::Close { outcome: None },
+            )
             .await;
         assert_eq!(closed, Ok(ActionOutcome::Applied));
     })
@@ -146,7 +190,9 @@ async fn rule_that_covers_omission_runs_before_request_closes() {
         let [a, b] = two_targets();
         let fixture = LedgerFixture::with_targets(&[a.clone(), b.clone()]).await;
         assert!(fixture.report_findings(&a, &[history_omission()]).await);
-        let id = fixture.submit(&unique_deletion(false), &[a.clone(), b.clone()]).await;
+        let id = fixture
+            .submit(&unique_deletion(false), &[a.clone(), b.clone()])
+            .await;
         fixture.finish_steps("a", Some(true)).await;
         fixture.finish_steps("b", Some(false)).await;
         assert!(fixture.is_held(id).await);
@@ -156,7 +202,11 @@ async fn rule_that_covers_omission_runs_before_request_closes() {
             system: System::Redis { keys },
             ..a.clone()
         };
-        fixture.worker.publish_targets(2, &[extended.clone(), b]).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(2, &[extended.clone(), b])
+            .await
+            .unwrap();
         assert!(
             !fixture.report_findings(&a, &[]).await,
             "a report for the old rules is ignored"
@@ -200,15 +250,32 @@ async fn erasure_that_would_orphan_rows_waits_for_rules_or_acceptance() {
         fixture.superuser.batch_execute(age_rules).await.unwrap();
         let id = fixture.submit(&unique_deletion(true), &targets).await;
         for target in &targets {
-            assert!(fixture.report_findings(target, std::slice::from_ref(&address)).await);
+            assert!(
+                fixture
+                    .report_findings(target, std::slice::from_ref(&address))
+                    .await
+            );
             assert_eq!(claim_steps(&fixture.worker, &target.name, 1).await, []);
         }
-        let target_failure = fixture.get_request(id).await.steps.remove(0).target_failure.unwrap();
+        let target_failure = fixture
+            .get_request(id)
+            .await
+            .steps
+            .remove(0)
+            .target_failure
+            .unwrap();
         assert_eq!(target_failure.reason, "rules-leave-out");
-        assert!(target_failure.detail.contains("address"), "{target_failure:?}");
+        assert!(
+            target_failure.detail.contains("address"),
+            "{target_failure:?}"
+        );
 
         let acceptance = [accepted_omission("b", "address")];
-        fixture.worker.publish_accepted_omissions(1, &acceptance).await.unwrap();
+        fixture
+            .worker
+            .publish_accepted_omissions(1, &acceptance)
+            .await
+            .unwrap();
         assert_eq!(claim_steps(&fixture.worker, "b", 1).await.len(), 1);
 
         let [a, b] = targets;
@@ -217,7 +284,11 @@ async fn erasure_that_would_orphan_rows_waits_for_rules_or_acceptance() {
             system: System::Redis { keys },
             ..a
         };
-        fixture.worker.publish_targets(2, &[complete.clone(), b]).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(2, &[complete.clone(), b])
+            .await
+            .unwrap();
         assert!(fixture.report_findings(&complete, &[]).await);
         // Another worker may still have the old rules.
         assert_eq!(claim_steps(&fixture.worker, "a", 1).await, []);
@@ -267,7 +338,8 @@ async fn acceptance_quoting_legacy_text_closes_held_request() {
             .with_object("audit.history")
             .with_legacy_detail(&legacy);
         assert!(
-            fixture.report_findings(&targets[0], std::slice::from_ref(&reworded))
+            fixture
+                .report_findings(&targets[0], std::slice::from_ref(&reworded))
                 .await
         );
         let id = fixture.submit(&unique_deletion(true), &targets).await;
@@ -281,7 +353,8 @@ async fn acceptance_quoting_legacy_text_closes_held_request() {
             Some(&reworded.detail)
         );
 
-        fixture.worker
+        fixture
+            .worker
             .publish_accepted_omissions(1, &[accepted_omission("b", &legacy)])
             .await
             .unwrap();
@@ -290,7 +363,8 @@ async fn acceptance_quoting_legacy_text_closes_held_request() {
             Ok(0),
             "accepted for another target"
         );
-        fixture.worker
+        fixture
+            .worker
             .publish_accepted_omissions(1, &[accepted_omission("a", &legacy)])
             .await
             .unwrap();

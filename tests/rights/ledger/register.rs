@@ -14,12 +14,18 @@ use crate::with_timeout;
 async fn request_closed_between_pages_appears_once() {
     with_timeout(async {
         let fixture = LedgerFixture::with_targets(&two_targets()).await;
-        let closed = fixture.submit(&unique_deletion(false), &two_targets()).await;
+        let closed = fixture
+            .submit(&unique_deletion(false), &two_targets())
+            .await;
         fixture.finish_steps("a", Some(true)).await;
         fixture.finish_steps("b", Some(true)).await;
         let mut submitted = vec![closed];
         for _ in 0..4 {
-            submitted.push(fixture.submit(&new_deletion("a@mail.example"), &two_targets()).await);
+            submitted.push(
+                fixture
+                    .submit(&new_deletion("a@mail.example"), &two_targets())
+                    .await,
+            );
         }
         let reader = fixture.postgres.ledger("w", Role::Desk);
         let laws = [Regime::EuGdpr];

@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use domicile::api::names::rights::Role;
 use domicile::ledger::model::{Evidence, FinalOutcome, RequestState};
-use domicile::ledger::{RequestAction, ActionOutcome, Cursor, SubmitResult, AttemptResult, LedgerError, ListFilter, StepState};
+use domicile::ledger::{
+    ActionOutcome, AttemptResult, Cursor, LedgerError, ListFilter, RequestAction, StepState,
+    SubmitResult,
+};
 use uuid::Uuid;
 
 use super::fixture::*;
 use super::{REGION, absent_result, claim_steps, sample_evidence, step_result};
-use crate::with_timeout;
 use crate::servers::wait_until;
+use crate::with_timeout;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
@@ -23,11 +26,16 @@ async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
             fixture.ledger("w", Role::Worker),
         );
         let observer = fixture.ledger("w", Role::Observer);
-        let targets = [target("crm", &[REGION, "there"]), target("cache", &[REGION])];
+        let targets = [
+            target("crm", &[REGION, "there"]),
+            target("cache", &[REGION]),
+        ];
         let submission = new_deletion("canary@example.org");
         let request = encrypt_submission(&keyring, &submission, 30);
         assert_eq!(
-            gateway.submit(std::slice::from_ref(&request), &targets).await,
+            gateway
+                .submit(std::slice::from_ref(&request), &targets)
+                .await,
             Ok(vec![SubmitResult::Created])
         );
 
@@ -39,7 +47,9 @@ async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
 
         // A step cannot be claimed from another region or for another target.
         assert_eq!(
-            worker.claim_erasures("cache", "there", "w", 9, super::LEASE_DURATION).await,
+            worker
+                .claim_erasures("cache", "there", "w", 9, super::LEASE_DURATION)
+                .await,
             Ok(vec![])
         );
         assert_eq!(claim_steps(&worker, "nothing", 9).await, []);
@@ -110,18 +120,33 @@ async fn closed_request_leaves_only_keyed_hashes_of_the_subject() {
         assert_eq!(reclaimed.iter().map(|c| c.failures).sum::<u32>(), 1);
         assert_ne!(reclaimed[0].lease, reclaimed[1].lease);
         let until = now() + Duration::from_secs(86_400);
-        let bounded = step_result(&reclaimed[0], AttemptResult::Done(FinalOutcome::Bounded { until }, sample_evidence()));
+        let bounded = step_result(
+            &reclaimed[0],
+            AttemptResult::Done(FinalOutcome::Bounded { until }, sample_evidence()),
+        );
         assert_eq!(worker.finish_steps(&[bounded]).await, Ok(vec![true]));
         assert_eq!(
-            gateway.get_request(request.id).await.unwrap().unwrap().state,
+            gateway
+                .get_request(request.id)
+                .await
+                .unwrap()
+                .unwrap()
+                .state,
             RequestState::Open
         );
-        assert_eq!(worker.finish_steps(&[absent_result(&reclaimed[1])]).await, Ok(vec![true]));
+        assert_eq!(
+            worker.finish_steps(&[absent_result(&reclaimed[1])]).await,
+            Ok(vec![true])
+        );
 
         let view = gateway.get_request(request.id).await.unwrap().unwrap();
         assert_eq!(view.state, RequestState::Closed);
         assert!(view.closed_at.is_some());
-        assert!(view.steps.iter().all(|s| s.evidence == Some(sample_evidence())));
+        assert!(
+            view.steps
+                .iter()
+                .all(|s| s.evidence == Some(sample_evidence()))
+        );
         let outcomes = view.steps.iter().filter_map(|s| s.outcome.clone());
         assert_eq!(outcomes.filter(|o| *o == FinalOutcome::Absent).count(), 1);
         assert_eq!(observer.counts().await.unwrap().epochs, []);
@@ -185,7 +210,13 @@ async fn submission_is_idempotent_before_and_after_closing() {
         // repeated ID.
         let (duplicate, conflicting) = (keyed("a@example.org", "k1"), keyed("b@example.org", "k1"));
         let second = keyed("c@example.org", "k2");
-        let batch = [first.clone(), duplicate, conflicting.clone(), second.clone(), second.clone()];
+        let batch = [
+            first.clone(),
+            duplicate,
+            conflicting.clone(),
+            second.clone(),
+            second.clone(),
+        ];
         let expected = vec![
             SubmitResult::Created,
             SubmitResult::Duplicate(first.id),
@@ -197,14 +228,19 @@ async fn submission_is_idempotent_before_and_after_closing() {
         // Without an idempotency key, the ID identifies duplicates and conflicts.
         let keyless = encrypt_submission(&keyring, &new_deletion("d@example.org"), 30);
         assert_eq!(
-            gateway.submit(std::slice::from_ref(&keyless), &targets).await,
+            gateway
+                .submit(std::slice::from_ref(&keyless), &targets)
+                .await,
             Ok(vec![SubmitResult::Created])
         );
         let mut forged = encrypt_submission(&keyring, &new_deletion("e@example.org"), 30);
         forged.id = keyless.id;
         assert_eq!(
             gateway.submit(&[keyless.clone(), forged], &targets).await,
-            Ok(vec![SubmitResult::Duplicate(keyless.id), SubmitResult::Conflict(keyless.id)])
+            Ok(vec![
+                SubmitResult::Duplicate(keyless.id),
+                SubmitResult::Conflict(keyless.id)
+            ])
         );
         // Each request has one step, however often it was submitted.
         assert_eq!(claim_steps(&worker, "crm", 100).await.len(), 3);
@@ -217,7 +253,9 @@ async fn submission_is_idempotent_before_and_after_closing() {
             .await
             .unwrap();
         assert_eq!(
-            gateway.apply_action(third.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(third.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         let view = gateway.get_request(first.id).await.unwrap().unwrap();
@@ -225,11 +263,12 @@ async fn submission_is_idempotent_before_and_after_closing() {
         let superuser = fixture
             .superuser(&domicile::api::names::rights::database("w"))
             .await;
-        superuser.batch_execute(
-            "UPDATE ledger.step SET due_at = now() - interval '1 hour' WHERE state = 'leased'",
-        )
-        .await
-        .unwrap();
+        superuser
+            .batch_execute(
+                "UPDATE ledger.step SET due_at = now() - interval '1 hour' WHERE state = 'leased'",
+            )
+            .await
+            .unwrap();
         let claimed = claim_steps(&worker, "crm", 100).await;
         let results: Vec<_> = claimed.iter().map(absent_result).collect();
         assert_eq!(worker.finish_steps(&results).await.unwrap(), [true; 3]);
@@ -326,7 +365,8 @@ async fn batch_of_1000_submissions_is_atomic() {
         submissions[700].hashes.clear();
         let rejected = gateway.submit(&submissions, &targets).await;
         assert_eq!(rejected, Err(LedgerError::Rejected("23514".to_owned())));
-        let count = async |sql: &str| -> i64 { superuser.query_one(sql, &[]).await.unwrap().get(0) };
+        let count =
+            async |sql: &str| -> i64 { superuser.query_one(sql, &[]).await.unwrap().get(0) };
         assert_eq!(count("SELECT count(*) FROM ledger.request").await, 0);
         submissions[700] = encrypt_submission(&keyring, &new_deletion("700@example.org"), 30);
         let submitted = gateway.submit(&submissions, &targets).await.unwrap();
@@ -336,7 +376,11 @@ async fn batch_of_1000_submissions_is_atomic() {
             1
         );
         assert_eq!(count("SELECT count(*) FROM ledger.step").await, 2_000);
-        submissions.push(encrypt_submission(&keyring, &new_deletion("1@example.org"), 30));
+        submissions.push(encrypt_submission(
+            &keyring,
+            &new_deletion("1@example.org"),
+            30,
+        ));
         assert_eq!(
             gateway.submit(&submissions, &targets).await,
             Err(LedgerError::Rejected("DR004".to_owned()))
@@ -361,7 +405,9 @@ async fn approves_extends_and_withdraws_requests() {
             submission.needs_approval = needs_approval;
             let submission = encrypt_submission(&keyring, &submission, days);
             assert_eq!(
-                gateway.submit(std::slice::from_ref(&submission), &targets).await,
+                gateway
+                    .submit(std::slice::from_ref(&submission), &targets)
+                    .await,
                 Ok(vec![SubmitResult::Created])
             );
             submission
@@ -375,11 +421,15 @@ async fn approves_extends_and_withdraws_requests() {
             (RequestState::AwaitingApproval, StepState::Parked)
         );
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Approve).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Approve).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
 
@@ -459,11 +509,16 @@ async fn approves_extends_and_withdraws_requests() {
         let ids: Vec<Uuid> = listed.iter().map(|l| l.id).collect();
         assert_eq!(ids, [sooner.id, request.id]);
         assert!(listed[1].extended);
-        assert_eq!(claim_steps(&worker, "crm", 1).await[0].step.request, sooner.id);
+        assert_eq!(
+            claim_steps(&worker, "crm", 1).await[0].step.request,
+            sooner.id
+        );
 
         // A request cannot be withdrawn while a step is leased, or after a step has erased data.
         assert_eq!(
-            gateway.apply_action(sooner.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(sooner.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         let cache = claim_steps(&worker, "cache", 1).await;
@@ -471,16 +526,23 @@ async fn approves_extends_and_withdraws_requests() {
             after: Duration::from_secs(60),
             erasure: Evidence::default(),
         };
-        worker.finish_steps(&[step_result(&cache[0], settle)]).await.unwrap();
+        worker
+            .finish_steps(&[step_result(&cache[0], settle)])
+            .await
+            .unwrap();
         assert_eq!(
-            gateway.apply_action(sooner.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(sooner.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         // A request whose steps have only failed can be withdrawn.
         let crm = claim_steps(&worker, "crm", 1).await;
         assert_eq!(crm[0].step.request, request.id);
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         let retry = AttemptResult::Retry {
@@ -488,17 +550,26 @@ async fn approves_extends_and_withdraws_requests() {
             reason: "unreachable",
             detail: String::new(),
         };
-        worker.finish_steps(&[step_result(&crm[0], retry)]).await.unwrap();
+        worker
+            .finish_steps(&[step_result(&crm[0], retry)])
+            .await
+            .unwrap();
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
         assert_eq!(
-            gateway.apply_action(request.id, "ben", &RequestAction::Approve).await,
+            gateway
+                .apply_action(request.id, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         assert_eq!(
@@ -516,11 +587,15 @@ async fn approves_extends_and_withdraws_requests() {
         );
         let unknown = Uuid::now_v7();
         assert_eq!(
-            gateway.apply_action(unknown, "ben", &RequestAction::Withdraw).await,
+            gateway
+                .apply_action(unknown, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::NotFound)
         );
         assert_eq!(
-            gateway.apply_action(unknown, "ben", &RequestAction::Approve).await,
+            gateway
+                .apply_action(unknown, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::NotFound)
         );
         assert_eq!(
@@ -578,7 +653,10 @@ async fn paginates_lists_without_gaps() {
         let list_all = async |filter: ListFilter, page_size: u32| {
             let (mut requests, mut after): (Vec<_>, Option<Cursor>) = (Vec::new(), None);
             loop {
-                let rows = gateway.list_requests(&filter, after, page_size).await.unwrap();
+                let rows = gateway
+                    .list_requests(&filter, after, page_size)
+                    .await
+                    .unwrap();
                 assert!(rows.len() <= page_size as usize);
                 let Some(last) = rows.last() else { break };
                 after = Some(last.cursor());
@@ -592,18 +670,31 @@ async fn paginates_lists_without_gaps() {
         let listed: Vec<_> = requests.iter().map(|l| (l.deadline, l.id)).collect();
         assert_eq!(listed, expected);
         let filter_by = |state, due_before| ListFilter { state, due_before };
-        assert_eq!(list_all(filter_by(Some(RequestState::Open), None), 4).await.len(), 25);
+        assert_eq!(
+            list_all(filter_by(Some(RequestState::Open), None), 4)
+                .await
+                .len(),
+            25
+        );
         let before = received + Duration::from_secs(86_400 * 11 - 60);
         assert_eq!(list_all(filter_by(None, Some(before)), 4).await.len(), 17);
 
         for claimed in claim_steps(&worker, "crm", 100).await {
-            worker.finish_steps(&[absent_result(&claimed)]).await.unwrap();
+            worker
+                .finish_steps(&[absent_result(&claimed)])
+                .await
+                .unwrap();
         }
         let closed = list_all(filter_by(Some(RequestState::Closed), None), 4).await;
         assert_eq!(closed.len(), 25);
         assert!(closed.windows(2).all(|w| w[0].closed_at <= w[1].closed_at));
         assert!(closed.iter().all(|l| l.steps_done == 1));
-        assert_eq!(list_all(filter_by(Some(RequestState::Withdrawn), None), 4).await.len(), 0);
+        assert_eq!(
+            list_all(filter_by(Some(RequestState::Withdrawn), None), 4)
+                .await
+                .len(),
+            0
+        );
     })
     .await;
 }

@@ -4,13 +4,13 @@
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
-use domicile::ledger::desk::TaskKind;
 use domicile::ledger::compliance_metrics::{Disposition, ReportingYear, current_year};
-use domicile::ledger::data_access::{SubjectAccess, EncryptedSubject};
-use domicile::ledger::model::{Channel, Submission, Identifiers, PrivacyRequestKind, RequestState};
+use domicile::ledger::data_access::{EncryptedSubject, SubjectAccess};
+use domicile::ledger::desk::TaskKind;
 use domicile::ledger::encryption::Keyring;
+use domicile::ledger::model::{Channel, Identifiers, PrivacyRequestKind, RequestState, Submission};
 use domicile::ledger::workflow_file::LostKeys;
-use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
+use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -18,10 +18,10 @@ use serde_json::Value;
 use uuid::Uuid;
 
 use super::REGION;
-use super::fixture::{new_deletion, encrypt_submission};
+use super::fixture::{encrypt_submission, new_deletion};
 use super::ledger_fixture::{LedgerFixture, two_targets, unique_deletion};
-use crate::with_timeout;
 use crate::servers::temp_dir;
+use crate::with_timeout;
 
 const ADDRESS: &str = "ada@mail.example";
 const REFUSE: RequestAction = RequestAction::Refuse(Refusal {
@@ -41,7 +41,10 @@ impl LedgerFixture {
     }
 
     async fn apply(&self, id: Uuid, action: &RequestAction) {
-        assert_eq!(self.gateway.apply_action(id, "ben", action).await, Ok(ActionOutcome::Applied));
+        assert_eq!(
+            self.gateway.apply_action(id, "ben", action).await,
+            Ok(ActionOutcome::Applied)
+        );
     }
 
     async fn submit_and_apply(&self, submission: &Submission, action: &RequestAction) -> Uuid {
@@ -89,7 +92,11 @@ async fn contact_is_kept_only_while_response_is_owed() {
     with_timeout(async {
         let fixture = LedgerFixture::with_targets(&two_targets()).await;
         fixture.submit_and_erase(&new_deletion(ADDRESS), true).await;
-        assert_eq!(fixture.contact_rows().await, 0, "the workflow has no desk yet");
+        assert_eq!(
+            fixture.contact_rows().await,
+            0,
+            "the workflow has no desk yet"
+        );
         fixture.worker.track_responses(1, true).await.unwrap();
         // A worker with an outdated configuration has no effect.
         fixture.worker.track_responses(0, false).await.unwrap();
@@ -99,27 +106,34 @@ async fn contact_is_kept_only_while_response_is_owed() {
         };
         let owed = [
             fixture.submit_and_erase(&new_deletion(ADDRESS), true).await,
-            fixture.submit_and_erase(&unique_deletion(false), false).await,
-            fixture.submit_and_apply(&new_deletion(ADDRESS), &REFUSE).await,
-            fixture.submit_and_apply(
+            fixture
+                .submit_and_erase(&unique_deletion(false), false)
+                .await,
+            fixture
+                .submit_and_apply(&new_deletion(ADDRESS), &REFUSE)
+                .await,
+            fixture
+                .submit_and_apply(
+                    &Submission {
+                        kind: PrivacyRequestKind::OptOut,
+                        ..new_deletion(ADDRESS)
+                    },
+                    &close,
+                )
+                .await,
+        ];
+        fixture
+            .submit_and_apply(&new_deletion(ADDRESS), &RequestAction::Withdraw)
+            .await;
+        fixture
+            .submit_and_erase(
                 &Submission {
-                    kind: PrivacyRequestKind::OptOut,
+                    channel: Channel::Registry,
                     ..new_deletion(ADDRESS)
                 },
-                &close,
+                true,
             )
-            .await,
-        ];
-        fixture.submit_and_apply(&new_deletion(ADDRESS), &RequestAction::Withdraw)
             .await;
-        fixture.submit_and_erase(
-            &Submission {
-                channel: Channel::Registry,
-                ..new_deletion(ADDRESS)
-            },
-            true,
-        )
-        .await;
         let replaced = fixture.submit(&new_deletion(ADDRESS), &two_targets()).await;
         let retry = AttemptResult::Retry {
             after: std::time::Duration::ZERO,
@@ -132,28 +146,34 @@ async fn contact_is_kept_only_while_response_is_owed() {
         assert!(fixture.state(replaced).await.is_terminal());
         assert_eq!(fixture.pending_tasks(TaskKind::Respond).await, owed);
 
-        fixture.apply(
-            owed[0],
-            &RequestAction::Letter {
-                letter: Letter::Receipt,
-            },
-        )
-        .await;
-        fixture.apply(
-            owed[1],
-            &RequestAction::Letter {
-                letter: Letter::Answer,
-            },
-        )
-        .await;
-        fixture.apply(
-            owed[2],
-            &RequestAction::Letter {
-                letter: Letter::Refusal,
-            },
-        )
-        .await;
-        assert_eq!(fixture.pending_tasks(TaskKind::Respond).await, [owed[0], owed[3]]);
+        fixture
+            .apply(
+                owed[0],
+                &RequestAction::Letter {
+                    letter: Letter::Receipt,
+                },
+            )
+            .await;
+        fixture
+            .apply(
+                owed[1],
+                &RequestAction::Letter {
+                    letter: Letter::Answer,
+                },
+            )
+            .await;
+        fixture
+            .apply(
+                owed[2],
+                &RequestAction::Letter {
+                    letter: Letter::Refusal,
+                },
+            )
+            .await;
+        assert_eq!(
+            fixture.pending_tasks(TaskKind::Respond).await,
+            [owed[0], owed[3]]
+        );
         assert_eq!(fixture.contact_rows().await, 2);
 
         fixture.worker.track_responses(2, false).await.unwrap();
@@ -167,7 +187,9 @@ async fn contact_is_kept_only_while_response_is_owed() {
 async fn bulk_close_keeps_contacts_before_workers_enable_tracking() {
     with_timeout(async {
         let fixture = LedgerFixture::with_targets(&two_targets()).await;
-        let id = fixture.submit_and_erase(&unique_deletion(true), false).await;
+        let id = fixture
+            .submit_and_erase(&unique_deletion(true), false)
+            .await;
         assert_eq!(fixture.state(id).await, RequestState::InReview);
         let console = fixture.postgres.ledger("w", Role::Desk);
         let close = RequestAction::Close { outcome: None };
@@ -239,24 +261,45 @@ async fn contact_expires_after_30_days_without_worker() {
 async fn unreadable_contact_blocks_no_other_and_stays_pending() {
     with_timeout(async {
         let fixture = LedgerFixture::tracking_responses().await;
-        let lost = fixture.submit_and_apply(&new_deletion(ADDRESS), &REFUSE).await;
-        let intact = fixture.submit_and_apply(&new_deletion(ADDRESS), &REFUSE).await;
+        let lost = fixture
+            .submit_and_apply(&new_deletion(ADDRESS), &REFUSE)
+            .await;
+        let intact = fixture
+            .submit_and_apply(&new_deletion(ADDRESS), &REFUSE)
+            .await;
         let day = Date::constant(2020, 1, 1);
         let set_epoch = "UPDATE ledger.contact SET epoch = $1 WHERE request = $2";
-        fixture.superuser.execute(set_epoch, &[&day, &lost]).await.unwrap();
+        fixture
+            .superuser
+            .execute(set_epoch, &[&day, &lost])
+            .await
+            .unwrap();
         let before = fixture.stored_contact(intact).await;
-        assert_eq!(fixture.worker.rotate_contacts(&fixture.keyring).await, Ok(2));
-        assert_eq!(fixture.worker.rotate_contacts(&fixture.keyring).await, Ok(0));
+        assert_eq!(
+            fixture.worker.rotate_contacts(&fixture.keyring).await,
+            Ok(2)
+        );
+        assert_eq!(
+            fixture.worker.rotate_contacts(&fixture.keyring).await,
+            Ok(0)
+        );
         assert_ne!(fixture.stored_contact(intact).await, before);
 
         let keys = LostKeys {
             day: Some(day),
             accepted_at: Timestamp::now(),
         };
-        fixture.worker.close_unreadable_requests(&keys).await.unwrap();
+        fixture
+            .worker
+            .close_unreadable_requests(&keys)
+            .await
+            .unwrap();
         assert_eq!(fixture.counts().await.epochs, [today()]);
         assert_eq!(fixture.stored_contact(lost).await, None);
-        assert_eq!(fixture.pending_tasks(TaskKind::Respond).await, [lost, intact]);
+        assert_eq!(
+            fixture.pending_tasks(TaskKind::Respond).await,
+            [lost, intact]
+        );
     })
     .await;
 }

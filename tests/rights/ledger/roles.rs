@@ -6,10 +6,10 @@ use domicile::ledger::LedgerError;
 use tokio_postgres::Client;
 
 use super::fixture::*;
-use crate::with_timeout;
 use crate::postgres_server::PORT;
 use crate::psql::psql;
 use crate::servers::TestCa;
+use crate::with_timeout;
 
 const ROLE_SCHEMAS: [(Role, &str); 4] = [
     (Role::Gateway, "gateway"),

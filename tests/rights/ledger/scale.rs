@@ -243,8 +243,12 @@ async fn reports_latency_with_a_million_requests() {
     let fixture = PostgresFixture::start(&[("fsync", "off"), ("shared_buffers", "512MB")]).await;
     let superuser = fixture.create_ledger("w").await;
     seed_requests(&superuser, 100_000, 100_000, open - 200_000, closed).await;
-    superuser.batch_execute(SEED_SEARCH_HASHES_SQL).await.unwrap();
-    superuser.batch_execute("VACUUM ANALYZE ledger.request, ledger.step, ledger.closed")
+    superuser
+        .batch_execute(SEED_SEARCH_HASHES_SQL)
+        .await
+        .unwrap();
+    superuser
+        .batch_execute("VACUUM ANALYZE ledger.request, ledger.step, ledger.closed")
         .await
         .unwrap();
     println!("{open} open, of which 100000 leased and 100000 backing off; {closed} closed");
@@ -274,7 +278,14 @@ async fn reports_latency_with_a_million_requests() {
         record_time("claim 100", started_at);
         let results: Vec<_> = claimed.iter().map(super::absent_result).collect();
         let started_at = std::time::Instant::now();
-        assert!(worker.finish_steps(&results).await.unwrap().iter().all(|b| *b));
+        assert!(
+            worker
+                .finish_steps(&results)
+                .await
+                .unwrap()
+                .iter()
+                .all(|b| *b)
+        );
         record_time("finish 100", started_at);
         let started_at = std::time::Instant::now();
         gateway.get_request(request.id).await.unwrap();
@@ -296,18 +307,24 @@ async fn reports_latency_with_a_million_requests() {
         console.search_subject(&[[7; 32]], "ada").await.unwrap();
         record_time("find", started_at);
     }
-    let (observer, mut demand_client) = (fixture.ledger("w", Role::Observer), DemandClient::default());
+    let (observer, mut demand_client) =
+        (fixture.ledger("w", Role::Observer), DemandClient::default());
     for _ in 0..5 {
         let started_at = std::time::Instant::now();
         observer.counts().await.unwrap();
         record_time("counts", started_at);
         let started_at = std::time::Instant::now();
-        demand_client.read(fixture.connect_primary("w", Role::Observer)).await.unwrap();
+        demand_client
+            .read(fixture.connect_primary("w", Role::Observer))
+            .await
+            .unwrap();
         record_time("demand", started_at);
     }
     for n in 0..10 {
         let batch: Vec<_> = (0..1_000)
-            .map(|i| encrypt_submission(&keyring, &new_deletion(&format!("{n}-{i}@example.org")), 45))
+            .map(|i| {
+                encrypt_submission(&keyring, &new_deletion(&format!("{n}-{i}@example.org")), 45)
+            })
             .collect();
         let started_at = std::time::Instant::now();
         gateway.submit(&batch, &targets).await.unwrap();
@@ -316,6 +333,10 @@ async fn reports_latency_with_a_million_requests() {
     for (operation, mut samples) in times {
         samples.sort_by(f64::total_cmp);
         let percentile = |p: usize| samples[(samples.len() - 1) * p / 100];
-        println!("{operation:12} p50 {:8.2} ms   p99 {:8.2} ms", percentile(50), percentile(99));
+        println!(
+            "{operation:12} p50 {:8.2} ms   p99 {:8.2} ms",
+            percentile(50),
+            percentile(99)
+        );
     }
 }

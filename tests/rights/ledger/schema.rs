@@ -13,7 +13,9 @@ async fn concurrent_migrations_create_one_schema() {
     with_timeout(async {
         let fixture = PostgresFixture::start(&[]).await;
         let superuser = fixture.superuser("postgres").await;
-        roles::ensure_roles_and_database(&superuser, "w").await.unwrap();
+        roles::ensure_roles_and_database(&superuser, "w")
+            .await
+            .unwrap();
         let mut tasks = Vec::new();
         for _ in 0..4 {
             let mut session = fixture.superuser(&database("w")).await;
@@ -97,7 +99,9 @@ async fn missing_ledger_is_a_transient_error() {
         let worker = "rights-w-worker";
         fixture.ca.write_tls_secret(&fixture.path(worker), worker);
         let ledger = fixture.ledger("w", Role::Worker);
-        let before_creation = ledger.claim_erasures("t", REGION, "w", 1, super::LEASE_DURATION).await;
+        let before_creation = ledger
+            .claim_erasures("t", REGION, "w", 1, super::LEASE_DURATION)
+            .await;
         assert!(
             matches!(before_creation, Err(LedgerError::Unavailable(_))),
             "{before_creation:?}"

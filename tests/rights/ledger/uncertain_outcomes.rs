@@ -3,7 +3,9 @@
 
 use domicile::ledger::model::{Evidence, FinalOutcome, RequestState};
 use domicile::ledger::workflow_file::{System, Target};
-use domicile::ledger::{RequestAction, ActionOutcome, ClaimedStep, FinishedStep, AttemptResult, StepState};
+use domicile::ledger::{
+    ActionOutcome, AttemptResult, ClaimedStep, FinishedStep, RequestAction, StepState,
+};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -62,12 +64,18 @@ async fn settle_next_step(fixture: &LedgerFixture, target: &str, erasure: Eviden
 async fn repeats_finished_step_when_target_rules_change() {
     with_timeout(async {
         let fixture = LedgerFixture::new().await;
-        let (old, new, b) = (redis_target(&["a"]), redis_target(&["a", "b"]), target("b", &[REGION]));
+        let (old, new, b) = (
+            redis_target(&["a"]),
+            redis_target(&["a", "b"]),
+            target("b", &[REGION]),
+        );
         let (before, after) = ([old.clone(), b.clone()], [new.clone(), b]);
         fixture.worker.publish_targets(1, &before).await.unwrap();
         let id = fixture.submit(&unique_deletion(false), &before).await;
         let first = claim_steps(&fixture.worker, "a", 1).await;
-        fixture.report_result(done_result(&first[0], &old, true)).await;
+        fixture
+            .report_result(done_result(&first[0], &old, true))
+            .await;
         // A different settle time is not a rule change.
         let mut slower = before.clone();
         slower[0].settle_seconds = 60;
@@ -84,25 +92,36 @@ async fn repeats_finished_step_when_target_rules_change() {
         // delay.
         let reclaimed = claim_steps(&fixture.worker, "a", 1).await;
         let prior_evidence = reclaimed[0].prior_evidence.clone().unwrap();
-        assert_eq!(prior_evidence.found(), Some(true), "the match under the old rules is preserved");
+        assert_eq!(
+            prior_evidence.found(),
+            Some(true),
+            "the match under the old rules is preserved"
+        );
         assert_eq!(prior_evidence.0.get("probed"), None);
-        fixture.report_result(done_result(&reclaimed[0], &old, true)).await;
+        fixture
+            .report_result(done_result(&reclaimed[0], &old, true))
+            .await;
         assert_eq!(fixture.state(id).await, RequestState::Open);
         assert_eq!(claim_steps(&fixture.worker, "a", 1).await, []);
         assert_eq!(fixture.worker.retry_failed_steps("a").await, Ok(1));
         let last = claim_steps(&fixture.worker, "a", 1).await;
-        fixture.report_result(done_result(&last[0], &new, true)).await;
+        fixture
+            .report_result(done_result(&last[0], &new, true))
+            .await;
         assert_eq!(fixture.state(id).await, RequestState::Closed);
 
         // A request that was searched only with outdated rules cannot be closed manually.
         let id = fixture.submit(&unique_deletion(true), &after).await;
         let claimed = claim_steps(&fixture.worker, "a", 1).await;
-        fixture.report_result(done_result(&claimed[0], &new, false)).await;
+        fixture
+            .report_result(done_result(&claimed[0], &new, false))
+            .await;
         fixture.finish_steps("b", Some(false)).await;
         assert_eq!(fixture.state(id).await, RequestState::InReview);
         fixture.worker.publish_targets(4, &before).await.unwrap();
         assert_eq!(
-            fixture.gateway
+            fixture
+                .gateway
                 .apply_action(id, "desk", &RequestAction::Close { outcome: None })
                 .await,
             Ok(ActionOutcome::TooLate)
@@ -130,39 +149,63 @@ async fn possible_erasure_before_failover_is_not_reported_as_no_match() {
         std::fs::write(fixture.postgres.path("data").join("standby.signal"), "").unwrap();
         fixture.postgres.start_process().await;
         let superuser = fixture.postgres.superuser("postgres").await;
-        superuser.batch_execute("SELECT pg_promote()").await.unwrap();
+        superuser
+            .batch_execute("SELECT pg_promote()")
+            .await
+            .unwrap();
 
         // A step that was attempted before may have been claimed again without a trace. A request
         // that was never attempted can still be withdrawn.
         assert_eq!(
-            fixture.gateway.apply_action(failed, "ben", &RequestAction::Withdraw).await,
+            fixture
+                .gateway
+                .apply_action(failed, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         assert_eq!(
-            fixture.gateway.apply_action(untried, "ben", &RequestAction::Withdraw).await,
+            fixture
+                .gateway
+                .apply_action(untried, "ben", &RequestAction::Withdraw)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         let new = fixture.submit(&unique_deletion(false), &targets).await;
         assert_eq!(
-            fixture.gateway.apply_action(pending, "ben", &RequestAction::Approve).await,
+            fixture
+                .gateway
+                .apply_action(pending, "ben", &RequestAction::Approve)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         let claimed = claim_steps(&fixture.worker, "a", 9).await;
         assert_eq!(claimed.len(), 3);
         for step in &claimed {
-            let prior_evidence = step.prior_evidence.as_ref().map(|erasure| &erasure.0["erased"][0]);
+            let prior_evidence = step
+                .prior_evidence
+                .as_ref()
+                .map(|erasure| &erasure.0["erased"][0]);
             let expected = json!({"unanswered": true});
             let expected = (step.step.request == old).then_some(&expected);
-            assert_eq!(prior_evidence, expected, "the other steps were not claimable before the failover");
+            assert_eq!(
+                prior_evidence, expected,
+                "the other steps were not claimable before the failover"
+            );
         }
         let results: Vec<_> = claimed
             .iter()
             .map(|c| {
                 let found = c.prior_evidence.is_none().then_some(false);
-                step_result(c, AttemptResult::Done(FinalOutcome::Absent, found_evidence(found)))
+                step_result(
+                    c,
+                    AttemptResult::Done(FinalOutcome::Absent, found_evidence(found)),
+                )
             })
             .collect();
-        assert_eq!(fixture.worker.finish_steps(&results).await, Ok(vec![true; 3]));
+        assert_eq!(
+            fixture.worker.finish_steps(&results).await,
+            Ok(vec![true; 3])
+        );
         assert_eq!(fixture.state(old).await, RequestState::Closed);
         for id in [pending, new] {
             assert_eq!(fixture.state(id).await, RequestState::NobodyFound);
@@ -178,21 +221,34 @@ async fn supersede_retires_only_steps_that_lack_an_identifier() {
         let fixture = LedgerFixture::with_targets(&targets).await;
         let id = fixture.submit(&unique_deletion(false), &targets).await;
         assert_eq!(
-            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            fixture
+                .gateway
+                .apply_action(id, "desk", &RequestAction::Supersede)
+                .await,
             Ok(ActionOutcome::TooLate)
         );
         fail_next_step(&fixture, "a", "refused").await;
         fail_next_step(&fixture, "b", "identifier").await;
         assert_eq!(
-            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            fixture
+                .gateway
+                .apply_action(id, "desk", &RequestAction::Supersede)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(
-            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            fixture
+                .gateway
+                .apply_action(id, "desk", &RequestAction::Supersede)
+                .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
         let view = fixture.get_request(id).await;
-        assert_eq!(view.steps[0].state, StepState::Waiting, "the step failed for another reason");
+        assert_eq!(
+            view.steps[0].state,
+            StepState::Waiting,
+            "the step failed for another reason"
+        );
         assert_eq!(view.steps[1].outcome, Some(FinalOutcome::Retired));
         let evidence = &view.steps[1].evidence.as_ref().unwrap().0;
         assert_eq!(
@@ -204,7 +260,10 @@ async fn supersede_retires_only_steps_that_lack_an_identifier() {
         assert_eq!(fixture.finish_steps("a", Some(true)).await, 1);
         assert_eq!(fixture.state(id).await, RequestState::Closed);
         assert_eq!(
-            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            fixture
+                .gateway
+                .apply_action(id, "desk", &RequestAction::Supersede)
+                .await,
             Ok(ActionOutcome::AlreadyApplied)
         );
     })
@@ -218,7 +277,11 @@ async fn settling_clears_failure_and_moved_target_reports_its_failure() {
         let before_move = [target("a", &["there"])];
         let after_move = [target("a", &[REGION])];
         let id = fixture.submit(&unique_deletion(false), &before_move).await;
-        fixture.worker.publish_targets(1, &after_move).await.unwrap();
+        fixture
+            .worker
+            .publish_targets(1, &after_move)
+            .await
+            .unwrap();
         let failing = async || {
             let listed = fixture
                 .gateway
@@ -232,15 +295,24 @@ async fn settling_clears_failure_and_moved_target_reports_its_failure() {
                 steps.last_failure.is_some(),
             )
         };
-        fixture.finish_next_step("a", retry_result("refused", Duration::ZERO)).await;
+        fixture
+            .finish_next_step("a", retry_result("refused", Duration::ZERO))
+            .await;
         assert_eq!(failing().await, (1, 1, true));
         settle_next_step(&fixture, "a", erasure_evidence(true)).await;
         assert_eq!(failing().await, (0, 0, false));
 
         let failure = Some(("unreachable", "nobody answers"));
         let ttl = Duration::from_secs(60);
-        fixture.worker.report_target_health("a", REGION, failure, ttl).await.unwrap();
-        let target_failure = fixture.get_request(id).await.steps[0].target_failure.clone().unwrap();
+        fixture
+            .worker
+            .report_target_health("a", REGION, failure, ttl)
+            .await
+            .unwrap();
+        let target_failure = fixture.get_request(id).await.steps[0]
+            .target_failure
+            .clone()
+            .unwrap();
         assert_eq!(target_failure.detail, "nobody answers");
     })
     .await;
@@ -258,14 +330,20 @@ async fn older_worker_result_counts_only_after_rules_have_propagated() {
             let claimed = claim_steps(&fixture.worker, "a", 1).await;
             let step = FinishedStep {
                 rules_digest: None,
-                ..step_result(&claimed[0], AttemptResult::Done(FinalOutcome::Absent, found_evidence(None)))
+                ..step_result(
+                    &claimed[0],
+                    AttemptResult::Done(FinalOutcome::Absent, found_evidence(None)),
+                )
             };
             fixture.report_result(step).await;
         };
         finish_as_older_worker().await;
         fixture.worker.publish_targets(1, &targets).await.unwrap();
         assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
-        assert_eq!(fixture.get_request(id).await.steps[0].state, StepState::Ready);
+        assert_eq!(
+            fixture.get_request(id).await.steps[0].state,
+            StepState::Ready
+        );
 
         // The worker may still have the old rules. The step is delayed, so that the worker does not
         // claim it in a loop.
@@ -291,12 +369,18 @@ async fn superseded_request_is_retryable_and_no_match_needs_a_search() {
         assert_eq!(fixture.finish_steps("a", Some(false)).await, 1);
         fail_next_step(&fixture, "b", "identifier").await;
         assert_eq!(
-            fixture.gateway.apply_action(id, "desk", &RequestAction::Supersede).await,
+            fixture
+                .gateway
+                .apply_action(id, "desk", &RequestAction::Supersede)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(fixture.state(id).await, RequestState::InReview);
         assert_eq!(
-            fixture.gateway.apply_action(id, "ben", &RequestAction::Retry).await,
+            fixture
+                .gateway
+                .apply_action(id, "ben", &RequestAction::Retry)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         for target in ["a", "b"] {
@@ -309,7 +393,10 @@ async fn superseded_request_is_retryable_and_no_match_needs_a_search() {
         fail_next_step(&fixture, "a", "identifier").await;
         fail_next_step(&fixture, "b", "identifier").await;
         assert_eq!(
-            fixture.gateway.apply_action(unsearched, "desk", &RequestAction::Supersede).await,
+            fixture
+                .gateway
+                .apply_action(unsearched, "desk", &RequestAction::Supersede)
+                .await,
             Ok(ActionOutcome::Applied)
         );
         assert_eq!(fixture.state(unsearched).await, RequestState::Closed);
@@ -324,7 +411,10 @@ async fn erasure_in_retired_target_counts_as_match() {
         let targets = two_targets();
         let cases = [
             // The evidence format of the previous release.
-            (json!({"erased": [{"rows": {"a": 1}}]}), RequestState::Closed),
+            (
+                json!({"erased": [{"rows": {"a": 1}}]}),
+                RequestState::Closed,
+            ),
             (
                 json!({"erased": [{"rows": {"a": 0}}], "found": false}),
                 RequestState::NobodyFound,
@@ -335,11 +425,22 @@ async fn erasure_in_retired_target_counts_as_match() {
             ),
         ];
         for (revision, (erased, expected)) in (1..).step_by(2).zip(cases) {
-            fixture.worker.publish_targets(revision, &targets).await.unwrap();
+            fixture
+                .worker
+                .publish_targets(revision, &targets)
+                .await
+                .unwrap();
             let id = fixture.submit(&unique_deletion(false), &targets).await;
             settle_next_step(&fixture, "a", Evidence(erased.as_object().unwrap().clone())).await;
-            fixture.worker.publish_targets(revision + 1, &targets[1..]).await.unwrap();
-            let retired = fixture.gateway.retire_target("a", "switched-off", "desk").await;
+            fixture
+                .worker
+                .publish_targets(revision + 1, &targets[1..])
+                .await
+                .unwrap();
+            let retired = fixture
+                .gateway
+                .retire_target("a", "switched-off", "desk")
+                .await;
             assert_eq!(retired, Ok(Some(1)));
             assert_eq!(fixture.finish_steps("b", Some(false)).await, 1);
             assert_eq!(fixture.state(id).await, expected, "{erased}");
@@ -361,7 +462,11 @@ async fn accepts_older_revision_once_newer_one_is_no_longer_published() {
                 "UPDATE ledger.revision SET said_at = now() - interval '{minutes} minutes'"
             );
             fixture.superuser.batch_execute(&sql).await.unwrap();
-            fixture.worker.publish_targets(3, &targets[..1]).await.unwrap();
+            fixture
+                .worker
+                .publish_targets(3, &targets[..1])
+                .await
+                .unwrap();
             let sql = "SELECT count(*) FROM ledger.target";
             let count: i64 = fixture.superuser.query_one(sql, &[]).await.unwrap().get(0);
             assert_eq!(count, expected, "after {minutes} minutes");

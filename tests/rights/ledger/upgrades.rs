@@ -3,15 +3,15 @@
 
 use domicile::api::names::rights::{Role, database};
 use domicile::ledger::model::{FinalOutcome, RequestState};
-use domicile::ledger::{RequestAction, ActionOutcome, AttemptResult};
+use domicile::ledger::{ActionOutcome, AttemptResult, RequestAction};
 use serde_json::json;
 use tokio_postgres::Client;
 
 use super::fixture::*;
 use super::ledger_fixture::found_evidence;
-use super::{REGION, LEASE_DURATION, step_result};
-use crate::with_timeout;
+use super::{LEASE_DURATION, REGION, step_result};
 use crate::servers::postgres_bin_dir;
+use crate::with_timeout;
 
 /// The SQL functions that each release calls, by schema version (commits 1344a96, 79ec0e4 and
 /// 19dc5ed). `compatible_since` guarantees that they still exist.

@@ -34,7 +34,9 @@ async fn serve(dir: PathBuf, pause: Duration) -> String {
                 let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", body.len());
                 let (first_half, second_half) = body.split_at(body.len() / 2);
                 // Write errors are expected if the client has given up.
-                let _ = stream.write_all(&[head.as_bytes(), first_half].concat()).await;
+                let _ = stream
+                    .write_all(&[head.as_bytes(), first_half].concat())
+                    .await;
                 tokio::time::sleep(pause).await;
                 let _ = stream.write_all(second_half).await;
             });
@@ -78,7 +80,8 @@ async fn extracts_only_requested_binaries_from_mirror() {
     let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let release = publish(mirror.path()).await;
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let fetched = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+    let fetched =
+        fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
     assert_eq!(fetched.unwrap(), Ok(()));
     let binary = target_dir.path().join("tool").display().to_string();
     assert_eq!(run(&[&binary]).await.unwrap(), "it runs\n");
@@ -97,7 +100,10 @@ async fn rejects_archive_with_wrong_checksum() {
     let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected a checksum error");
     };
-    assert!(reason.contains(&actual) && reason.contains(&pinned), "{reason}");
+    assert!(
+        reason.contains(&actual) && reason.contains(&pinned),
+        "{reason}"
+    );
     assert!(!target_dir.path().join("tool").exists());
 }
 
@@ -111,7 +117,10 @@ async fn missing_archive_is_not_a_network_error() {
     let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected an archive error");
     };
-    assert!(reason.contains("/v2/") && reason.contains("404"), "{reason}");
+    assert!(
+        reason.contains("/v2/") && reason.contains("404"),
+        "{reason}"
+    );
 }
 
 #[tokio::test]
@@ -124,7 +133,8 @@ async fn abandons_slow_or_unreachable_server() {
     let unreachable = format!("http://{}", listener.local_addr().unwrap());
     drop(listener);
     for url in [slow, unreachable] {
-        let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+        let result =
+            fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
         let Err(FetchError::Network(reason)) = result.unwrap() else {
             panic!("expected a network error for {url}");
         };

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::harness::{Harness, AuditedWrite, wait_for};
+use e2e::harness::{AuditedWrite, Harness, wait_for};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -42,7 +42,8 @@ async fn api_server_sees_no_writes_in_five_quiet_minutes() -> Result<()> {
 }
 
 async fn ensure_no_idle_writes(harness: &Harness, stores: usize, duration: Duration) -> Result<()> {
-    let is_attestation = |w: &AuditedWrite| w.resource == "configmaps" && w.object.ends_with("-attestations");
+    let is_attestation =
+        |w: &AuditedWrite| w.resource == "configmaps" && w.object.ends_with("-attestations");
     // Allow up to a minute for in-flight work to finish. The API server's audit log is the only way
     // to observe it.
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
@@ -50,7 +51,10 @@ async fn ensure_no_idle_writes(harness: &Harness, stores: usize, duration: Durat
         let idle_since = jiff::Timestamp::now();
         tokio::time::sleep(Duration::from_secs(10)).await;
         let writes = harness.writes_since(idle_since)?;
-        if writes.iter().all(|w| w.resource == "leases" || is_attestation(w)) {
+        if writes
+            .iter()
+            .all(|w| w.resource == "leases" || is_attestation(w))
+        {
             break idle_since;
         }
         ensure!(
@@ -81,7 +85,10 @@ async fn ensure_no_idle_writes(harness: &Harness, stores: usize, duration: Durat
         "{} lease writes in {duration:?}",
         leases.len()
     );
-    println!("{} lease writes in {duration:?}, and no other", leases.len());
+    println!(
+        "{} lease writes in {duration:?}, and no other",
+        leases.len()
+    );
     Ok(())
 }
 

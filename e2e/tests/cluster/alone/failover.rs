@@ -8,11 +8,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::bench::{set_region_latency, clean_up, ensure_fixture};
+use e2e::failover::bench::{clean_up, ensure_fixture, set_region_latency};
 use e2e::failover::cases::{FailoverCase, StoreTopology};
 use e2e::failover::client::ClientTiming;
 use e2e::failover::report::format_sample;
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
 use e2e::run::wait_until;
 use kube::api::DynamicObject;
 
@@ -44,7 +44,13 @@ async fn other_primary_faults_cause_no_data_loss() -> Result<()> {
 async fn run_faults(runs: &[FaultRun]) -> Result<()> {
     let harness = Harness::attach().await?;
     let bench_binary = Path::new(env!("CARGO_BIN_EXE_bench"));
-    let fixture = Box::pin(ensure_fixture(&harness, bench_binary, ClientTiming::PROBE, StoreTopology::OnePrimaryRegion)).await?;
+    let fixture = Box::pin(ensure_fixture(
+        &harness,
+        bench_binary,
+        ClientTiming::PROBE,
+        StoreTopology::OnePrimaryRegion,
+    ))
+    .await?;
     let mut failures = Vec::new();
     for &(name, number, latency) in runs {
         set_region_latency(&harness, latency).await?;
@@ -58,7 +64,10 @@ async fn run_faults(runs: &[FaultRun]) -> Result<()> {
             problems.push(format!("no commit for {:.1} s", sample.gap));
         }
         if sample.commits < 100 {
-            problems.push(format!("only {} commits: too few for a meaningful test", sample.commits));
+            problems.push(format!(
+                "only {} commits: too few for a meaningful test",
+                sample.commits
+            ));
         }
         let run_label = format!("{name} at {latency} ms");
         failures.extend(problems.into_iter().map(|w| format!("{run_label}: {w}")));

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use e2e::failover::inject::{operator_replicas, scale_operator};
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, condition};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams};
@@ -190,11 +190,7 @@ fn all_mistakes(manifests: &ManifestPaths) -> Vec<Mistake> {
         ),
         Mistake {
             concurrent_fault: ConcurrentFault::OperatorRestart,
-            ..mistake(
-                "a typo while the operator restarts",
-                typo(),
-                regions(),
-            )
+            ..mistake("a typo while the operator restarts", typo(), regions())
         },
     ]
 }
@@ -280,7 +276,9 @@ async fn run_mistakes(tried: fn(&Mistake) -> bool) -> Result<()> {
                 failures.push(format!("{}: {e:#}", mistake.name));
                 // Restore a healthy cluster for the next mistake.
                 run_kubectl_commands(&scope, &mistake.revert).await?;
-                scope.wait_for_store(STORE, DEFAULT_TIMEOUT, is_healthy).await?;
+                scope
+                    .wait_for_store(STORE, DEFAULT_TIMEOUT, is_healthy)
+                    .await?;
             }
         }
         println!(
@@ -320,7 +318,10 @@ async fn run_kubectl_commands(scope: &TestNamespace, commands: &[Vec<String>]) -
 /// Returns whether the store is ready, available and resident, with all three instances.
 fn is_healthy(store: &DynamicObject) -> bool {
     let is_true = |kind| condition(store, kind).is_some_and(|c| c.0 == "True");
-    is_true("Ready") && is_true("Resident") && is_true("Available") && store.data["status"]["summary"] == "3/3"
+    is_true("Ready")
+        && is_true("Resident")
+        && is_true("Available")
+        && store.data["status"]["summary"] == "3/3"
 }
 
 async fn pod_uids(scope: &TestNamespace) -> Result<BTreeMap<String, String>> {
@@ -341,11 +342,14 @@ async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
     if mistake.concurrent_fault == ConcurrentFault::OperatorRestart {
         scale_operator(testbed, 0).await?;
     }
-    run_kubectl_commands(scope, &mistake.apply).await.context("failed to apply the mistake")?;
+    run_kubectl_commands(scope, &mistake.apply)
+        .await
+        .context("failed to apply the mistake")?;
     if mistake.concurrent_fault == ConcurrentFault::OperatorRestart {
         scale_operator(testbed, replicas).await?;
     }
-    let reports_problem = |s: &DynamicObject| condition(s, "Resident").is_some_and(|c| c.0 != "True");
+    let reports_problem =
+        |s: &DynamicObject| condition(s, "Resident").is_some_and(|c| c.0 != "True");
     let store = scope
         .wait_for_store(STORE, DEFAULT_TIMEOUT, reports_problem)
         .await
@@ -354,7 +358,8 @@ async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
         let primary = scope.primary(STORE).await?;
         let victim = before.keys().find(|n| **n != primary && !n.ends_with("-3"));
         let victim = victim.context("no standby in us-west")?.clone();
-        testbed.kubectl(&["delete", "pod", &victim, "-n", &scope.namespace])
+        testbed
+            .kubectl(&["delete", "pod", &victim, "-n", &scope.namespace])
             .await?;
         before.remove(&victim);
     }
@@ -370,7 +375,9 @@ async fn run_mistake(scope: &TestNamespace, mistake: &Mistake) -> Result<()> {
         "stopped: {stopped:?}; {:?}",
         condition(&store, "Resident")
     );
-    run_kubectl_commands(scope, &mistake.revert).await.context("failed to revert the mistake")?;
+    run_kubectl_commands(scope, &mistake.revert)
+        .await
+        .context("failed to revert the mistake")?;
     let reverted_at = Instant::now();
     scope
         .wait_for_store(STORE, Duration::from_secs(60), is_healthy)

@@ -5,7 +5,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use e2e::failover::inject::TargetPod;
-use e2e::harness::{Harness, Instance, DEFAULT_TIMEOUT, TestNamespace, condition, wait_for_deletion, instances, wait_for};
+use e2e::harness::{
+    DEFAULT_TIMEOUT, Harness, Instance, TestNamespace, condition, instances, wait_for,
+    wait_for_deletion,
+};
 use e2e::residency::failovers;
 use e2e::residency::fixture::ResidencyFixture;
 use e2e::residency::history::StatusHistory;
@@ -37,7 +40,10 @@ async fn never_places_keeps_or_promotes_instance_out_of_policy() -> Result<()> {
     let primary = store.data["status"]["primary"].as_str().unwrap_or_default();
     let members = instances(&store)?;
     let is_west_standby = |i: &&Instance| i.region == "us-west" && i.name != primary;
-    let standby = members.iter().find(is_west_standby).context("no standby in us-west")?;
+    let standby = members
+        .iter()
+        .find(is_west_standby)
+        .context("no standby in us-west")?;
     let outcome = violating_instance_is_fenced_and_replaced(&scope, standby, primary).await;
     let original_labels = json!({ REGION_LABEL: "us-west-2" });
     patch_node_labels(&harness, &standby.node, &original_labels).await?;
@@ -90,9 +96,11 @@ async fn set_cordoned(harness: &Harness, names: &[&str], cordoned: bool) -> Resu
 
 async fn instance_waits_for_permitted_node(scope: &TestNamespace) -> Result<()> {
     scope
-        .apply(&scope.store_manifest("consumers", &DEFAULT_PLACEMENT, |store| {
-            store["spec"]["deletionPolicy"] = json!("Retain");
-        }))
+        .apply(
+            &scope.store_manifest("consumers", &DEFAULT_PLACEMENT, |store| {
+                store["spec"]["deletionPolicy"] = json!("Retain");
+            }),
+        )
         .await?;
     let store = scope
         .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| {
@@ -115,12 +123,18 @@ async fn instance_waits_for_permitted_node(scope: &TestNamespace) -> Result<()> 
         let node = pod.spec.and_then(|s| s.node_name).unwrap_or_default();
         ensure!(node.starts_with('w'), "placed outside us-west: {node}");
     }
-    let volumes = scope.owned_names::<PersistentVolumeClaim>("consumers").await?;
+    let volumes = scope
+        .owned_names::<PersistentVolumeClaim>("consumers")
+        .await?;
     ensure!(volumes.len() == 2, "expected exactly two PVCs: {volumes:?}");
     Ok(())
 }
 
-async fn violating_instance_is_fenced_and_replaced(scope: &TestNamespace, standby: &Instance, primary: &str) -> Result<()> {
+async fn violating_instance_is_fenced_and_replaced(
+    scope: &TestNamespace,
+    standby: &Instance,
+    primary: &str,
+) -> Result<()> {
     let victim = TargetPod::find(scope, primary).await?;
     let history = StatusHistory::start(scope);
     let started_at = Instant::now();
@@ -135,7 +149,8 @@ async fn violating_instance_is_fenced_and_replaced(scope: &TestNamespace, standb
     // The killed primary is now the only instance that is eligible for promotion.
     victim.kill_postmaster()?;
     println!("detected after {:.1} s", started_at.elapsed().as_secs_f64());
-    let (_, _, message) = condition(&violating_store, "Resident").context("no Resident condition")?;
+    let (_, _, message) =
+        condition(&violating_store, "Resident").context("no Resident condition")?;
     ensure!(
         message.contains(&format!(
             "{} is on node {}: region eu-central is not permitted for Standby by ResidencyPolicy e2e-records (basis Policy: End-to-end tests)",
@@ -158,7 +173,10 @@ async fn violating_instance_is_fenced_and_replaced(scope: &TestNamespace, standb
                 && instances(s).is_ok_and(|all| all.iter().all(|i| i.name != standby.name))
         })
         .await?;
-    println!("recovered after {:.1} s", started_at.elapsed().as_secs_f64());
+    println!(
+        "recovered after {:.1} s",
+        started_at.elapsed().as_secs_f64()
+    );
     ensure!(
         condition(&recovered, "Resident").is_some_and(|c| c.1 == "Fenced"),
         "the Resident condition should still report the fenced volume"
@@ -226,7 +244,9 @@ async fn drains_node_of_two_instance_store_without_blocking_writes() -> Result<(
 
 async fn evict_standby_and_write(scope: &TestNamespace, standby: &Instance) -> Result<()> {
     scope
-        .wait_for_store("books", DEFAULT_TIMEOUT, |s| s.data["status"]["summary"] == "3/3")
+        .wait_for_store("books", DEFAULT_TIMEOUT, |s| {
+            s.data["status"]["summary"] == "3/3"
+        })
         .await?;
     // The PDB's status lags until the disruption controller has observed the new pod.
     let allows_disruption = |b: &PodDisruptionBudget| {

@@ -56,7 +56,10 @@ async fn operator_killed_during_creation_leaks_nothing() -> Result<()> {
             names.sort();
             names
         };
-        assert_eq!(scope.owned_names::<Service>(&store).await?, instance_names_and(&["ro", "rw"]));
+        assert_eq!(
+            scope.owned_names::<Service>(&store).await?,
+            instance_names_and(&["ro", "rw"])
+        );
         let mut secrets: Vec<String> = instances.iter().map(|i| format!("{i}-tls")).collect();
         secrets.extend([format!("{store}-app"), format!("{store}-ca")]);
         secrets.sort();

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use e2e::bench_results::percentile;
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use e2e::metrics_server;
 use e2e::rights::gateway_client::GatewayEndpoint;
 use e2e::rights::surge::{self, LoadProfile};
 use e2e::rights::workflow::{query_ledger, wait_for_workflow_condition};
-use e2e::rights::{subjects, sessions};
+use e2e::rights::{sessions, subjects};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
@@ -56,7 +56,10 @@ async fn latency_recovers_when_traffic_quadruples_during_failover() -> Result<()
         outcome.samples.len(),
         outcome.stats
     );
-    assert_eq!(outcome.stats.throttled_requests, 0, "some requests had to be retried");
+    assert_eq!(
+        outcome.stats.throttled_requests, 0,
+        "some requests had to be retried"
+    );
     // Use the 75th percentile of the whole period. A single stall of a shared machine would
     // dominate the per-window percentiles that `make bench-rights` measures. A queue that does not
     // drain affects all requests, and a gateway that does not recover affects half.
@@ -118,7 +121,10 @@ async fn scales_out_gateway_without_rejecting_requests() -> Result<()> {
         wait_for_workflow_condition(&scope, "consumers", "Ready", "True").await?;
         let after = scope.api::<Deployment>().get(GATEWAY_DEPLOYMENT).await?;
         let replicas = after.spec.replicas;
-        ensure!(replicas > Some(1), "the operator reset the replica count: {replicas:?}");
+        ensure!(
+            replicas > Some(1),
+            "the operator reset the replica count: {replicas:?}"
+        );
         Ok(())
     };
     let scale_out = scale_out.await;
@@ -146,7 +152,10 @@ async fn ensure_gateway_scales_out(scope: &TestNamespace) -> Result<()> {
         .await
         .context("the HPA has no metrics")??;
     let desired = hpa.status.map(|s| s.desired_replicas);
-    ensure!(desired == Some(1), "desired replicas without traffic: {desired:?}");
+    ensure!(
+        desired == Some(1),
+        "desired replicas without traffic: {desired:?}"
+    );
 
     let gateway = GatewayEndpoint::for_workflow(scope, "consumers").await?;
     let load = LoadProfile {
@@ -164,12 +173,21 @@ async fn ensure_gateway_scales_out(scope: &TestNamespace) -> Result<()> {
             let status = deployment.status.as_ref();
             status.and_then(|s| s.ready_replicas) > Some(1)
         };
-        let waited = tokio::time::timeout(scale_out_timeout, wait_for(scope.api(), GATEWAY_DEPLOYMENT, has_several_ready)).await;
-        waited.with_context(|| format!("there was one gateway for {scale_out_timeout:?} of the load"))??;
+        let waited = tokio::time::timeout(
+            scale_out_timeout,
+            wait_for(scope.api(), GATEWAY_DEPLOYMENT, has_several_ready),
+        )
+        .await;
+        waited.with_context(|| {
+            format!("there was one gateway for {scale_out_timeout:?} of the load")
+        })??;
         anyhow::Ok(started_at.elapsed())
     };
     let subject_id = |number| 1_000_000 + number;
-    let (samples, scale_out_time) = tokio::join!(surge::send_load(&gateway, load, "scale", subject_id), scale_out_time);
+    let (samples, scale_out_time) = tokio::join!(
+        surge::send_load(&gateway, load, "scale", subject_id),
+        scale_out_time
+    );
     let (samples, scale_out_time) = (samples?, scale_out_time?);
     let surge = surge::analyze(&samples, &load, load.ramp_end());
     println!(
@@ -180,7 +198,10 @@ async fn ensure_gateway_scales_out(scope: &TestNamespace) -> Result<()> {
         samples.iter().filter(|s| s.unanswered > 0).count(),
     );
     surge::verify_none_lost(scope, "consumers", &samples).await?;
-    ensure!(surge.throttled_requests == 0, "some requests had to be retried: {surge:?}");
+    ensure!(
+        surge.throttled_requests == 0,
+        "some requests had to be retried: {surge:?}"
+    );
 
     // Only the gateways' metrics show how the traffic was distributed.
     let selector = "domicile.dev/workflow=consumers,app.kubernetes.io/component=gateway";

@@ -8,7 +8,7 @@ use e2e::harness::{Harness, POLICY, TestNamespace, wait_for_deletion};
 use e2e::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
 use e2e::rights::gateway_client::GatewayEndpoint;
 use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
-use e2e::rights::{subjects, sessions};
+use e2e::rights::{sessions, subjects};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::Api;
 use kube::api::{
@@ -29,9 +29,14 @@ async fn create_backup_location(scope: &TestNamespace) -> Result<()> {
     let regions: Api<DynamicObject> = Api::all_with(scope.harness().client(), &kind);
     // List the endpoints of all tests, because they run concurrently and the patch replaces the
     // whole list.
-    let endpoints_patch = json!({ "spec": { "buckets": { "endpoints": NAMESPACES.map(endpoint) } } });
+    let endpoints_patch =
+        json!({ "spec": { "buckets": { "endpoints": NAMESPACES.map(endpoint) } } });
     regions
-        .patch("us-west", &PatchParams::default(), &Patch::Merge(endpoints_patch))
+        .patch(
+            "us-west",
+            &PatchParams::default(),
+            &Patch::Merge(endpoints_patch),
+        )
         .await?;
     let object_store = ObjectStore {
         region: "us-west-2",
@@ -51,12 +56,17 @@ async fn create_backup_location(scope: &TestNamespace) -> Result<()> {
 }
 
 /// Waits until a store's status satisfies `predicate`, and returns the status.
-async fn wait_for_status(scope: &TestNamespace, store: &str, predicate: fn(&Value) -> bool) -> Result<Value> {
+async fn wait_for_status(
+    scope: &TestNamespace,
+    store: &str,
+    predicate: fn(&Value) -> bool,
+) -> Result<Value> {
     let result = e2e::harness::wait_for(scope.stores(), store, |store: &DynamicObject| {
         predicate(&store.data["status"])
     });
     let result = tokio::time::timeout(e2e::harness::DEFAULT_TIMEOUT, result).await;
-    let mut store = result.with_context(|| format!("{store}'s status did not reach the expected state"))??;
+    let mut store =
+        result.with_context(|| format!("{store}'s status did not reach the expected state"))??;
     Ok(store.data["status"].take())
 }
 
@@ -102,7 +112,13 @@ async fn set_up_backed_up_store(scope: &TestNamespace) -> Result<BackupFixture> 
     let timeout = Duration::from_secs(60);
     let request = subjects::erasure_request(1);
     let request_id = gateway.client().submit("one", &request, timeout).await?;
-    wait_for_closed(&gateway, std::slice::from_ref(&request_id), "closed", timeout).await?;
+    wait_for_closed(
+        &gateway,
+        std::slice::from_ref(&request_id),
+        "closed",
+        timeout,
+    )
+    .await?;
     Ok(BackupFixture {
         store,
         workflow,
@@ -119,7 +135,9 @@ async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-backups").await?;
     let BackupFixture {
-        workflow, recovery_target, ..
+        workflow,
+        recovery_target,
+        ..
     } = set_up_backed_up_store(&scope).await?;
     let placement = [("us-west", 1)];
     let restored = scope.store_manifest("again", &placement, |store| {
@@ -142,20 +160,27 @@ async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
     let mut restored_target = targets[0].clone();
     restored_target["name"] = json!("restored");
     restored_target["postgresql"]["storeRef"]["name"] = json!("again");
-    targets.as_array_mut().context("no targets")?.push(restored_target);
+    targets
+        .as_array_mut()
+        .context("no targets")?
+        .push(restored_target);
     let patch = Patch::Merge(json!({ "spec": { "targets": targets } }));
     workflows(&scope)
         .patch("consumers", &PatchParams::default(), &patch)
         .await?;
     scope.wait_for_ready("again").await?;
-    let restored_status = wait_for_status(&scope, "again", |status| status["restored"].is_object()).await?;
+    let restored_status =
+        wait_for_status(&scope, "again", |status| status["restored"].is_object()).await?;
     let record = &restored_status["restored"];
     ensure!(
         record["erased"] == 1 && record["left"] == 0,
         "unexpected restore record: {record}"
     );
     scope.start_client("restored", "us-west-2", "again").await?;
-    assert_eq!(subjects::count_remaining(&scope, "restored", 1, 1).await?[..2], [0, 0]);
+    assert_eq!(
+        subjects::count_remaining(&scope, "restored", 1, 1).await?[..2],
+        [0, 0]
+    );
     assert_eq!(
         subjects::count_remaining(&scope, "restored", 2, SUBJECT_COUNT).await?[..2],
         [SUBJECT_COUNT - 1, (SUBJECT_COUNT - 1) * 4]
@@ -173,7 +198,10 @@ async fn restore_replays_erasures_after_recovery_target() -> Result<()> {
     })
     .await?;
     let restore_test = &tested_status["backup"]["lastDrill"];
-    ensure!(restore_test["passed"] == true, "the restore test failed: {restore_test}");
+    ensure!(
+        restore_test["passed"] == true,
+        "the restore test failed: {restore_test}"
+    );
     scope.remove_in_background().await
 }
 
@@ -228,23 +256,26 @@ async fn restores_ledger_with_its_store() -> Result<()> {
     let annotated =
         json!({ "metadata": { "annotations": { "domicile.dev/abandon-requests": "true" } } });
     let workflow_api = workflows(&scope);
-    workflow_api.patch(
-        "consumers",
-        &PatchParams::default(),
-        &Patch::Merge(annotated),
-    )
-    .await?;
-    workflow_api.delete("consumers", &DeleteParams::default()).await?;
+    workflow_api
+        .patch(
+            "consumers",
+            &PatchParams::default(),
+            &Patch::Merge(annotated),
+        )
+        .await?;
+    workflow_api
+        .delete("consumers", &DeleteParams::default())
+        .await?;
     wait_for_deletion(workflows(&scope), "consumers").await?;
     scope.delete_store("consumers").await?;
     let pvcs = scope.api::<PersistentVolumeClaim>();
     let selector = ListParams::default().labels("domicile.dev/store=consumers");
-    pvcs
-        .delete_collection(&DeleteParams::default(), &selector)
+    pvcs.delete_collection(&DeleteParams::default(), &selector)
         .await?;
     wait_for_deletion(pvcs, "consumers-1").await?;
     let mut restored = store.clone();
-    restored["spec"]["restore"] = json!({ "locationRef": { "name": "west" }, "store": "consumers" });
+    restored["spec"]["restore"] =
+        json!({ "locationRef": { "name": "west" }, "store": "consumers" });
     scope.apply(&restored).await?;
     scope.wait_for_ready("consumers").await?;
     scope.apply(&workflow).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, condition};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, condition};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{DynamicObject, Patch, PatchParams};
 use serde_json::json;
@@ -29,7 +29,9 @@ async fn rotates_ca_without_locking_out_clients() -> Result<()> {
         let ca = data.get("ca.crt").context("no ca.crt")?;
         let end = "-----END CERTIFICATE-----";
         let certificates = String::from_utf8(ca.0.clone())?;
-        let certificates = certificates.split_inclusive(end).map(|c| c.trim().to_owned());
+        let certificates = certificates
+            .split_inclusive(end)
+            .map(|c| c.trim().to_owned());
         anyhow::Ok(certificates.filter(|c| !c.is_empty()).collect::<Vec<_>>())
     };
     let old = ca_bundle().await?;
@@ -46,11 +48,16 @@ async fn rotates_ca_without_locking_out_clients() -> Result<()> {
         scope
             .wait_for_store("consumers", DEFAULT_TIMEOUT, |s| has_reason(s, "Rotating"))
             .await?;
-        println!("announced after {:.1} s", started_at.elapsed().as_secs_f64());
+        println!(
+            "announced after {:.1} s",
+            started_at.elapsed().as_secs_f64()
+        );
         let both = ca_bundle().await?;
         ensure!(both.len() == 2 && both.contains(&old[0]), "{both:?}");
         scope
-            .wait_for_store("consumers", DEFAULT_TIMEOUT + DEFAULT_TIMEOUT, |s| has_reason(s, "AsSpecified"))
+            .wait_for_store("consumers", DEFAULT_TIMEOUT + DEFAULT_TIMEOUT, |s| {
+                has_reason(s, "AsSpecified")
+            })
             .await
     };
     let writes = async {

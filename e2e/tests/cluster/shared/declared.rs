@@ -130,14 +130,22 @@ async fn check_diagnostic_outputs(scope: &TestNamespace, primary: &str) -> Resul
     let (testbed, namespace) = (&scope.harness().testbed, scope.namespace.as_str());
     let dir = tempfile::tempdir()?;
     let file = dir.path().join("report.txt").display().to_string();
-    let blocked = testbed.domicile(&["blocked", "books", "-n", namespace]).await?;
-    ensure!(blocked.contains("people"), "no blocked session in\n{blocked}");
-    let slow = testbed.domicile(&["slow", "books", "-n", namespace]).await?;
+    let blocked = testbed
+        .domicile(&["blocked", "books", "-n", namespace])
+        .await?;
+    ensure!(
+        blocked.contains("people"),
+        "no blocked session in\n{blocked}"
+    );
+    let slow = testbed
+        .domicile(&["slow", "books", "-n", namespace])
+        .await?;
     ensure!(
         slow.contains("UPDATE people") || slow.contains("update people"),
         "{slow}"
     );
-    testbed.domicile(&["report", "books", "-n", namespace, "-o", &file])
+    testbed
+        .domicile(&["report", "books", "-n", namespace, "-o", &file])
         .await?;
     let report = std::fs::read_to_string(&file)?;
     ensure!(!report.contains("\nFailed to collect "), "{report}");

@@ -112,7 +112,10 @@ async fn ensure_no_leftovers(scope: &TestNamespace) -> Result<()> {
     let primary = scope.primary("consumers").await?;
     let leftovers_sql = "select string_agg(name, ',') from (select datname from pg_database union all select rolname from pg_roles) as all_names (name) where name like '%drill-%'";
     let leftovers = scope.sql(&primary, "postgres", leftovers_sql).await?;
-    ensure!(leftovers.is_empty(), "databases or roles are left: {leftovers}");
+    ensure!(
+        leftovers.is_empty(),
+        "databases or roles are left: {leftovers}"
+    );
     let store = scope.stores().get("consumers").await?;
     let rights = store.data["status"]["rights"]
         .as_array()

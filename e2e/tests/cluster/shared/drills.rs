@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use e2e::drill::failover_drill::FailoverDrill;
-use e2e::drill::leftovers::{inventory, find};
+use e2e::drill::leftovers::{find, inventory};
 use e2e::harness::{Harness, instances};
 use serde_json::{Value, json};
 

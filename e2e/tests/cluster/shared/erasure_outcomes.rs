@@ -7,7 +7,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, condition, wait_for_deletion, wait_for};
+use e2e::harness::{
+    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
+};
 use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
 use k8s_openapi::api::core::v1::{Secret, Service};
@@ -100,7 +102,12 @@ async fn apply_workflow(scope: &TestNamespace, targets: &[Value]) -> Result<()> 
         .await
 }
 
-async fn submit_deletion(client: &mut GatewayClient, id: &str, email: &str, extra_fields: Value) -> Result<String> {
+async fn submit_deletion(
+    client: &mut GatewayClient,
+    id: &str,
+    email: &str,
+    extra_fields: Value,
+) -> Result<String> {
     let mut request =
         json!({ "kind": "deletion", "identifiers": { "customerId": id, "email": email } });
     if let (Value::Object(request), Value::Object(extra_fields)) = (&mut request, extra_fields) {
@@ -109,20 +116,32 @@ async fn submit_deletion(client: &mut GatewayClient, id: &str, email: &str, extr
     let response = client
         .request("POST", "/v1/requests", None, Some(&request))
         .await?;
-    ensure!(response.status == 201, "{} {}", response.status, response.body);
+    ensure!(
+        response.status == 201,
+        "{} {}",
+        response.status,
+        response.body
+    );
     Ok(response.body["id"].as_str().context("no id")?.to_owned())
 }
 
 /// Waits until a request satisfies `predicate`. Tolerates errors while the only gateway pod is
 /// replaced.
-async fn wait_for_request(client: &mut GatewayClient, id: &str, predicate: impl Fn(&Value) -> bool) -> Result<Value> {
+async fn wait_for_request(
+    client: &mut GatewayClient,
+    id: &str,
+    predicate: impl Fn(&Value) -> bool,
+) -> Result<Value> {
     let started_at = Instant::now();
     loop {
         let path = format!("/v1/requests/{id}");
         let response = client.request("GET", &path, None, None).await;
         match response {
             Ok(response) if predicate(&response.body) => return Ok(response.body),
-            other => ensure!(started_at.elapsed() < RETRY_TIMEOUT, "after {RETRY_TIMEOUT:?}: {other:?}"),
+            other => ensure!(
+                started_at.elapsed() < RETRY_TIMEOUT,
+                "after {RETRY_TIMEOUT:?}: {other:?}"
+            ),
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -144,8 +163,15 @@ async fn post_ok(client: &mut GatewayClient, path: &str, body: Option<&Value>) -
 async fn request_closes_only_after_data_is_erased() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = shared_store(&harness).await?;
-    scope.start_client(APP_POD, "us-west-2", "consumers").await?;
-    for sql in [CREATE_TABLES_SQL, &insert_subject_sql("c-1"), &insert_subject_sql("c-2"), &insert_subject_sql("c-3")] {
+    scope
+        .start_client(APP_POD, "us-west-2", "consumers")
+        .await?;
+    for sql in [
+        CREATE_TABLES_SQL,
+        &insert_subject_sql("c-1"),
+        &insert_subject_sql("c-2"),
+        &insert_subject_sql("c-3"),
+    ] {
         scope.client_sql(APP_POD, sql).await?;
     }
     apply_workflow(&scope, &[postgres_target("accounts", &erasure_rules())]).await?;
@@ -192,7 +218,11 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
     );
     apply_workflow(
         &scope,
-        &[postgres_target("accounts", &erasure_rules()), parcels.clone(), missing_table],
+        &[
+            postgres_target("accounts", &erasure_rules()),
+            parcels.clone(),
+            missing_table,
+        ],
     )
     .await?;
     // The store reports the missing table immediately. The condition names the target only once the
@@ -220,8 +250,19 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
     let conflict = client
         .request("POST", "/v1/targets/archive/retire", None, Some(&retire))
         .await?;
-    assert_eq!(conflict.status, 409, "the target is still in the workflow: {}", conflict.body);
-    apply_workflow(&scope, &[postgres_target("accounts", &erasure_rules()), parcels.clone()]).await?;
+    assert_eq!(
+        conflict.status, 409,
+        "the target is still in the workflow: {}",
+        conflict.body
+    );
+    apply_workflow(
+        &scope,
+        &[
+            postgres_target("accounts", &erasure_rules()),
+            parcels.clone(),
+        ],
+    )
+    .await?;
     wait_for_request(&mut client, &id, |r| r.to_string().contains("retired")).await?;
     // The gateway and the workers pick up the change independently.
     let started_at = Instant::now();
@@ -238,11 +279,16 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
                  INSERT INTO desk.loan VALUES ('l-3', 'c-3')";
     scope.client_sql(APP_POD, loans).await?;
     let id = submit_deletion(&mut client, "c-3", "c-3@example.com", json!({})).await?;
-    let failing = wait_for_request(&mut client, &id, |r| r.to_string().contains("desk.loan")).await?;
+    let failing =
+        wait_for_request(&mut client, &id, |r| r.to_string().contains("desk.loan")).await?;
     assert_eq!(failing["state"], "open", "{failing}");
     let mut extended_rules = erasure_rules();
     extended_rules.push(json!({ "table": "desk.loan", "where": { "buyer_id": "customerId" } }));
-    apply_workflow(&scope, &[postgres_target("accounts", &extended_rules), parcels]).await?;
+    apply_workflow(
+        &scope,
+        &[postgres_target("accounts", &extended_rules), parcels],
+    )
+    .await?;
     wait_for_request(&mut client, &id, |r| r["state"] == "closed").await?;
     assert_eq!(tables_with_subject(&scope, "c-3").await?, "nothing");
 
@@ -253,9 +299,12 @@ async fn request_closes_only_after_data_is_erased() -> Result<()> {
     let workflow_api = workflows(&scope);
     let abandon =
         json!({ "metadata": { "annotations": { "domicile.dev/abandon-requests": "true" } } });
-    workflow_api.patch(WORKFLOW, &PatchParams::default(), &Patch::Merge(abandon))
+    workflow_api
+        .patch(WORKFLOW, &PatchParams::default(), &Patch::Merge(abandon))
         .await?;
-    workflow_api.delete(WORKFLOW, &DeleteParams::default()).await?;
+    workflow_api
+        .delete(WORKFLOW, &DeleteParams::default())
+        .await?;
     tokio::time::timeout(DEFAULT_TIMEOUT, wait_for_deletion(workflow_api, WORKFLOW))
         .await
         .context("the workflow was not deleted")?
@@ -272,7 +321,10 @@ async fn deleted_service_is_recreated(scope: &TestNamespace) -> Result<()> {
     tokio::time::timeout(DEFAULT_TIMEOUT, wait_for(services, &name, is_recreated)).await??;
     let elapsed = started_at.elapsed();
     // The periodic resync would take up to a minute.
-    ensure!(elapsed < Duration::from_secs(20), "recreating the Service took {elapsed:?}");
+    ensure!(
+        elapsed < Duration::from_secs(20),
+        "recreating the Service took {elapsed:?}"
+    );
     Ok(())
 }
 
@@ -299,7 +351,8 @@ async fn recovers_from_lost_keys(scope: &TestNamespace, gateway: &GatewayEndpoin
     let accept =
         json!({ "metadata": { "annotations": { "domicile.dev/accept-lost-keys": confirmation } } });
     let workflow_api = workflows(scope);
-    workflow_api.patch(WORKFLOW, &PatchParams::default(), &Patch::Merge(accept))
+    workflow_api
+        .patch(WORKFLOW, &PatchParams::default(), &Patch::Merge(accept))
         .await?;
     wait_for_workflow_condition(scope, WORKFLOW, "KeysPresent", "True").await?;
     wait_for_workflow_condition(scope, WORKFLOW, "Ready", "True").await?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::failover::inject::request_switchover;
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, TestNamespace, wait_for_deletion};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, wait_for_deletion};
 use e2e::run::run;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use serde_json::json;
@@ -13,7 +13,10 @@ use serde_json::json;
 use crate::relax_failure_detection;
 
 /// Returns the data of the external connection Secret, and writes its CA certificate to `dir`.
-async fn export_connection_secret(scope: &TestNamespace, dir: &Path) -> Result<BTreeMap<String, String>> {
+async fn export_connection_secret(
+    scope: &TestNamespace,
+    dir: &Path,
+) -> Result<BTreeMap<String, String>> {
     let secret = scope.api::<Secret>().get("books-external").await?;
     let data = secret.data.context("the Secret is empty")?.into_iter();
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
@@ -72,7 +75,9 @@ async fn external_clients_reach_primary_with_verified_hostnames() -> Result<()> 
     let next = next.context("no standby")?;
     request_switchover(&scope, "books", next).await?;
     let is_switched_over = |s: &kube::api::DynamicObject| s.data["status"]["primary"] == next;
-    scope.wait_for_store("books", DEFAULT_TIMEOUT, is_switched_over).await?;
+    scope
+        .wait_for_store("books", DEFAULT_TIMEOUT, is_switched_over)
+        .await?;
     let output = query("insert into seen values (2) returning (select count(*) from seen)").await?;
     ensure!(output.starts_with('1'), "{output}");
 
@@ -81,7 +86,10 @@ async fn external_clients_reach_primary_with_verified_hostnames() -> Result<()> 
     let uri = wrong_host["uri"].replace("db.example.com", "db.example.net");
     wrong_host.insert("uri".to_owned(), uri);
     let result = self::query_externally(&scope, &wrong_host, dir.path(), "select 1").await;
-    let message = format!("{:#}", result.err().context("the host name was not verified")?);
+    let message = format!(
+        "{:#}",
+        result.err().context("the host name was not verified")?
+    );
     ensure!(message.contains("does not match host name"), "{message}");
 
     // Reverting to a plain placement removes the external Services and keeps the data.

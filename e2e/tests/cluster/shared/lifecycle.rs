@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, Instance, DEFAULT_TIMEOUT, POLICY, condition, instances};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, Instance, POLICY, condition, instances};
 use e2e::rights::subjects;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use kube::api::{DeleteParams, EvictParams, ListParams};
@@ -14,7 +14,10 @@ use kube::runtime::wait::conditions::is_deleted;
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 
-use crate::{DEFAULT_PLACEMENT, wait_for_store_cleanup, relax_failure_detection, wait_for_sql_result, shared_store};
+use crate::{
+    DEFAULT_PLACEMENT, relax_failure_detection, shared_store, wait_for_sql_result,
+    wait_for_store_cleanup,
+};
 
 #[tokio::test]
 async fn places_instances_and_replicates_to_every_standby() -> Result<()> {
@@ -317,7 +320,9 @@ async fn deletion_policy_retains_or_deletes_volumes() -> Result<()> {
     scope.delete_store("consumers").await?;
     let volumes = ["consumers-1", "consumers-2"];
     assert_eq!(
-        scope.owned_names::<PersistentVolumeClaim>("consumers").await?,
+        scope
+            .owned_names::<PersistentVolumeClaim>("consumers")
+            .await?,
         volumes,
         "the PVCs should be retained"
     );
@@ -358,7 +363,10 @@ async fn store_recreated_right_after_deletion_starts_empty() -> Result<()> {
         let primary = scope.primary("consumers").await?;
         let old_table_sql = "select count(*) from pg_tables where tablename = 'seen'";
         let count = scope.sql(&primary, "app", old_table_sql).await?;
-        ensure!(count == "0", "the store in round {round} has the previous store's data");
+        ensure!(
+            count == "0",
+            "the store in round {round} has the previous store's data"
+        );
         scope
             .sql(&primary, "app", "create table seen (id int)")
             .await?;
@@ -431,7 +439,8 @@ async fn admission_rejects_violation_naming_region_and_basis() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = harness.fresh_namespace("e2e-refused").await?;
     let store = scope.store_manifest("consumers", &[("us-west", 1), ("eu-central", 1)], |_| {});
-    let mut workflow = subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, "eu-central");
+    let mut workflow =
+        subjects::workflow_manifest(&scope.namespace, "consumers", POLICY, "eu-central");
     workflow["spec"]["targets"] = json!([workflow["spec"]["targets"][1]]);
     for (manifest, expected) in [
         (
@@ -442,7 +451,10 @@ async fn admission_rejects_violation_naming_region_and_basis() -> Result<()> {
         (workflow, "region eu-central is not permitted for Worker"),
     ] {
         let result = scope.apply(&manifest).await;
-        let message = format!("{:#}", result.err().context("the violating object was accepted")?);
+        let message = format!(
+            "{:#}",
+            result.err().context("the violating object was accepted")?
+        );
         ensure!(message.contains(expected), "{message}");
     }
     scope.remove_in_background().await

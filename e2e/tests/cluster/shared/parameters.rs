@@ -39,7 +39,10 @@ async fn changed_parameter_is_applied_once_store_is_ready() -> Result<()> {
         .wait_for_condition("books", "Ready", "False", "ParametersRefused")
         .await?;
     let current_primary = scope.primary("books").await?;
-    ensure!(current_primary == new_primary, "the primary was restarted, too");
+    ensure!(
+        current_primary == new_primary,
+        "the primary was restarted, too"
+    );
     set_parameters(json!({ "huge_pages": null })).await?;
     scope.wait_for_ready("books").await?;
     scope.remove_in_background().await

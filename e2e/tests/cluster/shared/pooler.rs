@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::failover::inject::request_switchover;
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, wait_for_deletion};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, wait_for_deletion};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
 
@@ -53,7 +53,9 @@ async fn switchover_is_transparent_to_pooled_clients() -> Result<()> {
         };
         request_switchover(&scope, "books", next).await?;
         scope
-            .wait_for_store("books", DEFAULT_TIMEOUT, |s| s.data["status"]["primary"] == next)
+            .wait_for_store("books", DEFAULT_TIMEOUT, |s| {
+                s.data["status"]["primary"] == next
+            })
             .await
     };
     let (output, switchover_result) = tokio::join!(load, switchover);

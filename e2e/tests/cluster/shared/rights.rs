@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, condition, wait_for_deletion, wait_for};
+use e2e::harness::{
+    DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
+};
 use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use e2e::rights::surge::{self, LoadProfile};
 use e2e::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
-use e2e::rights::{subjects, sessions};
+use e2e::rights::{sessions, subjects};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, Patch, PatchParams};
@@ -92,7 +94,11 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     let started_at = Instant::now();
     let mut client = gateway.client();
     let first = client
-        .submit("first", &subjects::erasure_request(1), Duration::from_secs(30))
+        .submit(
+            "first",
+            &subjects::erasure_request(1),
+            Duration::from_secs(30),
+        )
         .await?;
     wait_for_closed(
         &gateway,
@@ -106,16 +112,29 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
         started_at.elapsed().as_secs_f64()
     );
     let force_delete = DeleteParams::default().grace_period(0);
-    scope.api::<Pod>().delete(CONNECTION_HOG_POD, &force_delete).await?;
+    scope
+        .api::<Pod>()
+        .delete(CONNECTION_HOG_POD, &force_delete)
+        .await?;
     while scope.client_sql("app", "SELECT 1").await.is_err() {
-        ensure!(started_at.elapsed() < DEFAULT_TIMEOUT, "the abandoned sessions were not closed");
+        ensure!(
+            started_at.elapsed() < DEFAULT_TIMEOUT,
+            "the abandoned sessions were not closed"
+        );
     }
-    assert_eq!(subjects::count_remaining(&scope, "app", 1, 1).await?, [0, 0, 0]);
+    assert_eq!(
+        subjects::count_remaining(&scope, "app", 1, 1).await?,
+        [0, 0, 0]
+    );
 
     // Reusing an idempotency key returns the same request. Reusing it with a different body is a
     // conflict.
     let repeated = client
-        .submit("first", &subjects::erasure_request(1), Duration::from_secs(30))
+        .submit(
+            "first",
+            &subjects::erasure_request(1),
+            Duration::from_secs(30),
+        )
         .await?;
     assert_eq!(repeated, first);
     let conflict = client
@@ -153,7 +172,10 @@ async fn deletions_close_with_evidence_during_surge_and_failover() -> Result<()>
     );
 
     // Verify in the targets themselves, not in Domicile's responses.
-    assert_eq!(subjects::count_remaining(&scope, "app", 1, erased).await?, [0, 0, 0]);
+    assert_eq!(
+        subjects::count_remaining(&scope, "app", 1, erased).await?,
+        [0, 0, 0]
+    );
     let remaining = SUBJECT_COUNT - erased;
     assert_eq!(
         subjects::count_remaining(&scope, "app", erased + 1, SUBJECT_COUNT).await?,
@@ -187,15 +209,22 @@ const CONNECTION_HOG_POD: &str = "crowd";
 async fn exhaust_connection_slots(scope: &TestNamespace) -> Result<()> {
     const OPEN_SESSIONS_SCRIPT: &str = "for i in $(seq 100); do \
         (while :; do psql \"$URI\" -c BEGIN -c '\\! sleep 600'; sleep 1; done) >/dev/null 2>&1 </dev/null & done";
-    scope.start_client(CONNECTION_HOG_POD, "us-east-1", "consumers").await?;
-    scope.exec(CONNECTION_HOG_POD, &["sh", "-c", OPEN_SESSIONS_SCRIPT]).await?;
+    scope
+        .start_client(CONNECTION_HOG_POD, "us-east-1", "consumers")
+        .await?;
+    scope
+        .exec(CONNECTION_HOG_POD, &["sh", "-c", OPEN_SESSIONS_SCRIPT])
+        .await?;
     let started_at = Instant::now();
     loop {
         match scope.client_sql("app", "SELECT 1").await {
             Err(e) if format!("{e:#}").contains("remaining connection slots are reserved") => {
                 return Ok(());
             }
-            _ => ensure!(started_at.elapsed() < DEFAULT_TIMEOUT, "the connection slots were never exhausted"),
+            _ => ensure!(
+                started_at.elapsed() < DEFAULT_TIMEOUT,
+                "the connection slots were never exhausted"
+            ),
         }
     }
 }
@@ -273,16 +302,29 @@ async fn blocked_requests_stay_open_and_spare_other_subjects() -> Result<()> {
     let erased = |s: &Value| s["target"] == "sessions" && s["outcome"].is_string();
     wait_for_step(&mut client, &id, erased).await?;
     subjects::populate(&scope, "app", 20).await?;
-    wait_for_closed(&gateway, std::slice::from_ref(&id), "closed", DEFAULT_TIMEOUT).await?;
+    wait_for_closed(
+        &gateway,
+        std::slice::from_ref(&id),
+        "closed",
+        DEFAULT_TIMEOUT,
+    )
+    .await?;
     // Sessions that were created after the Redis step finished are not covered by the request.
-    assert_eq!(subjects::count_remaining(&scope, "app", 7, 7).await?[..2], [0, 0]);
+    assert_eq!(
+        subjects::count_remaining(&scope, "app", 7, 7).await?[..2],
+        [0, 0]
+    );
 
     let hostile = ["4'; DROP TABLE customer; --", "*", "?", "[0-9]", "5 OR 1=1"];
     let mut ids = Vec::new();
     for (n, hostile) in hostile.iter().enumerate() {
         let request = json!({ "kind": "deletion", "identifiers": { "customerId": hostile } });
         let key = format!("hostile-{run}-{n}");
-        ids.push(client.submit(&key, &request, Duration::from_secs(30)).await?);
+        ids.push(
+            client
+                .submit(&key, &request, Duration::from_secs(30))
+                .await?,
+        );
     }
     wait_for_closed(&gateway, &ids, "nobody-found", Duration::from_secs(60)).await?;
     let request = json!({ "kind": "deletion", "identifiers": { "customerId": "1:*" } });
@@ -294,8 +336,14 @@ async fn blocked_requests_stay_open_and_spare_other_subjects() -> Result<()> {
         )
         .await?;
     wait_for_step(&mut client, &id, |s| s["lastFailure"] == "identifier").await?;
-    assert_eq!(subjects::count_remaining(&scope, "app", 1, 6).await?, [6, 24, 12]);
-    assert_eq!(subjects::count_remaining(&scope, "app", 8, 20).await?, [13, 52, 26]);
+    assert_eq!(
+        subjects::count_remaining(&scope, "app", 1, 6).await?,
+        [6, 24, 12]
+    );
+    assert_eq!(
+        subjects::count_remaining(&scope, "app", 8, 20).await?,
+        [13, 52, 26]
+    );
 
     // Tokens that the API server does not recognize are rejected.
     for token in ["", "not.a.token"] {
@@ -310,23 +358,37 @@ async fn blocked_requests_stay_open_and_spare_other_subjects() -> Result<()> {
     // The open request blocks the deletion of the workflow, and so of its namespace, until a user
     // abandons the request.
     let workflow_api = workflows(&scope);
-    workflow_api.delete("consumers", &DeleteParams::default()).await?;
-    let is_blocked = |w: &DynamicObject| condition(w, "Ready").is_some_and(|c| c.1 == "RequestsOpen");
-    tokio::time::timeout(DEFAULT_TIMEOUT, wait_for(workflow_api.clone(), "consumers", is_blocked))
-        .await
-        .context("the Ready condition does not report the open request")??;
+    workflow_api
+        .delete("consumers", &DeleteParams::default())
+        .await?;
+    let is_blocked =
+        |w: &DynamicObject| condition(w, "Ready").is_some_and(|c| c.1 == "RequestsOpen");
+    tokio::time::timeout(
+        DEFAULT_TIMEOUT,
+        wait_for(workflow_api.clone(), "consumers", is_blocked),
+    )
+    .await
+    .context("the Ready condition does not report the open request")??;
     let abandon =
         json!({ "metadata": { "annotations": { "domicile.dev/abandon-requests": "true" } } });
-    workflow_api.patch("consumers", &PatchParams::default(), &Patch::Merge(abandon))
+    workflow_api
+        .patch("consumers", &PatchParams::default(), &Patch::Merge(abandon))
         .await?;
-    tokio::time::timeout(DEFAULT_TIMEOUT, wait_for_deletion(workflow_api, "consumers"))
-        .await
-        .context("the workflow was not deleted")?
+    tokio::time::timeout(
+        DEFAULT_TIMEOUT,
+        wait_for_deletion(workflow_api, "consumers"),
+    )
+    .await
+    .context("the workflow was not deleted")?
 }
 
 /// Waits until a step of the request satisfies `predicate`, and asserts that the request stays open
 /// meanwhile.
-async fn wait_for_step(client: &mut GatewayClient, id: &str, predicate: impl Fn(&Value) -> bool) -> Result<()> {
+async fn wait_for_step(
+    client: &mut GatewayClient,
+    id: &str,
+    predicate: impl Fn(&Value) -> bool,
+) -> Result<()> {
     let started_at = Instant::now();
     loop {
         let path = format!("/v1/requests/{id}");
@@ -336,7 +398,11 @@ async fn wait_for_step(client: &mut GatewayClient, id: &str, predicate: impl Fn(
         if steps.iter().any(&predicate) {
             return Ok(());
         }
-        ensure!(started_at.elapsed() < Duration::from_secs(60), "{}", response.body);
+        ensure!(
+            started_at.elapsed() < Duration::from_secs(60),
+            "{}",
+            response.body
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

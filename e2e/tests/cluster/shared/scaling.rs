@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, DEFAULT_TIMEOUT, POLICY, TestNamespace, wait_for};
+use e2e::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
 use e2e::run::wait_until;
@@ -72,23 +72,36 @@ async fn submit_burst(scope: &TestNamespace, client: &mut GatewayClient, run: &s
 
 /// Waits until the worker Deployment's `spec.replicas` satisfies `predicate`, and returns that
 /// count.
-async fn wait_for_replicas(scope: &TestNamespace, description: &str, predicate: impl Fn(i32) -> bool) -> Result<i32> {
+async fn wait_for_replicas(
+    scope: &TestNamespace,
+    description: &str,
+    predicate: impl Fn(i32) -> bool,
+) -> Result<i32> {
     let replicas = |d: &Deployment| d.spec.replicas.unwrap_or(1);
-    let result = wait_for(scope.api::<Deployment>(), WORKER_DEPLOYMENT, |d| predicate(replicas(d)));
+    let result = wait_for(scope.api::<Deployment>(), WORKER_DEPLOYMENT, |d| {
+        predicate(replicas(d))
+    });
     let result = tokio::time::timeout(DEFAULT_TIMEOUT, result).await;
-    Ok(replicas(&result.with_context(|| format!("workers: {description}"))??))
+    Ok(replicas(
+        &result.with_context(|| format!("workers: {description}"))??,
+    ))
 }
 
 #[tokio::test]
 async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     let harness = Harness::attach().await?;
     let scope = shared_store(&harness).await?;
-    scope.start_client(APP_POD, "us-west-2", "consumers").await?;
+    scope
+        .start_client(APP_POD, "us-west-2", "consumers")
+        .await?;
     scope.client_sql(APP_POD, CREATE_TABLE_SQL).await?;
     scope.apply(&workflow_manifest(&scope)).await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "Ready", "True").await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "DeadlinesFeasible", "True").await?;
-    assert_eq!(wait_for_replicas(&scope, "none at first", |n| n == 0).await?, 0);
+    assert_eq!(
+        wait_for_replicas(&scope, "none at first", |n| n == 0).await?,
+        0
+    );
     let gateway = GatewayEndpoint::for_workflow(&scope, WORKFLOW).await?;
     let mut client = gateway.client();
 
@@ -109,19 +122,27 @@ async fn scales_workers_out_for_burst_and_back_to_zero() -> Result<()> {
     let hide = "ALTER FUNCTION observer.demand() RENAME TO hidden";
     scope.sql(&primary, &database, hide).await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "BacklogKnown", "False").await?;
-    wait_until("all requests to close", DEFAULT_TIMEOUT, POLL_INTERVAL, || async {
-        let mut client = gateway.client();
-        let counts = client.request("GET", "/v1/counts", None, None).await?;
-        ensure!(counts.body["open"] == 0, "{}", counts.body);
-        Ok(())
-    })
+    wait_until(
+        "all requests to close",
+        DEFAULT_TIMEOUT,
+        POLL_INTERVAL,
+        || async {
+            let mut client = gateway.client();
+            let counts = client.request("GET", "/v1/counts", None, None).await?;
+            ensure!(counts.body["open"] == 0, "{}", counts.body);
+            Ok(())
+        },
+    )
     .await?;
     let remaining = scope
         .client_sql(APP_POD, "SELECT count(*) FROM burst.member")
         .await?;
     assert_eq!(remaining, "0");
     let replicas = wait_for_replicas(&scope, "any", |_| true).await?;
-    ensure!(replicas > 1, "scaled in to {replicas} while the backlog was unknown");
+    ensure!(
+        replicas > 1,
+        "scaled in to {replicas} while the backlog was unknown"
+    );
     let unhide = "ALTER FUNCTION observer.hidden() RENAME TO demand";
     scope.sql(&primary, &database, unhide).await?;
     wait_for_workflow_condition(&scope, WORKFLOW, "BacklogKnown", "True").await?;

@@ -34,7 +34,9 @@ async fn data_volume_grows_before_it_is_full() -> Result<()> {
     let table = "create table scan (page text); alter table scan alter page set storage external";
     scope.sql("books-1", "app", table).await?;
 
-    let load = format!("insert into scan select repeat('x', 8000) from generate_series(1, {ROWS_PER_BATCH})");
+    let load = format!(
+        "insert into scan select repeat('x', 8000) from generate_series(1, {ROWS_PER_BATCH})"
+    );
     let load = format!(
         "psql -h /run/domicile -U postgres -d app -XAtqv ON_ERROR_STOP=1 -c \"{load}\" && \
          df --output=pcent /var/lib/domicile | tail -1"
@@ -54,7 +56,10 @@ async fn data_volume_grows_before_it_is_full() -> Result<()> {
     let pvc = scope.api::<PersistentVolumeClaim>().get("books-1").await?;
     let capacity = pvc.status.and_then(|s| s.capacity);
     let capacity = capacity.context("no capacity")?["storage"].0.clone();
-    ensure!(capacity != "1Gi" && peak_percent < 95, "{capacity}, {peak_percent} %");
+    ensure!(
+        capacity != "1Gi" && peak_percent < 95,
+        "{capacity}, {peak_percent} %"
+    );
     scope.wait_for_ready("books").await?;
     scope.remove_in_background().await
 }

@@ -22,7 +22,10 @@ fn drill_state(status: &Value) -> DrillState {
 }
 
 fn rendered_lines(state: &DrillState) -> Vec<String> {
-    progress_lines(state).iter().map(StatusLine::render).collect()
+    progress_lines(state)
+        .iter()
+        .map(StatusLine::render)
+        .collect()
 }
 
 /// Returns five seconds at a target rate of 20 commits per second, with an outage in the middle.
@@ -63,8 +66,12 @@ fn shows_why_drill_has_not_started() {
             "  status    the operator has not picked up the drill: check that it is running and has the same version as this CLI"
         ]
     );
-    let waiting = drill_state(&json!({ "phase": "Waiting", "message": "consumers-3 is not ready" }));
-    assert_eq!(rendered_lines(&waiting), ["  waiting   consumers-3 is not ready"]);
+    let waiting =
+        drill_state(&json!({ "phase": "Waiting", "message": "consumers-3 is not ready" }));
+    assert_eq!(
+        rendered_lines(&waiting),
+        ["  waiting   consumers-3 is not ready"]
+    );
     assert!(!has_started(&created.drill) && !has_started(&waiting.drill));
 }
 

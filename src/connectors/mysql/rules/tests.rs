@@ -102,7 +102,9 @@ fn catalog(tables: &[&str], keys: &[(u32, &str, u32)]) -> Catalog {
 fn rejection_message(modify_table: impl FnOnce(&mut TableInfo), rule: TableErasure) -> String {
     let mut catalog_snapshot = catalog(&["t"], &[]);
     modify_table(catalog_snapshot.tables.values_mut().next().unwrap());
-    resolve_rules(&[rule], &catalog_snapshot, "shop").unwrap_err().detail
+    resolve_rules(&[rule], &catalog_snapshot, "shop")
+        .unwrap_err()
+        .detail
 }
 
 #[test]
@@ -138,11 +140,26 @@ fn rejects_unsupported_tables_and_columns() {
             rejection_message(|t| drop(t.columns.remove("id")), base_rule()),
             "no primary key",
         ),
-        (rejection_message(unchanged, rule("t", "nothing")), "no column nothing"),
-        (rejection_message(unchanged, rule("T", "parent")), "no table T"),
-        (rejection_message(unchanged, rule("t", "weight")), "of type double"),
-        (rejection_message(unchanged, any_case), "remove the column from `compare`"),
-        (rejection_message(unchanged, with_cleared_columns(base_rule(), &["must"])), "NOT NULL"),
+        (
+            rejection_message(unchanged, rule("t", "nothing")),
+            "no column nothing",
+        ),
+        (
+            rejection_message(unchanged, rule("T", "parent")),
+            "no table T",
+        ),
+        (
+            rejection_message(unchanged, rule("t", "weight")),
+            "of type double",
+        ),
+        (
+            rejection_message(unchanged, any_case),
+            "remove the column from `compare`",
+        ),
+        (
+            rejection_message(unchanged, with_cleared_columns(base_rule(), &["must"])),
+            "NOT NULL",
+        ),
         (
             rejection_message(unchanged, with_cleared_columns(base_rule(), &["made"])),
             "is a generated column",
@@ -151,8 +168,14 @@ fn rejects_unsupported_tables_and_columns() {
             rejection_message(unchanged, with_cleared_columns(base_rule(), &["id"])),
             "part of the primary key",
         ),
-        (rejection_message(unchanged, replacing("weight", "0")), "of type double"),
-        (rejection_message(unchanged, replacing("name", "gone-{random}")), "allows 10"),
+        (
+            rejection_message(unchanged, replacing("weight", "0")),
+            "of type double",
+        ),
+        (
+            rejection_message(unchanged, replacing("name", "gone-{random}")),
+            "allows 10",
+        ),
         (
             rejection_message(
                 unchanged,
@@ -174,7 +197,8 @@ fn rejects_unsupported_tables_and_columns() {
 #[test]
 fn joined_columns_must_have_same_type() {
     let rules = [rule("a", "id"), follow_rule("b", "name", "a")];
-    let error = resolve_rules(&rules, &catalog(&["a", "b"], &[(1, "name", 0)]), "shop").unwrap_err();
+    let error =
+        resolve_rules(&rules, &catalog(&["a", "b"], &[(1, "name", 0)]), "shop").unwrap_err();
     assert!(error.detail.contains("the same type"), "{error}");
     let rules = [rule("a", "id"), follow_rule("shop.b", "parent", "shop.a")];
     assert!(resolve_rules(&rules, &catalog(&["a", "b"], &[(1, "parent", 0)]), "shop").is_ok());
@@ -195,14 +219,22 @@ fn erases_referencing_tables_first() {
     ];
     let order_with = |keys: &[(u32, &str, u32)]| {
         let catalog_snapshot = catalog(&tables, keys);
-        erasure_order(&resolve_rules(&rules, &catalog_snapshot, "shop").unwrap(), &catalog_snapshot)
+        erasure_order(
+            &resolve_rules(&rules, &catalog_snapshot, "shop").unwrap(),
+            &catalog_snapshot,
+        )
     };
     let keys = [(1, "parent", 0), (2, "parent", 1), (0, "parent", 3)];
     assert_eq!(order_with(&keys), [vec![2], vec![1], vec![0], vec![3, 4]]);
     // With a foreign key cycle, the followed table is still erased last.
     let cycle = [(2, "parent", 1), (1, "parent", 2)];
     let order = order_with(&cycle);
-    let position_of = |rule_index: usize| order.iter().position(|group| group.contains(&rule_index)).unwrap();
+    let position_of = |rule_index: usize| {
+        order
+            .iter()
+            .position(|group| group.contains(&rule_index))
+            .unwrap()
+    };
     assert!(position_of(2) < position_of(1));
 }
 

@@ -25,12 +25,18 @@ fn settings_determine_erasure_methods() {
     assert_eq!(methods_for(json!({"storage": "file"})), methods(true, true));
     let bucket = json!({"storage": "file", "deny_delete": true});
     assert_eq!(methods_for(bucket), methods(false, true));
-    assert_eq!(methods_for(json!({"deny_purge": true})), methods(true, false));
+    assert_eq!(
+        methods_for(json!({"deny_purge": true})),
+        methods(true, false)
+    );
     for forbidding_config in [
         json!({"sealed": true}),
         json!({"deny_purge": true, "deny_delete": true}),
     ] {
-        assert_eq!(methods_for(forbidding_config).unwrap_err().reason, FailureReason::Refused);
+        assert_eq!(
+            methods_for(forbidding_config).unwrap_err().reason,
+            FailureReason::Refused
+        );
     }
 }
 
@@ -59,8 +65,14 @@ fn remnants_depend_on_storage_and_replicas() {
     assert_eq!(memory.remnants(None), StreamRemnants::Nothing);
     let file = stream(&json!({"storage": "file"}), &json!({}));
     assert_eq!(file.remnants(None), StreamRemnants::Unknown);
-    assert_eq!(file.remnants(Some(secs(0))), StreamRemnants::MayReappear(secs(60)));
-    assert_eq!(file.remnants(Some(secs(59))), StreamRemnants::MayReappear(secs(1)));
+    assert_eq!(
+        file.remnants(Some(secs(0))),
+        StreamRemnants::MayReappear(secs(60))
+    );
+    assert_eq!(
+        file.remnants(Some(secs(59))),
+        StreamRemnants::MayReappear(secs(1))
+    );
     assert_eq!(file.remnants(Some(secs(60))), StreamRemnants::Unserved);
     let replicas = |current: bool| {
         let active = if current {
@@ -76,10 +88,19 @@ fn remnants_depend_on_storage_and_replicas() {
     };
     assert_eq!(replicas(true).remnants(None), StreamRemnants::Nothing);
     let lagging = replicas(false);
-    assert_eq!((lagging.replica_count(), lagging.lagging_replica_count()), (2, 1));
+    assert_eq!(
+        (lagging.replica_count(), lagging.lagging_replica_count()),
+        (2, 1)
+    );
     assert_eq!(lagging.remnants(None), StreamRemnants::Unknown);
-    assert_eq!(lagging.remnants(Some(secs(0))), StreamRemnants::MayReappear(secs(5)));
-    assert_eq!(lagging.remnants(Some(secs(90))), StreamRemnants::MayReappear(secs(90)));
+    assert_eq!(
+        lagging.remnants(Some(secs(0))),
+        StreamRemnants::MayReappear(secs(5))
+    );
+    assert_eq!(
+        lagging.remnants(Some(secs(90))),
+        StreamRemnants::MayReappear(secs(90))
+    );
     assert_eq!(lagging.remnants(Some(secs(3600))), StreamRemnants::Unserved);
 }
 
@@ -95,9 +116,14 @@ fn detects_mirrors_and_sources_by_origin() {
     assert_eq!(connected.check_current(), Ok(()));
     assert_eq!(connected.remnants(None), StreamRemnants::Nothing);
     // Messages from the origin are still in flight.
-    assert_eq!(mirror(local.clone(), 1, 9).remnants(None), StreamRemnants::Unknown);
+    assert_eq!(
+        mirror(local.clone(), 1, 9).remnants(None),
+        StreamRemnants::Unknown
+    );
     for inactive_nanos in [-1, 60_000_000_000] {
-        let failure = mirror(local.clone(), inactive_nanos, 0).check_current().unwrap_err();
+        let failure = mirror(local.clone(), inactive_nanos, 0)
+            .check_current()
+            .unwrap_err();
         assert_eq!(failure.reason, FailureReason::Unreachable);
     }
     // Another account's stream may have the same name.

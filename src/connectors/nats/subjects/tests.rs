@@ -46,12 +46,21 @@ fn rejects_identifiers_that_could_match_others() {
     ] {
         assert!(is_rejected(&["a.{id}"], &[("id", bad)]), "{bad:?}");
         // Also rejected when combined with a valid value.
-        assert!(is_rejected(&["a.{id}"], &[("id", "1"), ("id", bad)]), "{bad:?}");
+        assert!(
+            is_rejected(&["a.{id}"], &[("id", "1"), ("id", bad)]),
+            "{bad:?}"
+        );
     }
     for wildcard_templates in [&["a.{id}.>"][..], &["a.*.x-{id}"], &["a.{id}", "b.{id}.*"]] {
-        assert!(is_rejected(wildcard_templates, &[("id", "12.34")]), "{wildcard_templates:?}");
+        assert!(
+            is_rejected(wildcard_templates, &[("id", "12.34")]),
+            "{wildcard_templates:?}"
+        );
     }
-    assert!(is_rejected(&["{id}.{shop}"], &[("id", "1.2"), ("shop", "3")]));
+    assert!(is_rejected(
+        &["{id}.{shop}"],
+        &[("id", "1.2"), ("shop", "3")]
+    ));
     assert!(is_rejected(&["a.{id}", "a.b.{id}"], &[("id", "b.12")]));
     for dots in [".", "1.", ".1", "1..2"] {
         assert!(is_rejected(&["a.{id}"], &[("id", dots)]), "{dots}");
@@ -66,7 +75,10 @@ fn rejects_invalid_templates() {
         "a.{id",
     ] {
         let texts = [bad.to_owned()];
-        assert!(SubjectTemplates::parse(&texts, Vec::new()).is_err(), "{bad}");
+        assert!(
+            SubjectTemplates::parse(&texts, Vec::new()).is_err(),
+            "{bad}"
+        );
     }
 }
 
@@ -100,7 +112,11 @@ fn owner_key_consists_of_placeholder_tokens() {
 #[test]
 fn final_identifier_may_span_tokens() {
     let templates = parse_templates(&["a.*.m-{email}", "{id}", "a.{id}.b", "a.{id}.>"]);
-    let filters: Vec<_> = templates.rules.iter().map(|rule| rule.multi_token_filter()).collect();
+    let filters: Vec<_> = templates
+        .rules
+        .iter()
+        .map(|rule| rule.multi_token_filter())
+        .collect();
     let some = |text: &str| Some(text.to_owned());
     assert_eq!(filters, [some("a.*.>"), some(">"), None, None]);
 }
@@ -120,7 +136,9 @@ fn detects_template_that_stream_never_captures() {
     ] {
         let templates = parse_templates(&[rule]);
         assert_eq!(
-            templates.first_unmatched(&[stream_subject.to_owned()]).is_none(),
+            templates
+                .first_unmatched(&[stream_subject.to_owned()])
+                .is_none(),
             expected,
             "{rule} {stream_subject}"
         );

@@ -6,13 +6,22 @@ use super::*;
 fn detects_filtered_alias() {
     let aliases = |alias: Value| json!({"orders-1": {"aliases": {"sales": {}}}, "orders-2": {"aliases": {"sales": alias}}});
     assert!(!is_filtered_alias(&aliases(json!({})), "sales"));
-    assert!(!is_filtered_alias(&aliases(json!({"index_routing": "1"})), "sales"));
-    assert!(is_filtered_alias(&aliases(json!({"search_routing": "1"})), "sales"));
+    assert!(!is_filtered_alias(
+        &aliases(json!({"index_routing": "1"})),
+        "sales"
+    ));
+    assert!(is_filtered_alias(
+        &aliases(json!({"search_routing": "1"})),
+        "sales"
+    ));
     assert!(is_filtered_alias(
         &aliases(json!({"filter": {"term": {"a": 1}}})),
         "sales"
     ));
-    assert!(!is_filtered_alias(&aliases(json!({"filter": {}})), "orders-2"));
+    assert!(!is_filtered_alias(
+        &aliases(json!({"filter": {}})),
+        "orders-2"
+    ));
     assert!(!is_filtered_alias(&json!({}), "sales"));
 }
 

@@ -44,7 +44,11 @@ fn parses_replication_durability_and_retention_settings() {
     );
     let period = "index.soft_deletes.retention_lease.period";
     for (text, days) in [("12h", 1), ("60d", 60), ("25h", 2), ("-1", 1), ("x", 1)] {
-        assert_eq!(resolve_with(period, text).unwrap().retention_lease_days, days, "{text}");
+        assert_eq!(
+            resolve_with(period, text).unwrap().retention_lease_days,
+            days,
+            "{text}"
+        );
     }
 }
 

@@ -120,9 +120,13 @@ fn requires_compatible_mappings_across_indices() {
         })
     };
     let number = || FieldLookup::Searchable(field("id"));
-    let (merged, missing_in) = merge(vec![text(Some(9)), FieldLookup::Missing, text(None)]).unwrap();
+    let (merged, missing_in) =
+        merge(vec![text(Some(9)), FieldLookup::Missing, text(None)]).unwrap();
     assert_eq!((merged.ignore_above, missing_in), (Some(9), vec!["a-2"]));
-    assert_eq!(merge(vec![text(None), number()]), Err(FailureReason::Refused));
+    assert_eq!(
+        merge(vec![text(None), number()]),
+        Err(FailureReason::Refused)
+    );
     let unusable = FieldLookup::Unusable("why".into());
     assert_eq!(merge(vec![number(), unusable]), Err(FailureReason::Refused));
     assert_eq!(

@@ -25,10 +25,12 @@ fn fields() -> BTreeMap<String, FieldMapping> {
         "n": {"type": "nested", "properties": {"a": {"type": "keyword"}, "b": {"type": "keyword"}}},
     }}});
     let names = ["id", "loose", "big", "email", "n.a", "n.b", "_id"];
-    let mappings = names.map(|name| match lookup_field(name, &json!({}), Some(&mapping)) {
-        FieldLookup::Searchable(field) => (name.to_owned(), field),
-        other => panic!("{name}: {other:?}"),
-    });
+    let mappings = names.map(
+        |name| match lookup_field(name, &json!({}), Some(&mapping)) {
+            FieldLookup::Searchable(field) => (name.to_owned(), field),
+            other => panic!("{name}: {other:?}"),
+        },
+    );
     mappings.into_iter().collect()
 }
 
@@ -88,7 +90,11 @@ fn rejects_unindexed_and_null_value_identifiers() {
 #[test]
 fn requires_all_fields_and_groups_nested_ones() {
     let three_fields = rule(&[("id", "a"), ("n.a", "b"), ("n.b", "c")]);
-    let actual = query(&three_fields, &[("a", "1"), ("b", "x"), ("c", "y"), ("c", "z")]).unwrap();
+    let actual = query(
+        &three_fields,
+        &[("a", "1"), ("b", "x"), ("c", "y"), ("c", "z")],
+    )
+    .unwrap();
     let nested = json!([{"terms": {"n.a": ["x"]}}, {"terms": {"n.b": ["y", "z"]}}]);
     let nested = json!({"nested": {"path": "n", "query": {"bool": {"filter": nested}}}});
     let expected = json!([{"terms": {"id": [1]}}, nested]);
@@ -106,8 +112,14 @@ fn only_filter_restricts_query() {
     let actual = query(&orders, &[("a", "1")]).unwrap();
     assert_eq!(actual, json!({"bool": {"filter": expected}}));
     let only_query = json!({"bool": {"filter": [only_clause]}});
-    assert_eq!(only_filter_query(&orders, &fields()).unwrap(), Some(only_query));
-    assert_eq!(only_filter_query(&rule(&[("id", "a")]), &fields()).unwrap(), None);
+    assert_eq!(
+        only_filter_query(&orders, &fields()).unwrap(),
+        Some(only_query)
+    );
+    assert_eq!(
+        only_filter_query(&rule(&[("id", "a")]), &fields()).unwrap(),
+        None
+    );
     // A filter value that is invalid for the field is an error, not an empty result.
     orders.only = [("id".to_owned(), "customer".to_owned())].into();
     for failure in [

@@ -28,7 +28,11 @@ fn rejects_incomplete_search_response() {
         (FailureReason::Timeout, "/timed_out", json!(true)),
         (FailureReason::Timeout, "/timed_out", json!(null)),
         (FailureReason::Protocol, "/aggregations", json!({})),
-        (FailureReason::Protocol, "/aggregations/people/buckets", json!([])),
+        (
+            FailureReason::Protocol,
+            "/aggregations/people/buckets",
+            json!([]),
+        ),
         (
             FailureReason::Protocol,
             "/aggregations/people/buckets/1/doc_count",
@@ -40,7 +44,8 @@ fn rejects_incomplete_search_response() {
             json!(null),
         ),
     ] {
-        let result = counts_after(|response| *response.pointer_mut(pointer).unwrap() = value.clone());
+        let result =
+            counts_after(|response| *response.pointer_mut(pointer).unwrap() = value.clone());
         assert_eq!(result, Err(reason), "{pointer} {value}");
     }
     let early = counts_after(|response| response["terminated_early"] = json!(true));
@@ -54,7 +59,8 @@ fn parse_result(status: u16, response: &Value) -> Result<ByQueryResult, TargetEr
 
 #[test]
 fn by_query_result_reports_conflicts_and_failures() {
-    let complete = json!({"timed_out": false, "deleted": 3, "version_conflicts": 0, "failures": []});
+    let complete =
+        json!({"timed_out": false, "deleted": 3, "version_conflicts": 0, "failures": []});
     let success = ByQueryResult {
         conflicts: 0,
         failure: None,

@@ -3,7 +3,10 @@
 use super::super::server_info::tests::server_with;
 use super::*;
 
-fn summarize_findings(changes: &[(&str, &str)], has_residue_days: bool) -> Vec<(Severity, &'static str)> {
+fn summarize_findings(
+    changes: &[(&str, &str)],
+    has_residue_days: bool,
+) -> Vec<(Severity, &'static str)> {
     let phrases = [
         "cannot write its append-only file",
         "RDB snapshot failed",
@@ -32,14 +35,20 @@ fn reports_server_that_would_restore_erased_keys() {
     let failed = ("bgsave_status:ok", "bgsave_status:err");
     assert_eq!(summarize_findings(&[], false), []);
     assert_eq!(summarize_findings(&[snapshot], false), []);
-    assert_eq!(summarize_findings(&[snapshot, hours_later], false), [(Severity::Blocking, "hours old")]);
+    assert_eq!(
+        summarize_findings(&[snapshot, hours_later], false),
+        [(Severity::Blocking, "hours old")]
+    );
     assert_eq!(
         summarize_findings(&[snapshot, failed], false),
         [(Severity::Blocking, "RDB snapshot failed")]
     );
     // Nothing has changed since the snapshot.
     assert_eq!(
-        summarize_findings(&[snapshot, hours_later, ("last_save:3", "last_save:0")], false),
+        summarize_findings(
+            &[snapshot, hours_later, ("last_save:3", "last_save:0")],
+            false
+        ),
         []
     );
     let (aof, write_failed) = (
@@ -64,6 +73,9 @@ fn advises_residue_days_unless_set() {
     );
     assert_eq!(summarize_findings(&[aof, replica_disconnected], true), []);
     let hosted = [("connected_slaves:0\r\n", "")];
-    assert_eq!(summarize_findings(&hosted, false), [advice("managed Redis service")]);
+    assert_eq!(
+        summarize_findings(&hosted, false),
+        [advice("managed Redis service")]
+    );
     assert_eq!(summarize_findings(&hosted, true), []);
 }

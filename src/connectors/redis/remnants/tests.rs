@@ -26,7 +26,10 @@ fn remnants(at_erasure: &[(&str, &str)], at_probe: &[(&str, &str)]) -> KeyRemnan
 
 fn expect_may_reappear(remnants: KeyRemnants) -> (u64, bool) {
     match remnants {
-        KeyRemnants::MayReappear { recheck_after, snapshot_overdue } => (recheck_after.as_secs(), snapshot_overdue),
+        KeyRemnants::MayReappear {
+            recheck_after,
+            snapshot_overdue,
+        } => (recheck_after.as_secs(), snapshot_overdue),
         other => panic!("{other:?}"),
     }
 }
@@ -42,26 +45,44 @@ fn advance_clock(seconds: u64) -> (&'static str, String) {
 #[test]
 fn nothing_remains_without_persistence_or_replicas() {
     assert_eq!(remnants(&[], &[]), KeyRemnants::Nothing);
-    assert_eq!(assess_remnants(&server_with(&[]), None, false), KeyRemnants::Nothing);
+    assert_eq!(
+        assess_remnants(&server_with(&[]), None, false),
+        KeyRemnants::Nothing
+    );
     // With a persistence file but no checkpoint, the result is unknown.
-    assert_eq!(assess_remnants(&server_with(&[WITH_SNAPSHOT]), None, false), KeyRemnants::Unknown);
+    assert_eq!(
+        assess_remnants(&server_with(&[WITH_SNAPSHOT]), None, false),
+        KeyRemnants::Unknown
+    );
 }
 
 #[test]
 fn managed_server_always_has_remnants() {
     let hosted = "redis_version:7.0.15\r\nredis_build_id:0000000000000000000000000000000000000000";
     let hosted = ("redis_version:7.0.15", hosted);
-    assert_eq!(expect_may_reappear(remnants(&[hosted], &[hosted])), (60, false));
+    assert_eq!(
+        expect_may_reappear(remnants(&[hosted], &[hosted])),
+        (60, false)
+    );
     let (old, minute) = advance_clock(60);
-    assert_eq!(remnants(&[hosted], &[hosted, (old, &minute)]), KeyRemnants::Files);
-    assert_eq!(assess_remnants(&server_with(&[hosted]), None, false), KeyRemnants::Unknown);
+    assert_eq!(
+        remnants(&[hosted], &[hosted, (old, &minute)]),
+        KeyRemnants::Files
+    );
+    assert_eq!(
+        assess_remnants(&server_with(&[hosted]), None, false),
+        KeyRemnants::Unknown
+    );
 }
 
 #[test]
 fn snapshot_must_start_after_erasure() {
     let saves = |n: &'static str| ("rdb_saves:0", n);
     let running = ("in_progress:0\r\nrdb_last", "in_progress:1\r\nrdb_last");
-    assert_eq!(expect_may_reappear(remnants(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT])), (30, false));
+    assert_eq!(
+        expect_may_reappear(remnants(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT])),
+        (30, false)
+    );
     assert_eq!(
         remnants(&[WITH_SNAPSHOT], &[WITH_SNAPSHOT, saves("rdb_saves:1")]),
         KeyRemnants::Nothing
@@ -76,7 +97,10 @@ fn snapshot_must_start_after_erasure() {
     assert_eq!(remnants(&[WITH_SNAPSHOT], &next), KeyRemnants::Nothing);
     // Started before the erasure and finished after it.
     let at_erasure = [WITH_SNAPSHOT, saves("rdb_saves:1"), running];
-    expect_may_reappear(remnants(&at_erasure, &[WITH_SNAPSHOT, saves("rdb_saves:1")]));
+    expect_may_reappear(remnants(
+        &at_erasure,
+        &[WITH_SNAPSHOT, saves("rdb_saves:1")],
+    ));
     assert_eq!(
         remnants(&at_erasure, &[WITH_SNAPSHOT, saves("rdb_saves:2")]),
         KeyRemnants::Nothing
@@ -92,14 +116,20 @@ fn snapshot_must_start_after_erasure() {
 #[test]
 fn unchanged_snapshot_holds_only_keys_in_memory() {
     let unchanged = ("last_save:3", "last_save:0");
-    assert_eq!(remnants(&[WITH_SNAPSHOT, unchanged], &[WITH_SNAPSHOT, unchanged]), KeyRemnants::Nothing);
+    assert_eq!(
+        remnants(&[WITH_SNAPSHOT, unchanged], &[WITH_SNAPSHOT, unchanged]),
+        KeyRemnants::Nothing
+    );
     // Expired keys remain in the file but are not loaded.
     let expired = ("expired_keys:0", "expired_keys:1");
     let at_erasure = [WITH_SNAPSHOT, unchanged, expired];
     assert_eq!(remnants(&at_erasure, &at_erasure), KeyRemnants::Files);
     let rewritten = ("aof_rewrites:0", "aof_rewrites:1");
     assert_eq!(
-        remnants(&[WITH_SNAPSHOT, unchanged, WITH_AOF], &[WITH_SNAPSHOT, unchanged, WITH_AOF, rewritten]),
+        remnants(
+            &[WITH_SNAPSHOT, unchanged, WITH_AOF],
+            &[WITH_SNAPSHOT, unchanged, WITH_AOF, rewritten]
+        ),
         KeyRemnants::Files
     );
     // Evicted keys are loaded.
@@ -118,13 +148,22 @@ fn falls_back_to_save_time_without_counters() {
         [&BEFORE_REDIS_7[..], more].concat()
     }
     expect_may_reappear(remnants(&BEFORE_REDIS_7, &BEFORE_REDIS_7));
-    assert_eq!(remnants(&BEFORE_REDIS_7, &with(&[done])), KeyRemnants::Nothing);
+    assert_eq!(
+        remnants(&BEFORE_REDIS_7, &with(&[done])),
+        KeyRemnants::Nothing
+    );
     // The server has written no snapshot and may have none, so the wait is bounded.
     let (old, new) = advance_clock(3_600);
-    assert_eq!(remnants(&BEFORE_REDIS_7, &with(&[(old, &new)])), KeyRemnants::Files);
+    assert_eq!(
+        remnants(&BEFORE_REDIS_7, &with(&[(old, &new)])),
+        KeyRemnants::Files
+    );
     // It is unknown which of the snapshots has finished.
     expect_may_reappear(remnants(&with(&[running]), &with(&[done, running])));
-    assert_eq!(remnants(&with(&[running]), &with(&[done])), KeyRemnants::Unknown);
+    assert_eq!(
+        remnants(&with(&[running]), &with(&[done])),
+        KeyRemnants::Unknown
+    );
 }
 
 #[test]
@@ -145,21 +184,39 @@ fn recheck_delay_grows_until_snapshot_is_overdue() {
 
 #[test]
 fn aof_includes_erasure_once_flushed() {
-    assert_eq!(expect_may_reappear(remnants(&[WITH_AOF], &[WITH_AOF])), (60, false));
+    assert_eq!(
+        expect_may_reappear(remnants(&[WITH_AOF], &[WITH_AOF])),
+        (60, false)
+    );
     let checkpoint = ErasureCheckpoint::from_server_info(&server_with(&[WITH_AOF]));
-    assert_eq!(assess_remnants(&server_with(&[WITH_AOF]), Some(&checkpoint), true), KeyRemnants::Files);
+    assert_eq!(
+        assess_remnants(&server_with(&[WITH_AOF]), Some(&checkpoint), true),
+        KeyRemnants::Files
+    );
     let (old, new) = advance_clock(60);
-    assert_eq!(remnants(&[WITH_AOF], &[WITH_AOF, (old, &new)]), KeyRemnants::Files);
+    assert_eq!(
+        remnants(&[WITH_AOF], &[WITH_AOF, (old, &new)]),
+        KeyRemnants::Files
+    );
     let write_failed = ("write_status:ok", "write_status:err");
     assert_eq!(
-        expect_may_reappear(remnants(&[WITH_AOF], &[WITH_AOF, (old, &new), write_failed])),
+        expect_may_reappear(remnants(
+            &[WITH_AOF],
+            &[WITH_AOF, (old, &new), write_failed]
+        )),
         (1, false)
     );
     let rewritten = ("aof_rewrites:0", "aof_rewrites:1");
     // An earlier process may have left a snapshot, which a restart does not load.
-    assert_eq!(remnants(&[WITH_AOF], &[WITH_AOF, rewritten]), KeyRemnants::Files);
+    assert_eq!(
+        remnants(&[WITH_AOF], &[WITH_AOF, rewritten]),
+        KeyRemnants::Files
+    );
     let saved = ("rdb_saves:0", "rdb_saves:1");
-    assert_eq!(remnants(&[WITH_AOF], &[WITH_AOF, rewritten, saved]), KeyRemnants::Nothing);
+    assert_eq!(
+        remnants(&[WITH_AOF], &[WITH_AOF, rewritten, saved]),
+        KeyRemnants::Nothing
+    );
     // A disabled AOF is no longer updated, and a restart loads the snapshot if there is one.
     let off = ("rewrite_time_sec:-1", "rewrite_time_sec:0");
     assert_eq!(expect_may_reappear(remnants(&[off], &[off])), (30, false));
@@ -182,13 +239,19 @@ fn keys_may_reappear_until_replica_applies_erasure() {
         (30, false)
     );
     // The replica's own files are not visible, but may exist.
-    assert_eq!(remnants(&[(old, &lagging)], &[(old, &caught_up)]), KeyRemnants::Files);
+    assert_eq!(
+        remnants(&[(old, &lagging)], &[(old, &caught_up)]),
+        KeyRemnants::Files
+    );
     // The replica disconnected before it applied the erasure, or before the erasure.
     expect_may_reappear(remnants(&[(old, &lagging)], &[]));
     let disconnected = ("backlog_active:0", "backlog_active:1");
     expect_may_reappear(remnants(&[disconnected], &[disconnected]));
     let (time, hour) = advance_clock(3_600);
-    assert_eq!(remnants(&[disconnected], &[disconnected, (time, &hour)]), KeyRemnants::Files);
+    assert_eq!(
+        remnants(&[disconnected], &[disconnected, (time, &hour)]),
+        KeyRemnants::Files
+    );
 }
 
 #[test]

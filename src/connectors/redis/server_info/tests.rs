@@ -44,7 +44,11 @@ fn accepts_only_standalone_primary() {
             "cluster",
         ),
         (String::new(), FailureReason::Protocol, "INFO"),
-        ("redis_version:1\r\n".to_owned(), FailureReason::Protocol, "INFO"),
+        (
+            "redis_version:1\r\n".to_owned(),
+            FailureReason::Protocol,
+            "INFO",
+        ),
     ] {
         let failure = ServerInfo::parse(&info, Timestamp::UNIX_EPOCH).unwrap_err();
         assert_eq!(failure.reason, reason);
@@ -105,7 +109,10 @@ fn detects_managed_service() {
     // Amazon's servers have the build ID 0 and report all fields.
     assert!(!is_managed_build("0"));
     for omitted_field in ["connected_slaves:0\r\n", "aof_enabled:0\r\n"] {
-        assert!(server_with(&[(omitted_field, "")]).is_managed, "{omitted_field}");
+        assert!(
+            server_with(&[(omitted_field, "")]).is_managed,
+            "{omitted_field}"
+        );
     }
 }
 
@@ -130,7 +137,11 @@ fn parses_replica_offsets() {
     let two = server_with(&[("connected_slaves:0", two)]);
     assert_eq!(two.replica_offsets, [Some(90), Some(70)]);
     assert_eq!(
-        [two.replicas_at_offset(60), two.replicas_at_offset(90), two.replicas_at_offset(91)],
+        [
+            two.replicas_at_offset(60),
+            two.replicas_at_offset(90),
+            two.replicas_at_offset(91)
+        ],
         [2, 1, 0]
     );
     // One replica in its initial sync, and one without a line of its own.

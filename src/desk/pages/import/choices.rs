@@ -61,7 +61,8 @@ impl ImportChoices {
     pub(super) fn column_mapping(&self, index: usize) -> Option<&str> {
         let mut mappings = self.values("column");
         let column_key = column_letters(index);
-        let found = mappings.find_map(|value| value.rsplit_once('=').filter(|(key, _)| *key == column_key));
+        let found =
+            mappings.find_map(|value| value.rsplit_once('=').filter(|(key, _)| *key == column_key));
         found.map(|(_, meaning)| meaning)
     }
 
@@ -108,13 +109,16 @@ pub(super) fn describe_choice(
         ("received", day) => format!("Received on {}", display_date(day.to_owned())),
         ("encoding", name) => format!("The text looks correct as {name}"),
         ("sheet", name) => format!("Use the sheet {name}"),
-        ("kind", _) if key.is_empty() => format!("Request type for all rows: {}", kind_label(selection)),
+        ("kind", _) if key.is_empty() => {
+            format!("Request type for all rows: {}", kind_label(selection))
+        }
         ("kind", _) => format!("\"{key}\" means {}", kind_label(selection)),
         ("digits", _) if selection == "any" => format!("No leading zeros are missing in {key}"),
         ("digits", _) => format!("{key} has {selection} digits: restore the leading zeros"),
         ("column", _) => {
             let columns = sheet.map(|sheet| sheet.columns.iter());
-            let column = columns.and_then(|mut remaining| remaining.find(|c| column_letters(c.index) == key));
+            let column = columns
+                .and_then(|mut remaining| remaining.find(|c| column_letters(c.index) == key));
             let title = column.map_or_else(|| key.to_owned(), |column| column.title());
             format!("Column {title}: {}", column_label(selection, labels))
         }
@@ -171,7 +175,11 @@ mod tests {
             ("channel", "operator"),
         ]);
         assert_eq!(
-            (parsed.column_mapping(1), parsed.column_mapping(2), parsed.column_mapping(3)),
+            (
+                parsed.column_mapping(1),
+                parsed.column_mapping(2),
+                parsed.column_mapping(3)
+            ),
             (Some("email"), Some("kind"), None)
         );
         let settings = parsed.to_settings().unwrap();

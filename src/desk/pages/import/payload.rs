@@ -41,7 +41,8 @@ pub(super) fn encrypt(
     user: &str,
     bytes: &[u8],
 ) -> anyhow::Result<String> {
-    let compressed = zstd::encode_all(bytes, COMPRESSION_LEVEL).context("failed to compress the spreadsheet")?;
+    let compressed =
+        zstd::encode_all(bytes, COMPRESSION_LEVEL).context("failed to compress the spreadsheet")?;
     let ciphertext = keyring.encrypt_token(&kind.purpose(user), &compressed)?;
     Ok(STANDARD.encode(ciphertext))
 }
@@ -60,6 +61,8 @@ pub(super) fn decrypt(
     let compressed = keyring.decrypt_token(&kind.purpose(user), &ciphertext)?;
     let mut bytes = Vec::new();
     let decoder = zstd::Decoder::new(&compressed[..])?;
-    decoder.take(MAX_DECOMPRESSED_BYTES).read_to_end(&mut bytes)?;
+    decoder
+        .take(MAX_DECOMPRESSED_BYTES)
+        .read_to_end(&mut bytes)?;
     Ok(bytes)
 }

@@ -14,7 +14,7 @@ use domicile_table::samples::RequestSample;
 use domicile_table::settings::{self, Ambiguity, ImportSettings};
 use domicile_table::summary::ImportSummary;
 
-use super::choices::{ImportChoices, kind_label, column_label, describe_choice};
+use super::choices::{ImportChoices, column_label, describe_choice, kind_label};
 use crate::dates::format_date;
 use crate::pages::FormOption;
 use crate::pages::actions::to_wire_name;
@@ -107,7 +107,8 @@ impl SheetPreview {
         labels: &say::IdentifierLabels,
     ) -> Self {
         let summary = sheet.summary();
-        let is_relevant = |column: &&Column| column.name.is_some() || column.role != ColumnRole::Unused;
+        let is_relevant =
+            |column: &&Column| column.name.is_some() || column.role != ColumnRole::Unused;
         let columns = sheet.columns.iter().filter(is_relevant);
         let column_count = columns.clone().count();
         let kinds = summary.requests_by_type.iter();
@@ -139,7 +140,9 @@ impl SheetPreview {
                 .iter()
                 .enumerate()
                 .map(|(n, (value, kinds))| {
-                    let labels = kinds.iter().map(|kind| kind_label(&kind.to_string()).to_owned());
+                    let labels = kinds
+                        .iter()
+                        .map(|kind| kind_label(&kind.to_string()).to_owned());
                     kind_question(offset + n, value, &labels.collect::<Vec<_>>().join(" and "))
                 })
                 .collect(),
@@ -198,7 +201,8 @@ fn column_mapping(
 /// interpretation.
 fn kind_question(n: usize, value: &str, default_label: &str) -> Question {
     let kinds = ["deletion", "access", "correction", "opt-out"];
-    let kinds = kinds.map(|kind| FormOption::new(format!("{value}={kind}"), kind_label(kind), false));
+    let kinds =
+        kinds.map(|kind| FormOption::new(format!("{value}={kind}"), kind_label(kind), false));
     let default_option = FormOption::new("", default_label, true);
     let kinds = kinds.into_iter().filter(|kind| kind.label != default_label);
     Question {
@@ -211,27 +215,24 @@ fn kind_question(n: usize, value: &str, default_label: &str) -> Question {
 
 fn row_errors(summary: &ImportSummary<'_>) -> Vec<RowErrorGroup> {
     let groups = summary.invalid.iter().take(MAX_DISPLAYED_ERRORS);
-    groups.map(|group| {
-        let first_rows: Vec<String> = group.rows.iter().take(5).map(u32::to_string).collect();
-        let more = match group.rows.len().saturating_sub(5) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        let noun = if group.rows.len() == 1 {
-            "Row"
-        } else {
-            "Rows"
-        };
-        RowErrorGroup {
-            rows: format!("{noun} {}{more}", first_rows.join(", ")),
-            column: group
-                .column
-                .map(|c| format!("column {}", c.title()))
-                .unwrap_or_default(),
-            message: group.reason.to_owned(),
-        }
-    })
-    .collect()
+    groups
+        .map(|group| {
+            let first_rows: Vec<String> = group.rows.iter().take(5).map(u32::to_string).collect();
+            let more = match group.rows.len().saturating_sub(5) {
+                0 => String::new(),
+                more => format!(" and {more} more"),
+            };
+            let noun = if group.rows.len() == 1 { "Row" } else { "Rows" };
+            RowErrorGroup {
+                rows: format!("{noun} {}{more}", first_rows.join(", ")),
+                column: group
+                    .column
+                    .map(|c| format!("column {}", c.title()))
+                    .unwrap_or_default(),
+                message: group.reason.to_owned(),
+            }
+        })
+        .collect()
 }
 
 /// Returns the questions that resolve the ambiguities.
@@ -255,7 +256,13 @@ pub(super) fn ambiguity_questions(
             let setting = options.first().map_or("", |choice| choice.setting);
             let mut choices: Vec<FormOption> = options
                 .iter()
-                .map(|c| FormOption::new(&c.value, describe_choice(c.setting, &c.value, sheet, labels), false))
+                .map(|c| {
+                    FormOption::new(
+                        &c.value,
+                        describe_choice(c.setting, &c.value, sheet, labels),
+                        false,
+                    )
+                })
                 .collect();
             let control = match setting {
                 "received" => InputControl::Date,
@@ -289,12 +296,13 @@ pub(super) fn previous_answers(
     labels: &say::IdentifierLabels,
 ) -> Vec<PreviousAnswer> {
     let answers = choices.answers();
-    answers.map(|(setting, value)| PreviousAnswer {
-        field: format!("keep.{setting}"),
-        value: value.to_owned(),
-        label: describe_choice(setting, value, sheet, labels),
-    })
-    .collect()
+    answers
+        .map(|(setting, value)| PreviousAnswer {
+            field: format!("keep.{setting}"),
+            value: value.to_owned(),
+            label: describe_choice(setting, value, sheet, labels),
+        })
+        .collect()
 }
 
 pub(super) fn channel_options(selected: &str) -> Vec<FormOption> {

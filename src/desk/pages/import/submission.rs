@@ -12,11 +12,13 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::Response;
 use domicile_api::names::rights::FRONT_DESK;
-use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::encryption::Keyring;
-use domicile_ledger::{SubmitResult, LedgerError, MAX_SUBMISSIONS_PER_BATCH, EncryptedSubmission};
+use domicile_ledger::model::PrivacyRequestKind;
+use domicile_ledger::{EncryptedSubmission, LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
 use domicile_rights::gateway::delivery::DeliveryTracker;
-use domicile_rights::gateway::preparation::{PreparedSubmission, scoped_idempotency_key, prepare_submission};
+use domicile_rights::gateway::preparation::{
+    PreparedSubmission, prepare_submission, scoped_idempotency_key,
+};
 use domicile_rights::gateway::problem::Problem;
 use domicile_rights::gateway::validate::SubmissionMode as Way;
 use domicile_table::ParsedSpreadsheet;
@@ -32,11 +34,11 @@ use tracing::warn;
 use super::payload::{self, PayloadKind};
 use super::upload::ImportForm;
 use super::{html_response, page_layout};
-use crate::pages::submit::submit_batch;
 use crate::pages::short_reference;
+use crate::pages::submit::submit_batch;
 use crate::state::Desk;
-use crate::user::User;
 use crate::ui_text::capitalize;
+use crate::user::User;
 
 /// The number of result rows on the page. The results file has all of them.
 const MAX_DISPLAYED_ROWS: usize = 100;
@@ -99,7 +101,8 @@ impl ImportJob {
         channel: String,
     ) -> Self {
         let rows = sheet.rows.iter().enumerate();
-        let requests = rows.filter(|(_, (_, disposition))| matches!(disposition, RowDisposition::Submit(_)));
+        let requests =
+            rows.filter(|(_, (_, disposition))| matches!(disposition, RowDisposition::Submit(_)));
         Self {
             desk,
             user,
@@ -120,7 +123,8 @@ impl ImportJob {
         form: ImportForm,
         permit: OwnedSemaphorePermit,
     ) -> Result<Response, Box<Response>> {
-        let (page_head, page_tail) = page_layout(&self.user).render_split(&self.desk, CONTENT_MARKER, CONTENT_MARKER)?;
+        let (page_head, page_tail) =
+            page_layout(&self.user).render_split(&self.desk, CONTENT_MARKER, CONTENT_MARKER)?;
         let (delivery, _) = DeliveryTracker::new();
         let state = ResponseStream {
             job: self,
@@ -144,7 +148,11 @@ impl ImportJob {
     }
 
     async fn process_next_batch(&mut self) {
-        let batch = self.request_indices.iter().skip(self.processed).take(MAX_SUBMISSIONS_PER_BATCH);
+        let batch = self
+            .request_indices
+            .iter()
+            .skip(self.processed)
+            .take(MAX_SUBMISSIONS_PER_BATCH);
         let batch: Vec<usize> = batch.copied().collect();
         let count = batch.len();
         let (desk, keyring) = (self.desk.clone(), self.keyring.clone());
@@ -157,13 +165,14 @@ impl ImportJob {
                 _ => None,
             });
             let numbered = requests.enumerate();
-            numbered.map(|(n, (row, request))| {
-                (
-                    (row, request.kind),
-                    prepare_row(&desk, &keyring, request, &channel, n),
-                )
-            })
-            .collect::<Vec<_>>()
+            numbered
+                .map(|(n, (row, request))| {
+                    (
+                        (row, request.kind),
+                        prepare_row(&desk, &keyring, request, &channel, n),
+                    )
+                })
+                .collect::<Vec<_>>()
         });
         match self.submit(prepared.await.unwrap_or_default()).await {
             Ok(()) => self.processed += count,
@@ -176,10 +185,14 @@ impl ImportJob {
 
     async fn submit(
         &mut self,
-        prepared: Vec<((u32, PrivacyRequestKind), Result<PreparedSubmission, Problem>)>,
+        prepared: Vec<(
+            (u32, PrivacyRequestKind),
+            Result<PreparedSubmission, Problem>,
+        )>,
     ) -> Result<(), LedgerError> {
         let ready = prepared.iter().filter_map(|(_, item)| item.as_ref().ok());
-        let encrypted: Vec<EncryptedSubmission> = ready.map(|item| item.encrypted.clone()).collect();
+        let encrypted: Vec<EncryptedSubmission> =
+            ready.map(|item| item.encrypted.clone()).collect();
         let results = submit_batch(&self.desk, &self.user, &encrypted).await?;
         let mut results = results.into_iter();
         for (key, item) in prepared {
@@ -219,7 +232,8 @@ impl ImportJob {
             let text = results::write_results(&sheet.grid, sheet.header, separator, &row_results)?;
             let payload = payload::encrypt(&keyring, PayloadKind::Results, &user_name, &text)?;
             let retry_form = retry_form.as_ref();
-            let retry_form = retry_form.map(|(fields, payload)| (fields.as_slice(), payload.as_str()));
+            let retry_form =
+                retry_form.map(|(fields, payload)| (fields.as_slice(), payload.as_str()));
             let requests = results::outcomes_by_request(&sheet, &outcomes, unsent_reason);
             anyhow::Ok(results_page(&sheet, &outcomes, &requests, payload, retry_form).render()?)
         });
@@ -306,9 +320,16 @@ fn results_page<'a>(
     let count = |result: &str| outcomes.values().filter(|o| o.result == result).count();
     let (submitted, already_submitted) = (count("filed"), count("filed before"));
     let candidates = sheet.rows.iter();
-    let candidates = candidates.filter(|(_, disposition)| matches!(disposition, RowDisposition::Submit(_) | RowDisposition::Invalid(..)));
+    let candidates = candidates.filter(|(_, disposition)| {
+        matches!(
+            disposition,
+            RowDisposition::Submit(_) | RowDisposition::Invalid(..)
+        )
+    });
     // Rows that need attention come first.
-    let (failed, others): (Vec<_>, Vec<_>) = row_results.iter().partition(|(_, o)| o.result == "not filed");
+    let (failed, others): (Vec<_>, Vec<_>) = row_results
+        .iter()
+        .partition(|(_, o)| o.result == "not filed");
     let rows = failed.into_iter().chain(others).take(MAX_DISPLAYED_ROWS);
     ResultsPage {
         submitted,
@@ -331,7 +352,11 @@ fn result_row((row, outcome): &(u32, RowOutcome)) -> ResultRow {
             "not filed" => "Not submitted".to_owned(),
             other => capitalize(other),
         },
-        short_reference: outcome.reference.parse().map(short_reference).unwrap_or_default(),
+        short_reference: outcome
+            .reference
+            .parse()
+            .map(short_reference)
+            .unwrap_or_default(),
         reference: outcome.reference.clone(),
         reason: outcome.reason.clone(),
     }

@@ -50,7 +50,8 @@ pub(super) async fn read_form(request: Request) -> Result<ImportForm, Box<Respon
     if length.is_some_and(|length| length > MAX_FORM_BYTES) {
         return Err(too_large());
     }
-    let boundary = header_value(header::CONTENT_TYPE).and_then(|content_type| multer::parse_boundary(content_type).ok());
+    let boundary = header_value(header::CONTENT_TYPE)
+        .and_then(|content_type| multer::parse_boundary(content_type).ok());
     let Some(boundary) = boundary else {
         return Err(upload_failed());
     };
@@ -90,7 +91,11 @@ fn too_large() -> Box<Response> {
         "The maximum file size is {} MiB. Split the spreadsheet and import each part, or remove the columns that are not needed.",
         MAX_FILE_BYTES >> 20
     );
-    error_page("The file is too large", message, StatusCode::PAYLOAD_TOO_LARGE)
+    error_page(
+        "The file is too large",
+        message,
+        StatusCode::PAYLOAD_TOO_LARGE,
+    )
 }
 
 fn upload_failed() -> Box<Response> {
@@ -99,6 +104,8 @@ fn upload_failed() -> Box<Response> {
 }
 
 fn error_page(title: &str, message: impl Into<String>, status: StatusCode) -> Box<Response> {
-    let notice = Notice::new(title).paragraph(message).link(IMPORT_PATH, "Back");
+    let notice = Notice::new(title)
+        .paragraph(message)
+        .link(IMPORT_PATH, "Back");
     Box::new(notice.respond(status))
 }

@@ -1,8 +1,8 @@
 //! Detects an open request of the same type for the data subject of a new request.
 
 use domicile_ledger::LedgerError;
-use domicile_ledger::model::Submission;
 use domicile_ledger::identifier_variants::normalize;
+use domicile_ledger::model::Submission;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -39,7 +39,8 @@ pub(super) async fn find_open_duplicate(
         .await
         .inspect_err(|error| warn!(%error, "failed to search for duplicate requests"));
     let mut requests = found.ok()??.into_iter();
-    let duplicate = requests
-        .find(|other| other.id != id && other.kind == submission.kind && !other.state.is_terminal());
+    let duplicate = requests.find(|other| {
+        other.id != id && other.kind == submission.kind && !other.state.is_terminal()
+    });
     duplicate.map(|other| other.id)
 }

@@ -12,12 +12,12 @@ use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
 use domicile_rights::gateway::problem::{Fault, ProblemKind};
 use domicile_rules::deadlines::receipt_date;
+use domicile_table::column_names::IdentifierFormat;
 use domicile_table::dates::ReceiptTime;
 use domicile_table::grid::Cell;
+use domicile_table::identifiers::parse_identifier_values;
 use domicile_table::requests::ImportedRequest;
 use domicile_table::settings::DigitCount;
-use domicile_table::identifiers::parse_identifier_values;
-use domicile_table::column_names::IdentifierFormat;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
@@ -91,7 +91,8 @@ impl SubmissionForm {
     pub(super) fn prefill_from(&mut self, original: &RequestView) {
         self.kind = to_wire_name(&original.kind);
         self.channel = to_wire_name(&original.channel);
-        self.received = receipt_date(&original.regimes, original.kind, original.received_at).to_string();
+        self.received =
+            receipt_date(&original.regimes, original.kind, original.received_at).to_string();
         if let [law] = original.regimes.as_slice() {
             self.law.clone_from(law);
         }
@@ -136,7 +137,10 @@ impl SubmissionForm {
         let is_supported = |law: &Regime| workflow.regimes.contains(law);
         let laws = match &*self.law {
             "" => Vec::new(),
-            law => from_wire_name(law).filter(is_supported).into_iter().collect(),
+            law => from_wire_name(law)
+                .filter(is_supported)
+                .into_iter()
+                .collect(),
         };
         if laws.is_empty() && !self.law.is_empty() {
             errors.push(FieldError::new(
@@ -193,10 +197,14 @@ impl SubmissionForm {
             let text = self.identifiers.get(name).map_or("", String::as_str);
             let format = IdentifierFormat::from_name(name);
             for line in text.split(['\n', '\r']) {
-                match parse_identifier_values(&Cell::from_text(line), format, Some(DigitCount::Any)) {
+                match parse_identifier_values(&Cell::from_text(line), format, Some(DigitCount::Any))
+                {
                     Ok(parsed) if parsed.is_empty() => {}
                     Ok(parsed) => identifiers.entry(name.clone()).or_default().extend(parsed),
-                    Err(message) => errors.push(FieldError::new(format!("{IDENTIFIER_FIELD_PREFIX}{name}"), message)),
+                    Err(message) => errors.push(FieldError::new(
+                        format!("{IDENTIFIER_FIELD_PREFIX}{name}"),
+                        message,
+                    )),
                 }
             }
         }
@@ -226,7 +234,9 @@ mod tests {
 
     fn parse_request(encoded: &str) -> Result<Value, Vec<FieldError>> {
         let now = "2026-12-24T10:00:00Z".parse().unwrap();
-        SubmissionForm::parse(encoded.as_bytes()).to_request(&workflow(), now, |kind, _| kind == PrivacyRequestKind::Access)
+        SubmissionForm::parse(encoded.as_bytes()).to_request(&workflow(), now, |kind, _| {
+            kind == PrivacyRequestKind::Access
+        })
     }
 
     #[test]
@@ -238,8 +248,9 @@ mod tests {
             "identifiers": {"customerId": ["4711"], "email": ["ada@example.com", "ada@work.example"]},
         });
         assert_eq!(parse_request(encoded), Ok(expected));
-        let minimal =
-            parse_request("kind=correction&channel=agent&who.email=a%40b.example&message=It%27s+Ada");
+        let minimal = parse_request(
+            "kind=correction&channel=agent&who.email=a%40b.example&message=It%27s+Ada",
+        );
         let expected = json!({
             "kind": "correction", "channel": "agent", "receivedAt": "2026-12-24T10:00:00Z", "message": "It's Ada",
             "identifiers": {"email": ["a@b.example"]},
@@ -284,7 +295,10 @@ mod tests {
             ("", "kind"),
         ] {
             let fault = Fault::new(ProblemKind::Invalid, pointer, "why");
-            assert_eq!(FieldError::from_fault(&fault), FieldError::new(field, "why"));
+            assert_eq!(
+                FieldError::from_fault(&fault),
+                FieldError::new(field, "why")
+            );
         }
     }
 }

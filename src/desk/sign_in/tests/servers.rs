@@ -109,7 +109,10 @@ impl IdentityProvider {
         write(&secrets.join(files::PROVIDER_CA), &certified.cert.pem());
         let serving = dir.join("serving");
         write(&serving.join("tls.crt"), &certified.cert.pem());
-        write(&serving.join("tls.key"), &certified.signing_key.serialize_pem());
+        write(
+            &serving.join("tls.key"),
+            &certified.signing_key.serialize_pem(),
+        );
         let files = tls::TlsFiles {
             serving_dir: serving,
             ..tls::TlsFiles::default()

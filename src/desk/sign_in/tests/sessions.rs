@@ -58,7 +58,10 @@ async fn refresh_token_renews_session_and_groups_without_redirect() {
             fixture.send("GET", "cors", "/")
         );
         for response in [form, poll] {
-            assert_eq!(body_text(response).await, "/ desk:ada@example.com desk:leads");
+            assert_eq!(
+                body_text(response).await,
+                "/ desk:ada@example.com desk:leads"
+            );
         }
         assert_eq!(fixture.provider.change(|p| p.refreshes), 2);
         assert_eq!(fixture.authorizations().len(), 1);

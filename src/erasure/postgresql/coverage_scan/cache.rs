@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::ACTION;
 use super::snapshot::SimilarTables;
-use crate::connector::{SubjectResults, Presence};
+use crate::connector::{Presence, SubjectResults};
 use crate::postgresql::error::{self, ConnectorError};
-use crate::postgresql::{PostgreSqlConnector, ConnectionSource};
+use crate::postgresql::{ConnectionSource, PostgreSqlConnector};
 use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Finding;
 
@@ -113,7 +113,10 @@ impl PostgreSqlConnector {
         for failure in failures {
             if let Some(kind) = error::related_finding_kind(failure)
                 && let Some(last) = self.recent_scan(MAX_AGE_FOR_ERRORS).await
-                && let Some(message) = last.failures.get(kind).and_then(|messages| messages.first())
+                && let Some(message) = last
+                    .failures
+                    .get(kind)
+                    .and_then(|messages| messages.first())
             {
                 failure.detail.clone_from(message);
             }
@@ -134,7 +137,9 @@ impl PostgreSqlConnector {
                 if !last.unlisted_views.is_empty() {
                     exceptions.push((STALE_VIEWS_KEY, json!(last.unlisted_views)));
                 }
-                if !last.large_tables.is_empty() && matches!(self.source, ConnectionSource::Store { .. }) {
+                if !last.large_tables.is_empty()
+                    && matches!(self.source, ConnectionSource::Store { .. })
+                {
                     exceptions.push((FREE_SPACE_KEY, json!(last.large_tables)));
                 }
             }
@@ -160,7 +165,10 @@ impl PostgreSqlConnector {
         self.scan_locked(&mut failed_at).await
     }
 
-    async fn scan_locked(&self, failed_at: &mut Option<Instant>) -> Result<Vec<Finding>, TargetError> {
+    async fn scan_locked(
+        &self,
+        failed_at: &mut Option<Instant>,
+    ) -> Result<Vec<Finding>, TargetError> {
         // Set in advance, so that a canceled scan also counts as failed.
         *failed_at = Some(Instant::now());
         let connection = self.connect("domicile-rights-surveyor").await?;
@@ -174,7 +182,8 @@ impl PostgreSqlConnector {
                 .await
         });
         let result = tokio::time::timeout(self.limits.response, scan).await;
-        let result = result.unwrap_or_else(|_| Err(ConnectorError::timed_out(ACTION, self.limits.response)));
+        let result =
+            result.unwrap_or_else(|_| Err(ConnectorError::timed_out(ACTION, self.limits.response)));
         let findings = result.map_err(|error| error.failure)?;
         *failed_at = None;
         Ok(findings)

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rule_scope::find_polymorphic_columns;
 use super::report::{CoveredTables, ReportBuilder, format_names};
-use super::snapshot::{TableWithIdentifier, CatalogSnapshot};
-use crate::polymorphic_columns::{discriminator_column, normalize_name};
+use super::rule_scope::find_polymorphic_columns;
+use super::snapshot::{CatalogSnapshot, TableWithIdentifier};
 use crate::legacy_text;
+use crate::polymorphic_columns::{discriminator_column, normalize_name};
 use domicile_api::rights_targets::TableErasure;
 use domicile_ledger::model::Severity;
 
@@ -18,7 +18,12 @@ const MIN_LOOK_ALIKE_COLUMNS: i64 = 3;
 const STATEMENT_HISTORY_EXTENSIONS: [&str; 3] = ["pg_qualstats", "pg_stat_monitor", "powa"];
 
 /// Adds the findings about data copies to `report`.
-pub fn check(snapshot: &CatalogSnapshot, rules: &[TableErasure], covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+pub fn check(
+    snapshot: &CatalogSnapshot,
+    rules: &[TableErasure],
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
     for view in snapshot.views.iter().filter(|v| !covered.contains(v.oid)) {
         let name = &view.name;
         report.add_omission(
@@ -98,8 +103,18 @@ fn check_related_tables(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) 
 
 /// Reports unlisted tables that have the same columns as a listed one, or a column that is named
 /// like an identifier.
-fn check_similar_tables(snapshot: &CatalogSnapshot, rules: &[TableErasure], covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
-    for look_alike in snapshot.similar.look_alikes.iter().filter(|t| !covered.contains(t.oid)) {
+fn check_similar_tables(
+    snapshot: &CatalogSnapshot,
+    rules: &[TableErasure],
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
+    for look_alike in snapshot
+        .similar
+        .look_alikes
+        .iter()
+        .filter(|t| !covered.contains(t.oid))
+    {
         let (name, original) = (&look_alike.name, &look_alike.original);
         if look_alike.columns >= MIN_LOOK_ALIKE_COLUMNS || name.starts_with(original.as_str()) {
             report.add_omission(
@@ -113,8 +128,16 @@ fn check_similar_tables(snapshot: &CatalogSnapshot, rules: &[TableErasure], cove
             );
         }
     }
-    let polymorphic: BTreeSet<String> = find_polymorphic_columns(snapshot, rules).iter().map(|m| normalize_name(m.column)).collect();
-    for table in snapshot.similar.with_identifier_columns.iter().filter(|n| !covered.contains(n.oid)) {
+    let polymorphic: BTreeSet<String> = find_polymorphic_columns(snapshot, rules)
+        .iter()
+        .map(|m| normalize_name(m.column))
+        .collect();
+    for table in snapshot
+        .similar
+        .with_identifier_columns
+        .iter()
+        .filter(|n| !covered.contains(n.oid))
+    {
         let name = &table.name;
         let Some((column, discriminator)) = identifier_column(table, &polymorphic) else {
             continue;
@@ -149,15 +172,21 @@ fn identifier_column<'n>(
     table: &'n TableWithIdentifier,
     polymorphic: &BTreeSet<String>,
 ) -> Option<(&'n str, Option<&'n str>)> {
-    let discriminator = |column: &str| discriminator_column(column, table.columns.iter().map(String::as_str));
+    let discriminator =
+        |column: &str| discriminator_column(column, table.columns.iter().map(String::as_str));
     let candidates = || table.identifier_columns.iter().map(String::as_str);
     let unambiguous = candidates().find(|column| !polymorphic.contains(&normalize_name(column)));
-    let column = unambiguous.or_else(|| candidates().find(|column| discriminator(column).is_some()))?;
+    let column =
+        unambiguous.or_else(|| candidates().find(|column| discriminator(column).is_some()))?;
     Some((column, discriminator(column)))
 }
 
 /// Reports other databases, publications, subscriptions and large objects.
-fn check_external_copies(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+fn check_external_copies(
+    snapshot: &CatalogSnapshot,
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
     for database in &snapshot.databases {
         let name = &database.name;
         report.add_omission(
@@ -229,7 +258,10 @@ fn check_external_copies(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>
 /// and old prepared transactions.
 fn check_server_state(snapshot: &CatalogSnapshot, report: &mut ReportBuilder) {
     let has_extension = |name: &str| snapshot.extensions.iter().any(|e| e.name == name);
-    for name in STATEMENT_HISTORY_EXTENSIONS.into_iter().filter(|name| has_extension(name)) {
+    for name in STATEMENT_HISTORY_EXTENSIONS
+        .into_iter()
+        .filter(|name| has_extension(name))
+    {
         report.add_omission(
             "extensions",
             &format!("extension {name}"),

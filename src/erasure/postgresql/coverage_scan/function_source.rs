@@ -36,7 +36,8 @@ pub struct ReferencedTable {
     /// The table's name, as written in a workflow.
     pub full_name: String,
     /// Whether the worker's role has `USAGE` on the table's schema.
-    #[serde(rename = "usable")] pub has_schema_usage: bool,
+    #[serde(rename = "usable")]
+    pub has_schema_usage: bool,
     pub may_select: bool,
     pub may_insert: bool,
     pub may_update: bool,
@@ -190,14 +191,22 @@ pub fn scan_source(text: &str) -> SourceReferences {
     // For each open parenthesis, whether it contains a query. `extract(year FROM born)` reads no
     // table.
     let mut queries = vec![false];
-    let keyword_at = |position: usize, keyword: &str| tokens.get(position).is_some_and(|t| t.is_keyword(keyword));
+    let keyword_at = |position: usize, keyword: &str| {
+        tokens.get(position).is_some_and(|t| t.is_keyword(keyword))
+    };
     let mut position = 0;
     while let Some(token) = tokens.get(position) {
-        let preceded_by = |keyword| position.checked_sub(1).is_some_and(|b| keyword_at(b, keyword));
+        let preceded_by = |keyword| {
+            position
+                .checked_sub(1)
+                .is_some_and(|b| keyword_at(b, keyword))
+        };
         let in_query = queries.last().copied().unwrap_or(false);
         let operation = match token {
             Token::Word(w) => match w.as_str() {
-                "into" if preceded_by("insert") || preceded_by("merge") => Some(TableOperation::Insert),
+                "into" if preceded_by("insert") || preceded_by("merge") => {
+                    Some(TableOperation::Insert)
+                }
                 "update" if !preceded_by("for") && !preceded_by("do") && !preceded_by("key") => {
                     Some(TableOperation::Update)
                 }
@@ -219,7 +228,9 @@ pub fn scan_source(text: &str) -> SourceReferences {
                     *last = true;
                 }
             }
-            t if t.is_keyword("return") && keyword_at(position + 1, "null") => references.returns_null = true,
+            t if t.is_keyword("return") && keyword_at(position + 1, "null") => {
+                references.returns_null = true
+            }
             _ => {}
         }
         position += 1;
@@ -232,7 +243,10 @@ pub fn scan_source(text: &str) -> SourceReferences {
                 }
                 // `UPDATE` is excluded, because it also appears without a table, as in
                 // `tg_op IN ('INSERT', 'UPDATE')`.
-                None => references.has_dynamic_table |= matches!(operation, TableOperation::Insert | TableOperation::Delete),
+                None => {
+                    references.has_dynamic_table |=
+                        matches!(operation, TableOperation::Insert | TableOperation::Delete)
+                }
             }
         } else if let Some((name, length)) = parse_name_at(&tokens, position - 1)
             && tokens.get(position - 1 + length) == Some(&Token::Symbol('('))
@@ -305,14 +319,20 @@ pub fn table_accesses<'a>(
 /// Returns the search path that a function sets for itself.
 fn function_search_path(function: &FunctionDefinition) -> Option<Vec<String>> {
     let settings = function.settings.iter();
-    let path = settings.filter_map(|s| s.strip_prefix("search_path=")).next()?;
+    let path = settings
+        .filter_map(|s| s.strip_prefix("search_path="))
+        .next()?;
     let schemas = path.split(',').map(|s| s.trim().trim_matches('"'));
     Some(schemas.map(str::to_owned).collect())
 }
 
 /// Resolves a table name, and returns the table with whether the search path finds it. A name that
 /// is not on the search path resolves only if exactly one table has it.
-fn resolve_table<'a>(name: &ObjectName, path: &[String], tables: &'a [ReferencedTable]) -> Option<(&'a ReferencedTable, bool)> {
+fn resolve_table<'a>(
+    name: &ObjectName,
+    path: &[String],
+    tables: &'a [ReferencedTable],
+) -> Option<(&'a ReferencedTable, bool)> {
     let mut candidates = tables.iter().filter(|t| t.name == name.name);
     if let Some(schema) = &name.schema {
         return candidates.find(|t| t.schema == *schema).map(|t| (t, true));

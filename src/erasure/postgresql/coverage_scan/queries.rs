@@ -27,9 +27,9 @@ macro_rules! workflow_table_name {
     ($table:literal) => {
         concat!(
             "(SELECT CASE of_name.nspname WHEN 'public' THEN '' ELSE ",
-            literal!("of_name.nspname"),
+            quoted_name!("of_name.nspname"),
             " || '.' END || ",
-            literal!("named.relname"),
+            quoted_name!("named.relname"),
             " FROM pg_class AS named JOIN pg_namespace AS of_name ON of_name.oid = named.relnamespace WHERE named.oid = ",
             $table,
             ")"

@@ -139,7 +139,13 @@ impl ReportBuilder {
     ///
     /// `object`, `legacy` (see [`legacy_text`]) and `kind`, which names the summary of too many
     /// omissions, are frozen: `spec.acceptedOmissions` can refer to each of them.
-    pub fn add_omission(&mut self, kind: &'static str, object: &str, detail: String, legacy: String) {
+    pub fn add_omission(
+        &mut self,
+        kind: &'static str,
+        object: &str,
+        detail: String,
+        legacy: String,
+    ) {
         let finding = Finding::new(Severity::Omission, detail).with_object(object);
         self.add(kind, finding.with_legacy_detail(legacy));
     }
@@ -208,7 +214,11 @@ pub struct ScanReport {
 /// Formats a list of names for a message, abbreviating a long list.
 #[must_use]
 pub fn format_names(names: &[&str]) -> String {
-    let listed = names.iter().take(MAX_LISTED_NAMES).copied().collect::<Vec<_>>();
+    let listed = names
+        .iter()
+        .take(MAX_LISTED_NAMES)
+        .copied()
+        .collect::<Vec<_>>();
     match names.len().saturating_sub(MAX_LISTED_NAMES) {
         0 => listed.join(", "),
         more => format!("{} and {more} more", listed.join(", ")),

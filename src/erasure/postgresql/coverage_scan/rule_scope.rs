@@ -2,7 +2,7 @@
 //! that match nothing, and rows that also identify another data subject.
 
 use super::report::ReportBuilder;
-use super::snapshot::{ListedColumn, CatalogSnapshot, UnmatchedFilter};
+use super::snapshot::{CatalogSnapshot, ListedColumn, UnmatchedFilter};
 use crate::cascading_deletes::multi_party_warnings;
 use crate::polymorphic_columns::{discriminator_column, missing_filter_finding};
 use domicile_api::rights_targets::TableErasure;
@@ -15,7 +15,9 @@ pub fn check(snapshot: &CatalogSnapshot, rules: &[TableErasure], report: &mut Re
         column,
         discriminator,
         ..
-    } in find_polymorphic_columns(snapshot, rules).iter().filter(|m| !m.is_filtered)
+    } in find_polymorphic_columns(snapshot, rules)
+        .iter()
+        .filter(|m| !m.is_filtered)
     {
         // The kind is frozen: see `ReportBuilder::add_omission`.
         report.add(
@@ -53,7 +55,10 @@ pub struct PolymorphicColumn<'s> {
 }
 
 /// Returns the polymorphic columns that the rules match.
-pub fn find_polymorphic_columns<'s>(snapshot: &'s CatalogSnapshot, rules: &'s [TableErasure]) -> Vec<PolymorphicColumn<'s>> {
+pub fn find_polymorphic_columns<'s>(
+    snapshot: &'s CatalogSnapshot,
+    rules: &'s [TableErasure],
+) -> Vec<PolymorphicColumn<'s>> {
     let mut polymorphic = Vec::new();
     for listed in snapshot.listed.iter().filter(|listed| listed.root) {
         let Some(rule) = rules.get(listed.rule) else {
@@ -62,15 +67,19 @@ pub fn find_polymorphic_columns<'s>(snapshot: &'s CatalogSnapshot, rules: &'s [T
         let columns = snapshot.columns.iter().filter(|c| c.table == listed.oid);
         let columns: Vec<&ListedColumn> = columns.collect();
         // A foreign key refers to only one table, so it is not polymorphic.
-        let is_foreign_key = |name: &&String| columns.iter().any(|c| c.name == **name && c.in_foreign_key);
+        let is_foreign_key =
+            |name: &&String| columns.iter().any(|c| c.name == **name && c.in_foreign_key);
         let matched = rule.columns.keys().chain(rule.follow.keys());
         for column in matched.filter(|name| !is_foreign_key(name)) {
             let names = columns.iter().map(|c| c.name.as_str());
-            polymorphic.extend(discriminator_column(column, names).map(|discriminator| PolymorphicColumn {
-                table: &listed.name,
-                column,
-                discriminator,
-                is_filtered: rule.only.contains_key(discriminator) || rule.columns.contains_key(discriminator),
+            polymorphic.extend(discriminator_column(column, names).map(|discriminator| {
+                PolymorphicColumn {
+                    table: &listed.name,
+                    column,
+                    discriminator,
+                    is_filtered: rule.only.contains_key(discriminator)
+                        || rule.columns.contains_key(discriminator),
+                }
             }));
         }
     }

@@ -186,7 +186,8 @@ pub struct PublishedTable {
     /// Whether the publication includes updates.
     pub updates: bool,
     /// Whether the table has a replica identity.
-    #[serde(rename = "identity")] pub has_replica_identity: bool,
+    #[serde(rename = "identity")]
+    pub has_replica_identity: bool,
 }
 
 /// A listed table that a subscription replicates into.
@@ -206,7 +207,8 @@ pub struct UniqueIndex {
     /// The key columns, including those used in expressions.
     pub columns: Vec<String>,
     /// Whether the index is `NULLS NOT DISTINCT`.
-    #[serde(rename = "nulls_too")] pub nulls_not_distinct: bool,
+    #[serde(rename = "nulls_too")]
+    pub nulls_not_distinct: bool,
 }
 
 /// A column of a listed table.
@@ -220,7 +222,8 @@ pub struct ListedColumn {
     pub never_null: bool,
     /// Whether the column may refer to a large object.
     pub large_object: bool,
-    #[serde(rename = "refers")] pub in_foreign_key: bool,
+    #[serde(rename = "refers")]
+    pub in_foreign_key: bool,
 }
 
 /// An `only` filter whose value no row has, according to the planner statistics.
@@ -237,7 +240,8 @@ pub struct LookAlikeTable {
     pub oid: u32,
     pub name: String,
     /// The name of the listed table.
-    #[serde(rename = "of")] pub original: String,
+    #[serde(rename = "of")]
+    pub original: String,
     /// The number of columns.
     pub columns: i64,
 }
@@ -248,7 +252,8 @@ pub struct TableWithIdentifier {
     pub oid: u32,
     pub name: String,
     /// The columns that are named like an identifier.
-    #[serde(rename = "alike")] pub identifier_columns: Vec<String>,
+    #[serde(rename = "alike")]
+    pub identifier_columns: Vec<String>,
     /// All columns of the table.
     pub columns: Vec<String>,
 }

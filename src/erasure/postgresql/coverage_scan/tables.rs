@@ -2,7 +2,7 @@
 //! fail or leave rows behind.
 
 use super::report::{CoveredTables, ReportBuilder};
-use super::snapshot::{IncomingKey, CatalogSnapshot};
+use super::snapshot::{CatalogSnapshot, IncomingKey};
 use crate::legacy_text;
 use crate::postgresql::catalog::quote_table_name;
 use crate::postgresql::finding_kinds as kinds;
@@ -71,7 +71,8 @@ fn can_refer_to_deleted_row(key: &IncomingKey, covered: &CoveredTables<'_>) -> b
     let mut deleting = covered
         .rules(key.parent)
         .filter(|r| r.clear_columns.is_empty());
-    let only_unshared = covered.deletes_from(key.parent) && deleting.all(|r| !r.referenced_by.is_empty());
+    let only_unshared =
+        covered.deletes_from(key.parent) && deleting.all(|r| !r.referenced_by.is_empty());
     let finds_own_rows = covered
         .rules(key.child)
         .any(|r| !clears_only_matched_columns(r) || !r.columns.is_empty());
@@ -97,7 +98,11 @@ fn add_rule_advice(key: &IncomingKey, covered: &CoveredTables<'_>) -> String {
     )
 }
 
-fn check_unlisted_child(key: &IncomingKey, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+fn check_unlisted_child(
+    key: &IncomingKey,
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
     let IncomingKey {
         name,
         child_name,
@@ -138,7 +143,9 @@ fn check_unlisted_child(key: &IncomingKey, covered: &CoveredTables<'_>, report: 
 /// unless a referencing column is cleared.
 fn check_listed_child(key: &IncomingKey, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
     if covered.deletes_from(key.child) {
-        if !matches!(key.action.as_str(), "c" | "n" | "d") && may_belong_to_other_subjects(key, covered) {
+        if !matches!(key.action.as_str(), "c" | "n" | "d")
+            && may_belong_to_other_subjects(key, covered)
+        {
             report_other_subjects_rows(key, covered, report);
         }
         return;
@@ -154,7 +161,9 @@ fn check_listed_child(key: &IncomingKey, covered: &CoveredTables<'_>, report: &m
             |c: &String| rule.clear_columns.contains(c) && !rule.clear_with.contains_key(c);
         key.columns.iter().any(cleared)
     };
-    let keeps_reference = covered.clearing_rules(key.child).any(|rule| !clears_key(rule));
+    let keeps_reference = covered
+        .clearing_rules(key.child)
+        .any(|rule| !clears_key(rule));
     match key.action.as_str() {
         "n" | "d" => {}
         "c" => report.add_message(
@@ -195,15 +204,21 @@ fn may_belong_to_other_subjects(key: &IncomingKey, covered: &CoveredTables<'_>) 
         let columns = covered.rules(table).flat_map(|rule| &rule.columns);
         columns.collect::<Vec<(&String, &String)>>()
     };
-    let (child, parent) = (identifier_columns(key.child), identifier_columns(key.parent));
+    let (child, parent) = (
+        identifier_columns(key.child),
+        identifier_columns(key.parent),
+    );
     let shares_identifier = parent
         .iter()
         .any(|(_, id)| child.iter().any(|(_, other)| other == id));
     let refers_to_subject = parent.iter().any(|&(column, _)| {
         let mut pairs = key.columns.iter().zip(&key.referenced);
-        pairs.any(|(child_column, referenced)| referenced == column && !is_matched(child_column, key, covered))
+        pairs.any(|(child_column, referenced)| {
+            referenced == column && !is_matched(child_column, key, covered)
+        })
     });
-    !parent.is_empty() && (refers_to_subject || key.child == key.parent || !child.is_empty() && !shares_identifier)
+    !parent.is_empty()
+        && (refers_to_subject || key.child == key.parent || !child.is_empty() && !shares_identifier)
 }
 
 /// Returns whether a rule of the referencing table matches this column of a key. In a key that no
@@ -214,7 +229,11 @@ fn is_matched(column: &str, key: &IncomingKey, covered: &CoveredTables<'_>) -> b
         .any(|rule| matches_column(rule, column))
 }
 
-fn report_other_subjects_rows(key: &IncomingKey, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+fn report_other_subjects_rows(
+    key: &IncomingKey,
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
     // Earlier releases did not report a key of which a rule matches a part, and an upgrade must not make a working target unready.
     let is_partly_matched = key.columns.iter().any(|c| is_matched(c, key, covered));
     let severity = if is_partly_matched {
@@ -243,7 +262,11 @@ fn report_other_subjects_rows(key: &IncomingKey, covered: &CoveredTables<'_>, re
     );
 }
 
-fn check_column_constraints(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
+fn check_column_constraints(
+    snapshot: &CatalogSnapshot,
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
     let table_name = |oid| {
         let table = snapshot.listed.iter().find(|l| l.oid == oid);
         table.map_or("?", |t| t.name.as_str())
@@ -272,7 +295,8 @@ fn check_column_constraints(snapshot: &CatalogSnapshot, covered: &CoveredTables<
                     None => unique.nulls_not_distinct,
                 }
         };
-        let violates_index = |rule: &TableErasure| unique.columns.iter().all(|c| is_constant(rule, c));
+        let violates_index =
+            |rule: &TableErasure| unique.columns.iter().all(|c| is_constant(rule, c));
         if !unique.columns.is_empty() && covered.clearing_rules(unique.table).any(violates_index) {
             report.add_message(
                 Severity::Blocking,
@@ -289,8 +313,16 @@ fn check_column_constraints(snapshot: &CatalogSnapshot, covered: &CoveredTables<
     }
 }
 
-fn check_replica_identity(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
-    for published in snapshot.publications.iter().filter(|p| !p.has_replica_identity) {
+fn check_replica_identity(
+    snapshot: &CatalogSnapshot,
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
+    for published in snapshot
+        .publications
+        .iter()
+        .filter(|p| !p.has_replica_identity)
+    {
         let operation = if published.deletes && covered.deletes_from(published.table) {
             "delete"
         } else if published.updates && covered.clearing_rules(published.table).next().is_some() {

@@ -3,9 +3,11 @@
 
 use std::collections::HashSet;
 
+use super::function_source::{
+    FunctionDefinition, TableAccess, TableOperation, scan_source, table_accesses,
+};
 use super::report::{CoveredTables, ReportBuilder};
 use super::snapshot::{CatalogSnapshot, Trigger};
-use super::function_source::{TableOperation, FunctionDefinition, TableAccess, scan_source, table_accesses};
 use crate::legacy_text;
 use crate::postgresql::finding_kinds as kinds;
 use crate::postgresql::statements::quote_ident;
@@ -18,17 +20,31 @@ const LO_MANAGE_FUNCTION: &str = "lo_manage";
 /// Adds the findings about triggers to `report`.
 pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
     let trigger_key = |t: &Trigger| (t.name.clone(), t.function);
-    let parent_triggers = snapshot.triggers.iter().filter(|t| !covered.is_partition(t.table));
+    let parent_triggers = snapshot
+        .triggers
+        .iter()
+        .filter(|t| !covered.is_partition(t.table));
     let parent_triggers: HashSet<(String, u32)> = parent_triggers.map(trigger_key).collect();
     // Partitions inherit their parent's triggers, which are reported only once.
-    let is_inherited = |t: &&Trigger| covered.is_partition(t.table) && parent_triggers.contains(&trigger_key(t));
+    let is_inherited =
+        |t: &&Trigger| covered.is_partition(t.table) && parent_triggers.contains(&trigger_key(t));
     for trigger in snapshot.triggers.iter().filter(|t| !is_inherited(t)) {
         let fires = (trigger.fires_on_delete() && covered.deletes_from(trigger.table))
-            || (trigger.fires_on_update() && covered.clearing_rules(trigger.table).next().is_some());
-        let Some(function) = snapshot.functions.iter().find(|f| f.oid == trigger.function) else {
+            || (trigger.fires_on_update()
+                && covered.clearing_rules(trigger.table).next().is_some());
+        let Some(function) = snapshot
+            .functions
+            .iter()
+            .find(|f| f.oid == trigger.function)
+        else {
             continue;
         };
-        for access in table_accesses(trigger.function, &snapshot.functions, &snapshot.referenced_tables, &snapshot.search_path) {
+        for access in table_accesses(
+            trigger.function,
+            &snapshot.functions,
+            &snapshot.referenced_tables,
+            &snapshot.search_path,
+        ) {
             if fires {
                 check_access(trigger, &access, report);
             }
@@ -77,12 +93,19 @@ pub fn check(snapshot: &CatalogSnapshot, covered: &CoveredTables<'_>, report: &m
 }
 
 fn qualified_name(function: &FunctionDefinition) -> String {
-    format!("{}.{}", quote_ident(&function.schema), quote_ident(&function.name))
+    format!(
+        "{}.{}",
+        quote_ident(&function.schema),
+        quote_ident(&function.name)
+    )
 }
 
 /// Returns the statement that makes a function run with its owner's privileges.
 fn security_definer_sql(function: &FunctionDefinition) -> String {
-    format!("ALTER FUNCTION {} SECURITY DEFINER", qualified_name(function))
+    format!(
+        "ALTER FUNCTION {} SECURITY DEFINER",
+        qualified_name(function)
+    )
 }
 
 /// Reports a missing privilege or search path entry, which would fail every erasure that fires the
@@ -115,8 +138,16 @@ fn check_access(trigger: &Trigger, access: &TableAccess<'_>, report: &mut Report
 }
 
 /// Reports a table that the trigger writes to and that no rule covers.
-fn check_destination(trigger: &Trigger, access: &TableAccess<'_>, covered: &CoveredTables<'_>, report: &mut ReportBuilder) {
-    let writes = matches!(access.operation, TableOperation::Insert | TableOperation::Update);
+fn check_destination(
+    trigger: &Trigger,
+    access: &TableAccess<'_>,
+    covered: &CoveredTables<'_>,
+    report: &mut ReportBuilder,
+) {
+    let writes = matches!(
+        access.operation,
+        TableOperation::Insert | TableOperation::Update
+    );
     let accessed_table = &access.table.full_name;
     if writes && !covered.contains(access.table.oid) {
         report.add_omission(

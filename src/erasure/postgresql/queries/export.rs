@@ -51,7 +51,11 @@ pub fn export_groups(rules: &[ResolvedRule]) -> Vec<ExportGroup> {
     let mut groups: Vec<ExportGroup> = Vec::new();
     for (index, rule) in rules.iter().enumerate() {
         let only_columns = rule.clears_reference.then(|| {
-            let mut only_columns: Vec<String> = rule.cleared_columns.iter().map(|c| c.column.clone()).collect();
+            let mut only_columns: Vec<String> = rule
+                .cleared_columns
+                .iter()
+                .map(|c| c.column.clone())
+                .collect();
             only_columns.sort_unstable();
             only_columns
         });
@@ -64,10 +68,17 @@ pub fn export_groups(rules: &[ResolvedRule]) -> Vec<ExportGroup> {
             continue;
         }
         let full_rows = |(_, r): &(usize, &ResolvedRule)| r.oid == rule.oid && !r.clears_reference;
-        let full_rows = rules.iter().enumerate().filter(full_rows).map(|(index, _)| index);
+        let full_rows = rules
+            .iter()
+            .enumerate()
+            .filter(full_rows)
+            .map(|(index, _)| index);
         groups.push(ExportGroup {
             rules: vec![index],
-            excluded_rules: only_columns.iter().flat_map(|_| full_rows.clone()).collect(),
+            excluded_rules: only_columns
+                .iter()
+                .flat_map(|_| full_rows.clone())
+                .collect(),
             only_columns,
         });
     }
@@ -80,12 +91,21 @@ pub fn export_groups(rules: &[ResolvedRule]) -> Vec<ExportGroup> {
 /// 1-based column number. It then returns the row itself as JSON, tagged with 0, in which those
 /// values are null.
 #[must_use]
-pub fn export_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, group: &ExportGroup, columns: &[ExportColumn]) -> String {
+pub fn export_sql(
+    rules: &[ResolvedRule],
+    layout: &ParameterLayout<'_>,
+    group: &ExportGroup,
+    columns: &[ExportColumn],
+) -> String {
     let mut builder = StatementBuilder::new(rules, layout);
     // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
-    let mut row_ids = builder.row_ids_sql_with(&group.rules, StatementBuilder::select_rows_with_shared);
+    let mut row_ids =
+        builder.row_ids_sql_with(&group.rules, StatementBuilder::select_rows_with_shared);
     if !group.excluded_rules.is_empty() {
-        row_ids = format!("({row_ids}) EXCEPT ({})", builder.row_ids_sql(&group.excluded_rules));
+        row_ids = format!(
+            "({row_ids}) EXCEPT ({})",
+            builder.row_ids_sql(&group.excluded_rules)
+        );
     }
     let first_rule = group.rules.first().and_then(|index| rules.get(*index));
     let max_inline_bytes = MAX_INLINE_ROW_BYTES / columns.len().max(1);
@@ -144,8 +164,8 @@ pub fn export_sql(rules: &[ResolvedRule], layout: &ParameterLayout<'_>, group: &
 mod tests {
     use super::super::tests::{column, rule};
     use super::*;
-    use crate::postgresql::table_joins::{TableJoin, ColumnPair};
     use crate::postgresql::column_types::MatchableType;
+    use crate::postgresql::table_joins::{ColumnPair, TableJoin};
 
     fn joined_rule(oid: u32, column: &str, clear: &[&str]) -> ResolvedRule {
         let pair = ColumnPair {
@@ -196,7 +216,10 @@ mod tests {
     #[test]
     fn exports_rows_found_by_several_rules_once() {
         let text_column = |name| vec![column(name, MatchableType::Text, None)];
-        let rules = [rule(1, text_column("a"), &[]), rule(1, text_column("b"), &["b"])];
+        let rules = [
+            rule(1, text_column("a"), &[]),
+            rule(1, text_column("b"), &["b"]),
+        ];
         let (layout, groups) = (ParameterLayout::new(&rules), export_groups(&rules));
         let columns = [ExportColumn {
             name: "o\"k".into(),

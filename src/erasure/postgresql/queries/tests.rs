@@ -1,9 +1,9 @@
 //! Tests the text of the generated statements. The tests in `tests/rights/connectors` run them
 //! against PostgreSQL.
 
+use super::super::column_types::MatchableType;
 use super::super::comparison::ColumnComparison;
 use super::super::table_joins::ColumnPair;
-use super::super::column_types::MatchableType;
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 
@@ -77,7 +77,11 @@ fn rules_share_identical_parameters() {
     let rules = [
         rule(1, text_column("id", None), &[]),
         rule(2, text_column("customer", None), &[]),
-        rule(3, text_column("customer", Some(ComparisonMode::AnyCase)), &[]),
+        rule(
+            3,
+            text_column("customer", Some(ComparisonMode::AnyCase)),
+            &[],
+        ),
     ];
     let layout = ParameterLayout::new(&rules);
     let first_params: Vec<usize> = layout.sources.iter().map(|(first, _)| *first).collect();
@@ -88,7 +92,11 @@ fn rules_share_identical_parameters() {
 
 #[test]
 fn finds_child_rows_through_parent_rows() {
-    let parent = rule(1, vec![column("id", MatchableType::Integer, None)], &["name"]);
+    let parent = rule(
+        1,
+        vec![column("id", MatchableType::Integer, None)],
+        &["name"],
+    );
     let mut child = rule(2, Vec::new(), &[]);
     child.joins = vec![TableJoin {
         rules: vec![0],

@@ -51,7 +51,10 @@ fn table(oid: u32) -> CatalogTable {
     }
 }
 
-fn resolve_with(change: impl FnOnce(&mut CatalogTable), rule: TableErasure) -> Result<Vec<ResolvedRule>, TargetError> {
+fn resolve_with(
+    change: impl FnOnce(&mut CatalogTable),
+    rule: TableErasure,
+) -> Result<Vec<ResolvedRule>, TargetError> {
     let mut table = table(7);
     change(&mut table);
     let catalog = Catalog {
@@ -62,7 +65,12 @@ fn resolve_with(change: impl FnOnce(&mut CatalogTable), rule: TableErasure) -> R
 }
 
 /// Asserts that the rule is rejected with this reason, and with a message that contains `message`.
-fn assert_rejected(change: impl FnOnce(&mut CatalogTable), rule: TableErasure, reason: FailureReason, message: &str) {
+fn assert_rejected(
+    change: impl FnOnce(&mut CatalogTable),
+    rule: TableErasure,
+    reason: FailureReason,
+    message: &str,
+) {
     let failure = resolve_with(change, rule).unwrap_err();
     assert_eq!(failure.reason, reason, "{failure}");
     assert!(failure.detail.contains(message), "{failure}");
@@ -71,17 +79,52 @@ fn assert_rejected(change: impl FnOnce(&mut CatalogTable), rule: TableErasure, r
 #[test]
 fn rejects_unsupported_tables_and_missing_privileges() {
     let (basic_rule, refused) = (|| rule("a", "id", &[]), FailureReason::Refused);
-    assert_rejected(|t| t.relkind = "v".into(), basic_rule(), refused, "is a view");
-    assert_rejected(|t| t.relkind = "f".into(), basic_rule(), refused, "foreign table");
-    assert_rejected(|t| t.relkind = "S".into(), basic_rule(), refused, "is not a table");
-    assert_rejected(|t| t.row_security_active = true, basic_rule(), refused, "BYPASSRLS");
+    assert_rejected(
+        |t| t.relkind = "v".into(),
+        basic_rule(),
+        refused,
+        "is a view",
+    );
+    assert_rejected(
+        |t| t.relkind = "f".into(),
+        basic_rule(),
+        refused,
+        "foreign table",
+    );
+    assert_rejected(
+        |t| t.relkind = "S".into(),
+        basic_rule(),
+        refused,
+        "is not a table",
+    );
+    assert_rejected(
+        |t| t.row_security_active = true,
+        basic_rule(),
+        refused,
+        "BYPASSRLS",
+    );
     let qualified_rule = rule("s.a", "id", &[]);
-    assert_rejected(|t| t.has_schema_usage = false, qualified_rule, refused, "schema s:");
-    assert_rejected(|t| t.may_delete = false, basic_rule(), refused, "GRANT DELETE");
+    assert_rejected(
+        |t| t.has_schema_usage = false,
+        qualified_rule,
+        refused,
+        "schema s:",
+    );
+    assert_rejected(
+        |t| t.may_delete = false,
+        basic_rule(),
+        refused,
+        "GRANT DELETE",
+    );
     let unreadable = |t: &mut CatalogTable| t.columns.get_mut("id").unwrap().may_select = false;
     assert_rejected(unreadable, basic_rule(), refused, "GRANT SELECT");
     let read_only = |t: &mut CatalogTable| t.columns.get_mut("name").unwrap().may_update = false;
-    assert_rejected(read_only, rule("a", "id", &["name"]), refused, "GRANT UPDATE");
+    assert_rejected(
+        read_only,
+        rule("a", "id", &["name"]),
+        refused,
+        "GRANT UPDATE",
+    );
     assert_rejected(|_| {}, rule("a", "photo", &[]), refused, "of type bytea");
     assert_rejected(
         |_| {},
@@ -179,7 +222,10 @@ fn rejects_case_insensitive_comparison_of_numbers() {
 }
 
 /// Resolves the rules against tables with the OIDs 1, 2, … in rule order, and these keys.
-fn resolve_with_keys(rules: &[TableErasure], keys: &[KeyConstraint]) -> Result<Vec<ResolvedRule>, TargetError> {
+fn resolve_with_keys(
+    rules: &[TableErasure],
+    keys: &[KeyConstraint],
+) -> Result<Vec<ResolvedRule>, TargetError> {
     let tables = (0..rules.len()).map(|n| (n, table(u32::try_from(n).unwrap() + 1)));
     let catalog = Catalog {
         tables: tables.collect(),
@@ -338,7 +384,8 @@ fn follow_requires_all_columns_of_composite_key() {
 #[test]
 fn rejects_follow_to_unlisted_table_or_in_a_cycle() {
     let keys = [key(1, &["id"], None), key(2, &["id"], None)];
-    let failure = resolve_with_keys(&[follow_rule("ticket", &["parent"], "booking")], &keys).unwrap_err();
+    let failure =
+        resolve_with_keys(&[follow_rule("ticket", &["parent"], "booking")], &keys).unwrap_err();
     assert!(
         failure
             .detail

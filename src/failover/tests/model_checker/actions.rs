@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::scenario::Scenario;
-use super::state::{Action, Packet, WalRecord, State, WITNESS};
+use super::state::{Action, Packet, State, WITNESS, WalRecord};
 use crate::{Event, Message, Role, StandbyProgress, Term};
 
 /// Collects the actions that are enabled in `state`.
@@ -20,7 +20,8 @@ pub(super) fn enabled_actions(state: &State, actions: &mut Vec<Action>) {
         {
             actions.push(Action::Elect(id));
         }
-        if matches!(&instance.node.role, Role::Electing(e) if instance.pending_detaches == 0 && e.votes.len() > 1) {
+        if matches!(&instance.node.role, Role::Electing(e) if instance.pending_detaches == 0 && e.votes.len() > 1)
+        {
             actions.push(Action::Tick(id));
         }
         if instance.pending_detaches > 0 {
@@ -35,7 +36,10 @@ pub(super) fn enabled_actions(state: &State, actions: &mut Vec<Action>) {
         if instance.rebuilding_from.is_some() {
             actions.push(Action::RebuildDone(id));
         }
-        if instance.primary.is_some() && state.budget.writes > 0 && matches!(instance.node.role, Role::Primary(_)) {
+        if instance.primary.is_some()
+            && state.budget.writes > 0
+            && matches!(instance.node.role, Role::Primary(_))
+        {
             actions.push(Action::Write(id));
         }
         if let Some(upstream) = instance.upstream.and_then(|u| state.instances.get(&u))
@@ -44,13 +48,20 @@ pub(super) fn enabled_actions(state: &State, actions: &mut Vec<Action>) {
         {
             actions.push(Action::Receive(id));
         }
-        if state.budget.polls > 0 && instance.primary.is_some() && matches!(instance.node.role, Role::Primary(_)) {
+        if state.budget.polls > 0
+            && instance.primary.is_some()
+            && matches!(instance.node.role, Role::Primary(_))
+        {
             actions.push(Action::Poll(id));
         }
         if state.budget.crashes > 0 {
             actions.push(Action::Crash(id));
         }
-        if state.budget.wipes > 0 && instance.primary.is_none() && instance.promoting.is_none() && instance.has_data {
+        if state.budget.wipes > 0
+            && instance.primary.is_none()
+            && instance.promoting.is_none()
+            && instance.has_data
+        {
             actions.push(Action::Wipe(id));
         }
         if state.budget.spec_changes > 0 && matches!(instance.node.role, Role::Primary(_)) {
@@ -82,7 +93,11 @@ impl Scenario {
             Action::Elect(id) => {
                 next.budget.elections -= 1;
                 let instance = next.instances.get_mut(&id)?;
-                let term = instance.node.highest_term.max(instance.node.persistent.promised) + 1;
+                let term = instance
+                    .node
+                    .highest_term
+                    .max(instance.node.persistent.promised)
+                    + 1;
                 instance.node.run_for_election(0, term);
                 let effects = std::mem::take(&mut instance.node.effects);
                 next.execute(id, effects);
@@ -185,7 +200,8 @@ impl Scenario {
                                 streaming_for: 0,
                             },
                         );
-                        if standby.disk
+                        if standby
+                            .disk
                             .history
                             .iter()
                             .map(|e| e.term)

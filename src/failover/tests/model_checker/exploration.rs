@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use stateright::{Checker, Model};
 
 use super::scenario::Scenario;
-use super::state::{LATER_PRIMARY_COMMITS, Action, Violation, Budget};
+use super::state::{Action, Budget, LATER_PRIMARY_COMMITS, Violation};
 use crate::mutations::Mutation;
 use crate::tests::rng::Rng;
-use crate::{Durability, DesiredConfiguration};
+use crate::{DesiredConfiguration, Durability};
 
 /// The scenarios that are small enough to be searched exhaustively on any machine.
-const EXHAUSTIVE_SCENARIOS: [&str; 2] = ["3 voters, an election", "2 + witness, an election, a crash"];
+const EXHAUSTIVE_SCENARIOS: [&str; 2] =
+    ["3 voters, an election", "2 + witness, an election, a crash"];
 
 fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
     let budget = Budget {
@@ -61,7 +62,10 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
         (
             "3 voters, an election, two writes",
             Scenario {
-                budget: scale_budget(Budget { writes: 2, ..budget }),
+                budget: scale_budget(Budget {
+                    writes: 2,
+                    ..budget
+                }),
                 ..three.clone()
             },
         ),
@@ -78,7 +82,10 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
         (
             "2 + witness, an election, a crash",
             Scenario {
-                budget: scale_budget(Budget { crashes: 1, ..budget }),
+                budget: scale_budget(Budget {
+                    crashes: 1,
+                    ..budget
+                }),
                 ..two.clone()
             },
         ),
@@ -165,7 +172,10 @@ fn every_order_of_events_preserves_invariants() {
         );
         // If only the first primary acknowledges commits, the search proves nothing about the
         // commits of later primaries.
-        assert!(later_primary_committed || !exhaustive, "{name}: {LATER_PRIMARY_COMMITS}: never");
+        assert!(
+            later_primary_committed || !exhaustive,
+            "{name}: {LATER_PRIMARY_COMMITS}: never"
+        );
         for (property, path) in checker.discoveries() {
             if property != LATER_PRIMARY_COMMITS {
                 let actions = path.into_actions();
@@ -215,7 +225,8 @@ fn run_walks(scenario: &Scenario, first_seed: u64, deadline: Instant) -> WalkSta
                 return stats;
             }
         }
-        stats.later_primary_commits += u64::from(state.acknowledged.iter().any(|(term, _, _)| *term > 1));
+        stats.later_primary_commits +=
+            u64::from(state.acknowledged.iter().any(|(term, _, _)| *term > 1));
     }
     stats
 }
@@ -279,16 +290,17 @@ fn random_walks_detect_mutations() {
         }
         let first_seed = env_number_or("DOMICILE_FROM", known_seed);
         let started_at = Instant::now();
-        let found = scenarios(false)
-            .into_iter()
-            .nth(scenario_index)
-            .and_then(|(name, scenario)| {
-                let scenario = with_walk_budget(scenario, Some(mutation));
-                let stats = run_walks(&scenario, first_seed, Instant::now() + limit);
-                stats.failure.map(|(seed, failure)| {
-                    format!("{name}: {failure:?}, walk {seed}, step {}", stats.steps)
-                })
-            });
+        let found =
+            scenarios(false)
+                .into_iter()
+                .nth(scenario_index)
+                .and_then(|(name, scenario)| {
+                    let scenario = with_walk_budget(scenario, Some(mutation));
+                    let stats = run_walks(&scenario, first_seed, Instant::now() + limit);
+                    stats.failure.map(|(seed, failure)| {
+                        format!("{name}: {failure:?}, walk {seed}, step {}", stats.steps)
+                    })
+                });
         let elapsed = started_at.elapsed().as_secs_f64();
         println!("{mutation:?}: {found:?}, {elapsed:.1} s");
         if found.is_none() {

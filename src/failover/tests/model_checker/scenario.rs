@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::state::{Instance, ModelPrimary, Budget, State, ModelId, WITNESS};
+use super::state::{Budget, Instance, ModelId, ModelPrimary, State, WITNESS};
 use crate::mutations::Mutation;
 use crate::role::PrimaryState;
 use crate::{
-    Configuration, Durability, PersistentState, Era, LocalState, Node, WitnessState, Role, SyncQuorum, Timing,
-    DesiredConfiguration,
+    Configuration, DesiredConfiguration, Durability, Era, LocalState, Node, PersistentState, Role,
+    SyncQuorum, Timing, WitnessState,
 };
 
 const FOREVER: u64 = u64::MAX >> 10;

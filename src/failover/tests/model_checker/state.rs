@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::{Configuration, PersistentState, Effect, Event, EraHistory, Message, Node, WitnessState, SyncQuorum, Term};
+use crate::{
+    Configuration, Effect, EraHistory, Event, Message, Node, PersistentState, SyncQuorum, Term,
+    WitnessState,
+};
 
 pub(super) type ModelId = u8;
 pub(super) const WITNESS: ModelId = 9;
@@ -175,7 +178,12 @@ impl State {
     /// Returns whether the model drops a message because it is irrelevant without time. A new
     /// primary's first heartbeat to each instance is kept. Without it, no standby would follow, and
     /// the loss of that primary's commits could not be tested.
-    pub(super) fn should_drop(&self, from: ModelId, to: ModelId, message: &Message<ModelId>) -> bool {
+    pub(super) fn should_drop(
+        &self,
+        from: ModelId,
+        to: ModelId,
+        message: &Message<ModelId>,
+    ) -> bool {
         let serving_term = |m: &Message<ModelId>| match m {
             Message::Heartbeat {
                 configuration: config,
@@ -247,7 +255,9 @@ impl State {
         let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
-        let Some(config) = instance.promoting.take() else { return };
+        let Some(config) = instance.promoting.take() else {
+            return;
+        };
         let start = instance.wal.len() as u64;
         instance.primary = Some(ModelPrimary {
             term: config.term,
@@ -256,20 +266,27 @@ impl State {
         });
         let wal_at_promotion = instance.wal.clone();
         instance.wal.push((config.term, 0));
-        if self.quorums.get(&id).is_none_or(|r| *r != [config.sync.clone()]) {
+        if self
+            .quorums
+            .get(&id)
+            .is_none_or(|r| *r != [config.sync.clone()])
+        {
             self.fail(Violation::QuorumNotEnforced);
         }
         if !config.may_be_primary.contains(&id) {
             self.fail(Violation::NotPermitted);
         }
-        let lost = self
-            .acknowledged
-            .iter()
-            .any(|(term, index, record)| *term < config.term && wal_at_promotion.get(*index) != Some(record));
+        let lost = self.acknowledged.iter().any(|(term, index, record)| {
+            *term < config.term && wal_at_promotion.get(*index) != Some(record)
+        });
         if lost {
             self.fail(Violation::CommitLost);
         }
-        if self.promoted.insert(config.term, (id, wal_at_promotion)).is_some() {
+        if self
+            .promoted
+            .insert(config.term, (id, wal_at_promotion))
+            .is_some()
+        {
             self.fail(Violation::TwoPrimaries);
         }
         // Allow at least one write, because the first primary's writes prove nothing about later
@@ -282,7 +299,9 @@ impl State {
         let Some(instance) = self.instances.get_mut(&id) else {
             return;
         };
-        let Some(primary) = &mut instance.primary else { return };
+        let Some(primary) = &mut instance.primary else {
+            return;
+        };
         let confirmed = self
             .quorums
             .get(&id)

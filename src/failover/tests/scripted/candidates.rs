@@ -2,9 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::fixtures::{configuration, elected_candidate, era, step_down_notice, caught_up_vote, first_heartbeat, set, standby};
+use super::fixtures::{
+    caught_up_vote, configuration, elected_candidate, era, first_heartbeat, set, standby,
+    step_down_notice,
+};
 use crate::{
-    Configuration, WalState, PersistentState, Effect, Era, Event, Message, Node, Timing, DesiredConfiguration,
+    Configuration, DesiredConfiguration, Effect, Era, Event, Message, Node, PersistentState,
+    Timing, WalState,
 };
 
 /// Every voter sends pre-votes while there is no primary. It must still handle a catch-up request
@@ -132,7 +136,8 @@ fn early_vote_counts_only_after_own_vote() {
     );
     assert_eq!(effects, [], "the candidate has not voted yet");
     let effects = b.step(now + 10, Event::Detached { end: Some(100) });
-    let index_of = |predicate: fn(&Effect<&'static str>) -> bool| effects.iter().position(predicate);
+    let index_of =
+        |predicate: fn(&Effect<&'static str>) -> bool| effects.iter().position(predicate);
     let promised = index_of(|e| matches!(e, Effect::Persist(d) if d.coordinator == Some("b")));
     let proposed = index_of(|e| matches!(e, Effect::Send("c", Message::Accept { .. })));
     assert!(
@@ -184,10 +189,7 @@ fn promotion_may_outlast_lease_while_majority_responds() {
                 successor: None,
                 followers: BTreeSet::new(),
             };
-            assert!(
-                effects.contains(&Effect::Send("c", notice)),
-                "{effects:?}"
-            );
+            assert!(effects.contains(&Effect::Send("c", notice)), "{effects:?}");
         }
         aborted_at
     };
@@ -201,14 +203,22 @@ fn promotion_may_outlast_lease_while_majority_responds() {
 fn first_candidate_completes_pre_vote_before_timeout() {
     let sent_requests = |effects: &[Effect<&'static str>]| {
         let is_pre_vote = |e: &Effect<_>| matches!(e, Effect::Send("c", Message::PreVote { .. }));
-        let is_vote_request = |e: &Effect<_>| matches!(e, Effect::Send("c", Message::RequestVote { .. }));
-        (effects.iter().any(is_pre_vote), effects.iter().any(is_vote_request))
+        let is_vote_request =
+            |e: &Effect<_>| matches!(e, Effect::Send("c", Message::RequestVote { .. }));
+        (
+            effects.iter().any(is_pre_vote),
+            effects.iter().any(is_vote_request),
+        )
     };
     let (mut b, mut c) = (standby("b"), standby("c"));
     let pre_vote_time = |node: &mut Node<&'static str>| {
         (2_000..3_000).find(|now| sent_requests(&node.step(*now, Event::Tick)).0)
     };
-    assert_eq!(pre_vote_time(&mut c), None, "only the first candidate sends an early pre-vote");
+    assert_eq!(
+        pre_vote_time(&mut c),
+        None,
+        "only the first candidate sends an early pre-vote"
+    );
     assert_eq!(pre_vote_time(&mut b), Some(2_750));
     // The distant voter receives both the heartbeat and the pre-vote 40 ms later.
     let mut c = standby("c");
@@ -227,7 +237,9 @@ fn first_candidate_completes_pre_vote_before_timeout() {
         },
     );
     let response = effects.into_iter().find_map(|e| match e {
-        Effect::Send("b", message @ Message::PreVoteResponse { granted: true, .. }) => Some(message),
+        Effect::Send("b", message @ Message::PreVoteResponse { granted: true, .. }) => {
+            Some(message)
+        }
         _ => None,
     });
     let message = response.expect("the pre-vote is granted");
@@ -261,7 +273,9 @@ fn forced_promotion_uses_current_residency_policy() {
         let detach_effects = b.step(10_000, Event::AcceptDataLoss);
         assert!(detach_effects.contains(&Effect::Detach));
         let effects = b.step(10_010, Event::Detached { end: Some(100) });
-        effects.iter().any(|e| matches!(e, Effect::EnforceQuorum(_)))
+        effects
+            .iter()
+            .any(|e| matches!(e, Effect::EnforceQuorum(_)))
     };
     assert!(is_promoted(&["b"], &[]));
     assert!(!is_promoted(&["a"], &[]));
@@ -294,7 +308,9 @@ fn restarted_candidate_waits_full_detection_timeout() {
         let mut times = (10_000..30_000).step_by(50);
         times.find(|now| b.step(*now, Event::Tick).iter().any(is_pre_vote))
     };
-    let delay = |version, last_era, detection| first_pre_vote_time(version, last_era, detection).unwrap() - 10_000;
+    let delay = |version, last_era, detection| {
+        first_pre_vote_time(version, last_era, detection).unwrap() - 10_000
+    };
     // The candidate either had all WAL or had to fetch some first.
     assert!(delay(1, era(1, 1, 0), 3_000) >= 2_500);
     assert!(delay(1, era(2, 0, 100), 3_000) >= 2_500);

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    Configuration, WalState, Durability, PersistentState, Effect, Era, Event, Message, Node, SyncQuorum, Timing,
+    Configuration, Durability, Effect, Era, Event, Message, Node, PersistentState, SyncQuorum,
+    Timing, WalState,
 };
 
 pub(super) fn set(ids: &[&'static str]) -> BTreeSet<&'static str> {
@@ -113,7 +114,10 @@ pub(super) fn elected_candidate() -> Node<&'static str> {
     let _ = b.step(10_010, Event::Detached { end: Some(100) });
     let _ = b.step(10_010, from("a", caught_up_vote(2)));
     let _ = b.step(10_010, from("c", caught_up_vote(2)));
-    let (quorum, position) = (b.persistent_state().configuration.clone().unwrap().sync, 100);
+    let (quorum, position) = (
+        b.persistent_state().configuration.clone().unwrap().sync,
+        100,
+    );
     assert_eq!(
         b.sync_quorum(),
         Some(&quorum),

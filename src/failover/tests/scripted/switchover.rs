@@ -3,9 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fixtures::{
-    single_member_configuration, configuration, elected_candidate, era, step_down_notice, caught_up_vote, set, standby, standby_with_configuration, vote_with_configuration,
+    caught_up_vote, configuration, elected_candidate, era, set, single_member_configuration,
+    standby, standby_with_configuration, step_down_notice, vote_with_configuration,
 };
-use crate::{Configuration, WalState, Effect, Event, Message, SyncQuorum, StandbyProgress, Timing, DesiredMode};
+use crate::{
+    Configuration, DesiredMode, Effect, Event, Message, StandbyProgress, SyncQuorum, Timing,
+    WalState,
+};
 
 /// With 40 ms between regions, the old primary's vote arrives immediately. The normal grace period
 /// would end just before the vote of the only standby that can confirm commits within the next
@@ -30,7 +34,11 @@ fn waits_for_standby_that_can_confirm_commits() {
             })
         };
         let effects = b.step(10_010, from("a", vote()));
-        assert_eq!(proposed_members(&effects), None, "only the old primary has voted");
+        assert_eq!(
+            proposed_members(&effects),
+            None,
+            "only the old primary has voted"
+        );
         let mut ticks = (10_015..11_000).step_by(5);
         let found = if vote_missing {
             ticks.find_map(|now| Some((now, proposed_members(&b.step(now, Event::Tick))?)))
@@ -89,7 +97,10 @@ fn switchover_keeps_members_without_waiting_for_votes() {
         end: 100,
         history: vec![era(1, 1, 0)],
     };
-    assert_eq!(proposed_members(Some(caught_up.clone()), 1), Some(set(&["a", "c"])));
+    assert_eq!(
+        proposed_members(Some(caught_up.clone()), 1),
+        Some(set(&["a", "c"]))
+    );
     let five = proposed_members(Some(caught_up), 2);
     assert_eq!(five, Some(set(&["a", "c", "d", "e"])));
     // After a crash, the old primary votes without a WAL position.
@@ -113,7 +124,10 @@ fn voter_with_different_eras_does_not_count_as_caught_up() {
     let from = |from, message| Event::Message { from, message };
     let _ = b.step(10_000, from("a", step_down_notice()));
     let _ = b.step(10_010, Event::Detached { end: Some(100) });
-    let _ = b.step(10_010, from("a", vote_with_configuration(2, configuration.clone())));
+    let _ = b.step(
+        10_010,
+        from("a", vote_with_configuration(2, configuration.clone())),
+    );
     let diverged_vote = Message::Vote {
         term: 2,
         wal: Some(WalState {
@@ -152,7 +166,11 @@ fn new_quorum_includes_lagging_follower() {
         })
     };
     assert_eq!(proposed_members(true), Some(set(&["a", "c"])));
-    assert_eq!(proposed_members(false), None, "one voter must catch up first");
+    assert_eq!(
+        proposed_members(false),
+        None,
+        "one voter must catch up first"
+    );
 }
 
 /// If PostgreSQL restarted immediately, the old primary would have to vote without a WAL position.
@@ -238,18 +256,30 @@ fn old_primary_holds_off_while_successor_responds() {
                 };
                 effects.extend(b.step(*now, from_successor(response)));
             }
-            let candidacy = |e: &Effect<_>| matches!(e, Effect::Send(_, Message::RequestVote { .. }));
+            let candidacy =
+                |e: &Effect<_>| matches!(e, Effect::Send(_, Message::RequestVote { .. }));
             effects.iter().any(candidacy)
         })
     };
     let holdoff_deadline = 11_100 + timing.promotion_timeout;
-    assert_eq!(candidacy(true, None), Some(holdoff_deadline), "the successor is not elected in time");
+    assert_eq!(
+        candidacy(true, None),
+        Some(holdoff_deadline),
+        "the successor is not elected in time"
+    );
     let silence_deadline = 11_110 + timing.detection_timeout;
-    assert_eq!(candidacy(false, None), Some(silence_deadline), "the successor is silent");
+    assert_eq!(
+        candidacy(false, None),
+        Some(silence_deadline),
+        "the successor is silent"
+    );
     // If the successor is down, the old primary waits only for higher-ranked candidates.
     let after_peer_down = candidacy(true, Some(Event::PeerDown("c")));
     let rank_deadline = 11_100 + timing.candidate_stagger * 7;
-    assert!(after_peer_down.is_some_and(|at| at < rank_deadline), "{after_peer_down:?}");
+    assert!(
+        after_peer_down.is_some_and(|at| at < rank_deadline),
+        "{after_peer_down:?}"
+    );
 }
 
 /// On a busy machine, the backends of a dead postmaster take several hundred milliseconds to exit.
@@ -263,7 +293,9 @@ fn promotion_waits_until_old_primary_has_stopped() {
             let Effect::Send(
                 "c",
                 Message::RequestVote {
-                    stopped_term, stopping_term, ..
+                    stopped_term,
+                    stopping_term,
+                    ..
                 },
             ) = e
             else {
@@ -275,7 +307,10 @@ fn promotion_waits_until_old_primary_has_stopped() {
         let _ = b.step(10_010, Event::Detached { end: Some(100) });
         let _ = b.step(10_010, from("c", caught_up_vote(2)));
         let _ = b.step(10_400, Event::Tick);
-        let (quorum, position) = (b.persistent_state().configuration.clone().unwrap().sync, 100);
+        let (quorum, position) = (
+            b.persistent_state().configuration.clone().unwrap().sync,
+            100,
+        );
         let _ = b.step(10_400, Event::QuorumEnforced { quorum, position });
         let accepted = Message::Accepted {
             term: 2,
@@ -298,7 +333,11 @@ fn promotion_waits_until_old_primary_has_stopped() {
         })
     };
     assert_eq!(promotion_time(Some(10_500)), Some(10_500));
-    assert_eq!(promotion_time(None), None, "the old lease may still be valid");
+    assert_eq!(
+        promotion_time(None),
+        None,
+        "the old lease may still be valid"
+    );
 }
 
 #[test]
@@ -312,7 +351,9 @@ fn proposes_at_round_timeout_with_enough_votes() {
     let _ = b.step(11_310, from("a", vote));
     let found = (11_315..12_000).step_by(5).find(|now| {
         let effects = b.step(*now, Event::Tick);
-        effects.iter().any(|e| matches!(e, Effect::EnforceQuorum(_)))
+        effects
+            .iter()
+            .any(|e| matches!(e, Effect::EnforceQuorum(_)))
     });
     assert_eq!(found, Some(11_500), "at the round timeout");
 }

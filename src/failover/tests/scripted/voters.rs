@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::fixtures::{configuration, era, first_heartbeat, set, standby};
-use crate::{Configuration, Effect, Event, Message, Node, SyncQuorum, DesiredConfiguration};
+use crate::{Configuration, DesiredConfiguration, Effect, Event, Message, Node, SyncQuorum};
 
 /// The bar takes effect immediately and is not part of the configuration. If the voters committed
 /// that all instances are out of policy, none could be elected afterward. Committing also takes
@@ -48,9 +48,12 @@ fn barred_instance_is_not_elected_until_bar_is_lifted() {
     let grants_pre_vote = |node: &mut Node<&'static str>, now| {
         let message = Message::PreVote { term: 2 };
         let effects = node.step(now, Event::Message { from: "c", message });
-        effects
-            .iter()
-            .any(|e| matches!(e, Effect::Send(_, Message::PreVoteResponse { granted: true, .. })))
+        effects.iter().any(|e| {
+            matches!(
+                e,
+                Effect::Send(_, Message::PreVoteResponse { granted: true, .. })
+            )
+        })
     };
     // A voter denies a barred candidate.
     let mut b = standby("b");
@@ -250,5 +253,9 @@ fn reports_time_until_next_action() {
     assert_eq!(b.time_until_next_action(3_000), None);
     let _ = b.step(1_000, Event::PeerDown("a"));
     assert_eq!(b.time_until_next_action(1_000), None);
-    assert_eq!(standby("a").time_until_next_action(1_000), None, "it is the primary");
+    assert_eq!(
+        standby("a").time_until_next_action(1_000),
+        None,
+        "it is the primary"
+    );
 }

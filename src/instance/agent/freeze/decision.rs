@@ -37,8 +37,12 @@ pub(super) fn next_step(observed: FreezeObservation) -> FreezeStep {
         (Liveness::Exited, false) => FreezeStep::Hold,
         // A process that is running at this point was not suspended in time, or was resumed
         // externally.
-        (Liveness::Running, _) | (Liveness::Frozen, true) if observed.lease_expired => FreezeStep::Kill,
-        (Liveness::Frozen, false) if observed.lease_expired && !observed.sessions_hang => FreezeStep::Kill,
+        (Liveness::Running, _) | (Liveness::Frozen, true) if observed.lease_expired => {
+            FreezeStep::Kill
+        }
+        (Liveness::Frozen, false) if observed.lease_expired && !observed.sessions_hang => {
+            FreezeStep::Kill
+        }
         (_, true) => FreezeStep::Resume,
         (Liveness::Running, false) => FreezeStep::Suspend,
         (Liveness::Frozen, false) => FreezeStep::Hold,
@@ -51,8 +55,8 @@ mod tests {
 
     #[test]
     fn kills_instead_of_resuming_after_lease_expiry() {
-        use Liveness::{Exited, Running, Frozen};
-        use FreezeStep::{Finish, Resume, Hold, Kill, Suspend};
+        use FreezeStep::{Finish, Hold, Kill, Resume, Suspend};
+        use Liveness::{Exited, Frozen, Running};
         let step_for = |processes, freeze_ended, lease_expired, sessions_hang| {
             next_step(FreezeObservation {
                 processes,
@@ -69,7 +73,11 @@ mod tests {
             assert_eq!(step_for(Running, false, false, hang), Suspend);
             assert_eq!(step_for(Frozen, false, false, hang), Hold);
             assert_eq!(step_for(Running, true, false, hang), Resume);
-            assert_eq!(step_for(Frozen, true, false, hang), Resume, "freeze ended within the lease");
+            assert_eq!(
+                step_for(Frozen, true, false, hang),
+                Resume,
+                "freeze ended within the lease"
+            );
             assert_eq!(
                 step_for(Running, false, true, hang),
                 Kill,
@@ -78,7 +86,11 @@ mod tests {
             assert_eq!(step_for(Running, true, true, hang), Kill);
             assert_eq!(step_for(Frozen, true, true, hang), Kill);
         }
-        assert_eq!(step_for(Frozen, false, true, true), Hold, "its sessions hang");
+        assert_eq!(
+            step_for(Frozen, false, true, true),
+            Hold,
+            "its sessions hang"
+        );
         assert_eq!(step_for(Frozen, false, true, false), Kill);
     }
 }

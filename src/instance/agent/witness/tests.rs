@@ -10,10 +10,10 @@ use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::time::timeout;
 
-use super::{PendingRequests, WitnessEvent, WitnessClient, WitnessContext};
+use super::{PendingRequests, WitnessClient, WitnessContext, WitnessEvent};
 use crate::apiserver::store_view::WitnessStorage;
 use domicile_api::names::WITNESS_KEY;
-use domicile_failover::{Configuration, Durability, Message, WitnessState, SyncQuorum, Term};
+use domicile_failover::{Configuration, Durability, Message, SyncQuorum, Term, WitnessState};
 
 /// An in-memory witness object with compare-and-swap and fault injection.
 #[derive(Debug, Default)]
@@ -203,9 +203,7 @@ async fn grants_vote_only_after_detection_time() {
     tokio::time::sleep(Duration::from_millis(220)).await;
     second.send(WITNESS_ID.into(), vote_request(4));
     let Message::Vote {
-        term: 4,
-        wal: None,
-        ..
+        term: 4, wal: None, ..
     } = next_response(&mut second).await
     else {
         panic!("refused");
@@ -254,7 +252,11 @@ async fn recreated_object_is_new_voter() {
     // Recreate the object with the first object's state.
     fake.put("v", Some(old_state));
     witness.send(WITNESS_ID.into(), heartbeat(3, 8));
-    wait_for_event(&mut witness, WitnessEvent::Observed(Some("witness/v".into()))).await;
+    wait_for_event(
+        &mut witness,
+        WitnessEvent::Observed(Some("witness/v".into())),
+    )
+    .await;
     witness.send("witness/v".into(), vote_request(9));
     loop {
         if let WitnessEvent::Response { from, message } = witness.next_event().await {
@@ -291,7 +293,11 @@ async fn unreachable_or_corrupt_witness_does_not_respond() {
     fake.unavailable.store(false, Ordering::SeqCst);
     fake.put("u", Some("{".into()));
     witness.send(WITNESS_ID.into(), heartbeat(3, 8));
-    wait_for_event(&mut witness, WitnessEvent::Observed(Some(WITNESS_ID.into()))).await;
+    wait_for_event(
+        &mut witness,
+        WitnessEvent::Observed(Some(WITNESS_ID.into())),
+    )
+    .await;
     let WitnessEvent::Error(Some(error)) = witness.next_event().await else {
         panic!("expected an error");
     };
@@ -328,7 +334,9 @@ fn only_reads_and_pre_votes_are_rate_limited() {
         .messages
         .insert((WITNESS_ID.to_owned(), false), Message::PreVote { term: 4 });
     assert!(pending.is_read_only());
-    pending.messages.insert((WITNESS_ID.to_owned(), false), vote_request(4));
+    pending
+        .messages
+        .insert((WITNESS_ID.to_owned(), false), vote_request(4));
     assert!(!pending.is_read_only());
 }
 
@@ -343,7 +351,9 @@ async fn rolled_back_witness_does_not_respond() {
     loop {
         let event = timeout(Duration::from_secs(5), witness.next_event()).await;
         match event.unwrap() {
-            WitnessEvent::Error(Some(error)) => break assert!(error.contains("was rolled back"), "{error}"),
+            WitnessEvent::Error(Some(error)) => {
+                break assert!(error.contains("was rolled back"), "{error}");
+            }
             WitnessEvent::Response { message, .. } => panic!("{message:?}"),
             _ => {}
         }

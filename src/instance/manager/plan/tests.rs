@@ -92,7 +92,11 @@ fn plans_initdb_or_clone_for_empty_volume() {
         }
     )));
     assert!(is_wait(&plan("s-2", new_store())));
-    assert!(is_wait(&next_step(&observed("s-1", None, VolumeContent::Empty))));
+    assert!(is_wait(&next_step(&observed(
+        "s-1",
+        None,
+        VolumeContent::Empty
+    ))));
     assert!(is_wait(&plan(
         "s-1",
         ObservedStore {
@@ -104,8 +108,13 @@ fn plans_initdb_or_clone_for_empty_volume() {
     // re-cloned, even the bootstrap primary.
     for name in ["s-1", "s-2"] {
         let rebuild = |ready| {
-            let role = AssignedRole::Rebuild { source_ready: ready };
-            next_step(&with_role(role, observed(name, Some(initialized_store()), VolumeContent::Empty)))
+            let role = AssignedRole::Rebuild {
+                source_ready: ready,
+            };
+            next_step(&with_role(
+                role,
+                observed(name, Some(initialized_store()), VolumeContent::Empty),
+            ))
         };
         assert_eq!(rebuild(true), NextStep::Clone { replace: false });
         assert!(is_wait(&rebuild(false)));
@@ -117,13 +126,22 @@ fn plans_initdb_or_clone_for_empty_volume() {
         let NextStep::Wait(message) = next_step(&with_role(AssignedRole::Standby, empty)) else {
             panic!("expected to wait on an empty volume");
         };
-        assert_eq!(message.contains("volume has lost its data"), had_data, "{message}");
+        assert_eq!(
+            message.contains("volume has lost its data"),
+            had_data,
+            "{message}"
+        );
     }
 }
 
 #[test]
 fn starts_only_compatible_data_directory_as_standby() {
-    let plan = |name, store, content| next_step(&with_role(AssignedRole::Standby, observed(name, Some(store), content)));
+    let plan = |name, store, content| {
+        next_step(&with_role(
+            AssignedRole::Standby,
+            observed(name, Some(store), content),
+        ))
+    };
     for standby in [false, true] {
         assert_eq!(
             plan("s-1", initialized_store(), cluster("7", standby)),
@@ -135,17 +153,31 @@ fn starts_only_compatible_data_directory_as_standby() {
         failure_message(&plan("s-1", initialized_store(), cluster("8", false)))
             .contains("system identifier on this volume (8) differs")
     );
-    assert!(failure_message(&plan("s-1", initialized_store(), VolumeContent::Unusable("no".into()))).contains("no"));
+    assert!(
+        failure_message(&plan(
+            "s-1",
+            initialized_store(),
+            VolumeContent::Unusable("no".into())
+        ))
+        .contains("no")
+    );
     let mut other = with_role(
         AssignedRole::Standby,
         observed("s-1", Some(initialized_store()), cluster("7", false)),
     );
     other.image_version = ImageVersion::Major(18);
-    assert!(failure_message(&next_step(&other)).contains("PostgreSQL 17, but the image has PostgreSQL 18"));
+    assert!(
+        failure_message(&next_step(&other))
+            .contains("PostgreSQL 17, but the image has PostgreSQL 18")
+    );
     // The instance has lost its voting state and the others have moved on. It must not become the
     // first voter again.
     assert_eq!(
-        next_step(&observed("s-1", Some(initialized_store()), cluster("7", false))),
+        next_step(&observed(
+            "s-1",
+            Some(initialized_store()),
+            cluster("7", false)
+        )),
         NextStep::Start(RunMode::Standby)
     );
 }
@@ -237,7 +269,9 @@ fn rebuilds_invalid_data_directory_once_primary_is_available() {
     instance.has_leftovers = true;
     assert_eq!(next_step(&instance), NextStep::RemoveLeftovers);
     instance.has_leftovers = false;
-    instance.role = AssignedRole::Rebuild { source_ready: false };
+    instance.role = AssignedRole::Rebuild {
+        source_ready: false,
+    };
     assert!(is_wait(&next_step(&instance)));
     instance.server = ServerState::Running(RunMode::Standby);
     assert_eq!(next_step(&instance), NextStep::Serve(RunMode::Standby));
@@ -246,17 +280,27 @@ fn rebuilds_invalid_data_directory_once_primary_is_available() {
 #[test]
 fn reclones_incomplete_data_directory_once_primary_is_available() {
     let plan = |role, had_data| {
-        let mut instance = with_role(role, observed("s-1", Some(initialized_store()), incomplete_data()));
+        let mut instance = with_role(
+            role,
+            observed("s-1", Some(initialized_store()), incomplete_data()),
+        );
         instance.had_data = had_data;
         next_step(&instance)
     };
-    let rebuild = |ready| AssignedRole::Rebuild { source_ready: ready };
+    let rebuild = |ready| AssignedRole::Rebuild {
+        source_ready: ready,
+    };
     assert_eq!(plan(rebuild(true), true), NextStep::Clone { replace: true });
     for role in [rebuild(false), AssignedRole::Standby, AssignedRole::Primary] {
         assert!(failure_message(&plan(role, true)).contains("as soon as a primary is running"));
     }
     // The origin of the files is unknown.
-    for role in [rebuild(true), rebuild(false), AssignedRole::Standby, AssignedRole::Unknown] {
+    for role in [
+        rebuild(true),
+        rebuild(false),
+        AssignedRole::Standby,
+        AssignedRole::Unknown,
+    ] {
         assert!(failure_message(&plan(role, false)).contains("the volume was not modified"));
     }
     assert!(is_wait(&plan(AssignedRole::Fenced, true)));
@@ -264,7 +308,10 @@ fn reclones_incomplete_data_directory_once_primary_is_available() {
 
 #[test]
 fn stops_fenced_instance() {
-    let mut instance = with_role(AssignedRole::Fenced, observed("s-2", Some(initialized_store()), cluster("7", true)));
+    let mut instance = with_role(
+        AssignedRole::Fenced,
+        observed("s-2", Some(initialized_store()), cluster("7", true)),
+    );
     instance.server = ServerState::Running(RunMode::Standby);
     assert!(matches!(next_step(&instance), NextStep::Stop(_)));
     instance.server = ServerState::Stopped;
@@ -292,13 +339,15 @@ fn any_store() -> impl Strategy<Value = ObservedStore> {
         any::<bool>(),
     )
         .prop_map(
-            |(freshness, primary, system_identifier, any_identifier, has_configuration)| ObservedStore {
-                freshness,
-                primary,
-                any_identifier: any_identifier || system_identifier.is_some(),
-                system_identifier,
-                has_configuration,
-                missing_clusters: PendingClusters::default(),
+            |(freshness, primary, system_identifier, any_identifier, has_configuration)| {
+                ObservedStore {
+                    freshness,
+                    primary,
+                    any_identifier: any_identifier || system_identifier.is_some(),
+                    system_identifier,
+                    has_configuration,
+                    missing_clusters: PendingClusters::default(),
+                }
             },
         )
 }
@@ -351,7 +400,9 @@ fn any_observed_instance() -> impl Strategy<Value = ObservedInstance> {
                 Just(AssignedRole::Unknown),
                 Just(AssignedRole::Standby),
                 Just(AssignedRole::Primary),
-                any::<bool>().prop_map(|ready| AssignedRole::Rebuild { source_ready: ready }),
+                any::<bool>().prop_map(|ready| AssignedRole::Rebuild {
+                    source_ready: ready
+                }),
                 Just(AssignedRole::Fenced),
                 Just(AssignedRole::Frozen("x".to_owned())),
             ],

@@ -12,7 +12,11 @@ fn parameter_map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn render_default(major: u32, user: &BTreeMap<String, String>, minimums: &BTreeMap<String, u64>) -> String {
+fn render_default(
+    major: u32,
+    user: &BTreeMap<String, String>,
+    minimums: &BTreeMap<String, u64>,
+) -> String {
     render_with_erasure((false, true), major, user, minimums)
 }
 
@@ -22,7 +26,13 @@ fn render_with_erasure(
     user: &BTreeMap<String, String>,
     minimums: &BTreeMap<String, u64>,
 ) -> String {
-    render_with_options(false, (is_erasure_target, all_instances_ready), major, user, minimums)
+    render_with_options(
+        false,
+        (is_erasure_target, all_instances_ready),
+        major,
+        user,
+        minimums,
+    )
 }
 
 fn render_with_options(
@@ -64,7 +74,11 @@ fn effective_value<'a>(conf: &'a str, name: &str) -> Option<&'a str> {
 
 #[test]
 fn matches_golden_file() {
-    let conf = render_default(17, &parameter_map(&[("shared_buffers", "256MB")]), &BTreeMap::new());
+    let conf = render_default(
+        17,
+        &parameter_map(&[("shared_buffers", "256MB")]),
+        &BTreeMap::new(),
+    );
     assert_eq!(conf, include_str!("../testdata/postgresql.conf"));
 }
 
@@ -75,7 +89,8 @@ fn stat_statements_skips_utility_statements_and_is_not_saved() {
     let (allowed, ignored) = filter_user_parameters(&requested);
     assert_eq!(ignored, [managed]);
     let none = BTreeMap::new();
-    let conf = |stat_statements| render_with_options(stat_statements, (false, true), 17, &allowed, &none);
+    let conf =
+        |stat_statements| render_with_options(stat_statements, (false, true), 17, &allowed, &none);
     let enabled = conf(true);
     for (name, expected) in [
         ("shared_preload_libraries", "pg_stat_statements"),
@@ -100,7 +115,10 @@ fn preloads_libraries_in_order_except_statement_loggers() {
         (false, "pg_cron, citus"),
     ] {
         let conf = render_with_options(stat_statements, (false, true), 17, &requested, &none);
-        assert_eq!(effective_value(&conf, "shared_preload_libraries"), Some(loaded));
+        assert_eq!(
+            effective_value(&conf, "shared_preload_libraries"),
+            Some(loaded)
+        );
         assert_eq!(conf.matches("shared_preload_libraries").count(), 1);
     }
 }
@@ -110,7 +128,10 @@ fn sets_only_parameters_that_the_version_supports() {
     let none = BTreeMap::new();
     let minimums = BTreeMap::new();
     assert_eq!(
-        effective_value(&render_default(15, &none, &minimums), "reserved_connections"),
+        effective_value(
+            &render_default(15, &none, &minimums),
+            "reserved_connections"
+        ),
         None
     );
     assert_eq!(
@@ -119,14 +140,21 @@ fn sets_only_parameters_that_the_version_supports() {
     );
     let newest = render_default(18, &none, &minimums);
     assert_eq!(effective_value(&newest, "allow_alter_system"), Some("off"));
-    assert_eq!(effective_value(&newest, "idle_replication_slot_timeout"), Some("0"));
+    assert_eq!(
+        effective_value(&newest, "idle_replication_slot_timeout"),
+        Some("0")
+    );
 }
 
 #[test]
 fn reserved_connections_scale_with_max_connections() {
     let reserved = |requested: &str, minimum: u64| {
         let minimums = [("max_connections".to_owned(), minimum)].into();
-        let conf = render_default(17, &parameter_map(&[("max_connections", requested)]), &minimums);
+        let conf = render_default(
+            17,
+            &parameter_map(&[("max_connections", requested)]),
+            &minimums,
+        );
         effective_value(&conf, "reserved_connections")
             .unwrap()
             .parse::<u64>()
@@ -142,17 +170,29 @@ fn reserved_connections_scale_with_max_connections() {
 
 #[test]
 fn user_parameter_overrides_default() {
-    let conf = render_default(17, &parameter_map(&[("tcp_keepalives_idle", "60")]), &BTreeMap::new());
+    let conf = render_default(
+        17,
+        &parameter_map(&[("tcp_keepalives_idle", "60")]),
+        &BTreeMap::new(),
+    );
     assert_eq!(effective_value(&conf, "tcp_keepalives_idle"), Some("60"));
     assert_eq!(conf.matches("tcp_keepalives_idle").count(), 1);
 }
 
 #[test]
 fn caps_user_wal_size_at_volume_limit() {
-    let within_limit = render_default(17, &parameter_map(&[("min_wal_size", "2GB")]), &BTreeMap::new());
+    let within_limit = render_default(
+        17,
+        &parameter_map(&[("min_wal_size", "2GB")]),
+        &BTreeMap::new(),
+    );
     assert_eq!(within_limit.matches("min_wal_size").count(), 1);
     assert_eq!(effective_value(&within_limit, "min_wal_size"), Some("2GB"));
-    let too_large = render_default(17, &parameter_map(&[("max_wal_size", "1TB")]), &BTreeMap::new());
+    let too_large = render_default(
+        17,
+        &parameter_map(&[("max_wal_size", "1TB")]),
+        &BTreeMap::new(),
+    );
     assert_eq!(effective_value(&too_large, "max_wal_size"), Some("2560MB"));
 }
 
@@ -168,7 +208,10 @@ fn disables_wal_recycling_for_erasure_targets() {
     assert_eq!(effective_value(&conf, "wal_keep_size"), Some("204MB"));
     let without_erasure = render_default(17, &user, &BTreeMap::new());
     assert_eq!(effective_value(&without_erasure, "wal_recycle"), Some("on"));
-    assert_eq!(effective_value(&without_erasure, "wal_keep_size"), Some("204MB"));
+    assert_eq!(
+        effective_value(&without_erasure, "wal_keep_size"),
+        Some("204MB")
+    );
 }
 
 #[test]
@@ -227,7 +270,10 @@ fn raises_parameters_to_primary_minimums() {
     .collect();
     let conf = render_default(17, &parameter_map(&[("max_connections", "200")]), &minimums);
     assert_eq!(effective_value(&conf, "max_connections"), Some("300"));
-    assert_eq!(effective_value(&conf, "max_prepared_transactions"), Some("10"));
+    assert_eq!(
+        effective_value(&conf, "max_prepared_transactions"),
+        Some("10")
+    );
     assert_eq!(effective_value(&conf, "max_worker_processes"), None);
     assert_eq!(effective_value(&conf, "max_wal_senders"), Some("30"));
     let conf = render_default(17, &parameter_map(&[("max_connections", "400")]), &minimums);

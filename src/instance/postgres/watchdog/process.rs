@@ -59,7 +59,13 @@ fn parse_command(record: &[u8]) -> Option<WatchdogCommand> {
         "serve" => {
             let pid = tokens.next()?.parse().ok().filter(|pid| *pid > 1)?;
             let started = tokens.next()?.parse().ok()?;
-            WatchdogCommand::Serve(ProcessId { pid, start_time: started }, tokens.next()?.parse().ok()?)
+            WatchdogCommand::Serve(
+                ProcessId {
+                    pid,
+                    start_time: started,
+                },
+                tokens.next()?.parse().ok()?,
+            )
         }
         "release" => WatchdogCommand::Release,
         _ => return None,
@@ -183,7 +189,10 @@ fn read_commands(input: &mut impl io::Read) -> io::Result<InputState> {
     Ok(InputState::Open(command))
 }
 
-fn apply_command(command: WatchdogCommand, guarded: Option<GuardedPrimary>) -> Option<GuardedPrimary> {
+fn apply_command(
+    command: WatchdogCommand,
+    guarded: Option<GuardedPrimary>,
+) -> Option<GuardedPrimary> {
     match command {
         WatchdogCommand::Release => None,
         WatchdogCommand::Serve(postmaster, deadline_ms) => {
@@ -191,7 +200,10 @@ fn apply_command(command: WatchdogCommand, guarded: Option<GuardedPrimary>) -> O
                 .map(|g| g.processes)
                 .filter(|f| f.postmaster() == postmaster)
                 .unwrap_or_else(|| ProcessTree::new(postmaster));
-            Some(GuardedPrimary { processes, deadline_ms })
+            Some(GuardedPrimary {
+                processes,
+                deadline_ms,
+            })
         }
     }
 }
@@ -231,7 +243,10 @@ mod tests {
             start_time: 7,
         };
         let parse = |text: &str| parse_command(&encode_record(text));
-        assert_eq!(parse("serve 42 7 99"), Some(WatchdogCommand::Serve(postmaster, 99)));
+        assert_eq!(
+            parse("serve 42 7 99"),
+            Some(WatchdogCommand::Serve(postmaster, 99))
+        );
         assert_eq!(parse("release"), Some(WatchdogCommand::Release));
         for bad in [
             "",

@@ -140,16 +140,20 @@ pub fn parse_command(text: &str) -> ReplicationCommand {
         .peekable();
     match tokens.next() {
         Some("IDENTIFY_SYSTEM") => ReplicationCommand::IdentifySystem,
-        Some("TIMELINE_HISTORY") => tokens
-            .next()
-            .and_then(|n| n.parse().ok())
-            .map_or(ReplicationCommand::Other, ReplicationCommand::TimelineHistory),
-        Some("START_REPLICATION") => parse_start_replication(tokens).unwrap_or(ReplicationCommand::Other),
+        Some("TIMELINE_HISTORY") => tokens.next().and_then(|n| n.parse().ok()).map_or(
+            ReplicationCommand::Other,
+            ReplicationCommand::TimelineHistory,
+        ),
+        Some("START_REPLICATION") => {
+            parse_start_replication(tokens).unwrap_or(ReplicationCommand::Other)
+        }
         _ => ReplicationCommand::Other,
     }
 }
 
-fn parse_start_replication<'a>(tokens: impl Iterator<Item = &'a str>) -> Option<ReplicationCommand> {
+fn parse_start_replication<'a>(
+    tokens: impl Iterator<Item = &'a str>,
+) -> Option<ReplicationCommand> {
     let mut tokens = tokens.peekable();
     if tokens.next_if_eq(&"SLOT").is_some() {
         tokens.next()?;
@@ -326,7 +330,10 @@ mod tests {
             .unwrap();
         let mut buffer = BytesMut::new();
         let mut frames = Vec::new();
-        while let Some(frame) = runtime.block_on(read_frame(&mut bytes, &mut buffer)).unwrap() {
+        while let Some(frame) = runtime
+            .block_on(read_frame(&mut bytes, &mut buffer))
+            .unwrap()
+        {
             frames.push(frame);
         }
         frames
@@ -362,12 +369,18 @@ mod tests {
     #[test]
     fn encodes_well_formed_responses() {
         let kinds = |bytes: &[u8]| -> String {
-            read_all_frames(bytes).iter().map(|f| char::from(f.kind())).collect()
+            read_all_frames(bytes)
+                .iter()
+                .map(|f| char::from(f.kind()))
+                .collect()
         };
         let parameter = encode_frame(b'S', b"server_version\x0017.2\0");
         assert_eq!(kinds(&encode_startup_response(&parameter)), "RSZ");
         assert_eq!(kinds(&encode_end_of_timeline(3, 0x300_0028)), "TDCCZ");
-        assert_eq!(kinds(&[encode_copy_both(), encode_copy_done()].concat()), "Wc");
+        assert_eq!(
+            kinds(&[encode_copy_both(), encode_copy_done()].concat()),
+            "Wc"
+        );
         let data = &read_all_frames(&encode_xlog_data(0x300_0000, 0x300_0028, b"abc"))[0];
         assert_eq!((data.kind(), data.body().len()), (b'd', 28));
         assert!(data.body().ends_with(b"abc"));
@@ -377,7 +390,8 @@ mod tests {
             Some((b"3".to_vec(), b"0/3000028".to_vec()))
         );
         assert_eq!(kinds(&encode_identify_system("7", 3, 0x300_0028)), "TDCZ");
-        let (system, timeline) = parse_first_two_columns(&encode_identify_system("7", 3, 0x300_0028)).unwrap();
+        let (system, timeline) =
+            parse_first_two_columns(&encode_identify_system("7", 3, 0x300_0028)).unwrap();
         assert_eq!((&system[..], &timeline[..]), (&b"7"[..], &b"3"[..]));
         assert_eq!(parse_first_two_columns(&encode_copy_done()), None);
         assert_eq!(parse_first_two_columns(b"D\0\0\0"), None);

@@ -13,8 +13,8 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::sync::{OnceCell, SetOnce};
 
+use super::protocol::{self, Frame, ReplicationCommand};
 use super::session::RelaySession;
-use super::protocol::{self, ReplicationCommand, Frame};
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn, held_eras};
 
@@ -112,10 +112,27 @@ where
         let (mut receiver, mut receiver_buffer) = (receiver.await?, BytesMut::new());
         protocol::skip_startup_packet(&mut receiver, &mut receiver_buffer).await?;
         receiver.write_all(&startup_response).await?;
-        let pending_frame = identify_while_waiting(&mut receiver, &mut receiver_buffer, route, &system_identifier).await?;
+        let pending_frame = identify_while_waiting(
+            &mut receiver,
+            &mut receiver_buffer,
+            route,
+            &system_identifier,
+        )
+        .await?;
         let pending_frame = match timeline_switch().await {
-            Some((local_end, next_timeline)) if requests_finished_timeline(&protocol::parse_command(&query_text(&pending_frame)), local_end) => {
-                send_end_of_timeline(&mut receiver, &mut receiver_buffer, local_end.lsn, *next_timeline).await?;
+            Some((local_end, next_timeline))
+                if requests_finished_timeline(
+                    &protocol::parse_command(&query_text(&pending_frame)),
+                    local_end,
+                ) =>
+            {
+                send_end_of_timeline(
+                    &mut receiver,
+                    &mut receiver_buffer,
+                    local_end.lsn,
+                    *next_timeline,
+                )
+                .await?;
                 None
             }
             _ => Some(pending_frame),
@@ -127,9 +144,12 @@ where
             return Ok(None);
         };
         pipeline_commands(&mut session, route, local_end.lsn, timeline).await?;
-        read_prefetched(&mut session, local_end, timeline).await.map(Some)
+        read_prefetched(&mut session, local_end, timeline)
+            .await
+            .map(Some)
     };
-    let ((receiver, receiver_buffer, mut pending_frame), prefetched) = tokio::try_join!(handshake, prefetch)?;
+    let ((receiver, receiver_buffer, mut pending_frame), prefetched) =
+        tokio::try_join!(handshake, prefetch)?;
     let mut connection = ProxyConnection {
         receiver,
         receiver_buffer,
@@ -141,7 +161,12 @@ where
     loop {
         let frame = match pending_frame.take() {
             Some(frame) => frame,
-            None => match protocol::read_frame(&mut connection.receiver, &mut connection.receiver_buffer).await? {
+            None => match protocol::read_frame(
+                &mut connection.receiver,
+                &mut connection.receiver_buffer,
+            )
+            .await?
+            {
                 Some(frame) => frame,
                 None => return Ok(()),
             },
@@ -183,7 +208,10 @@ async fn identify_while_waiting<R: AsyncRead + AsyncWrite + Unpin>(
         match early_timeline {
             // Only while waiting. Later, both the upstream and the receiver may be on another
             // timeline.
-            Some(timeline) if protocol::parse_command(&query_text(&frame)) == ReplicationCommand::IdentifySystem => {
+            Some(timeline)
+                if protocol::parse_command(&query_text(&frame))
+                    == ReplicationCommand::IdentifySystem =>
+            {
                 let identity = protocol::encode_identify_system(system_identifier, timeline, 0);
                 receiver.write_all(&identity).await?;
             }
@@ -213,7 +241,12 @@ async fn send_end_of_timeline<R: AsyncRead + AsyncWrite + Unpin>(
         .kind()
         != b'c'
     {}
-    receiver.write_all(&protocol::encode_end_of_timeline(next_timeline, switch_point)).await?;
+    receiver
+        .write_all(&protocol::encode_end_of_timeline(
+            next_timeline,
+            switch_point,
+        ))
+        .await?;
     Ok(())
 }
 
@@ -227,13 +260,23 @@ where
         match (protocol::parse_command(text), &self.prefetched) {
             // The receiver sends this before each timeline.
             (ReplicationCommand::IdentifySystem, Some(_)) => self.send_prefetched_identity().await,
-            (ReplicationCommand::TimelineHistory(timeline), Some(prefetched)) if timeline == prefetched.timeline => {
+            (ReplicationCommand::TimelineHistory(timeline), Some(prefetched))
+                if timeline == prefetched.timeline =>
+            {
                 self.receiver.write_all(&prefetched.history).await?;
                 Ok(true)
             }
-            (command, Some(prefetched)) if requests_finished_timeline(&command, &prefetched.local_end) => {
+            (command, Some(prefetched))
+                if requests_finished_timeline(&command, &prefetched.local_end) =>
+            {
                 let (lsn, next_timeline) = (prefetched.local_end.lsn, prefetched.timeline);
-                send_end_of_timeline(&mut self.receiver, &mut self.receiver_buffer, lsn, next_timeline).await?;
+                send_end_of_timeline(
+                    &mut self.receiver,
+                    &mut self.receiver_buffer,
+                    lsn,
+                    next_timeline,
+                )
+                .await?;
                 Ok(true)
             }
             (ReplicationCommand::StartReplication { lsn, timeline }, Some(prefetched))
@@ -245,7 +288,9 @@ where
                     let (lsn, end) = (wal::format_lsn(lsn), wal::format_lsn(local_end.lsn));
                     format!("the WAL receiver asked to stream from {lsn}, but the local WAL ends at {end}")
                 })?;
-                self.receiver.write_all(&protocol::encode_copy_both()).await?;
+                self.receiver
+                    .write_all(&protocol::encode_copy_both())
+                    .await?;
                 self.send_local_wal(&segment, lsn, local_end.lsn).await?;
                 self.wait_for_stream_start().await?;
                 self.forward_stream(timeline).await
@@ -254,11 +299,20 @@ where
                 // Serve the start of the segment locally, and request only the rest from the
                 // upstream.
                 let local_end = *self.route.local_end.wait().await;
-                let local_end = local_end.filter(|local_end| local_end.timeline == timeline && lsn < local_end.lsn);
-                match local_end.and_then(|local_end| Some((self.local_segment_path(lsn, local_end)?, local_end.lsn))) {
-                    Some((segment, end)) if !self.route.local_end_used.swap(true, Ordering::Relaxed) => {
-                        self.session.send_commands(&[&start_replication_command(self.route, end, timeline)]).await?;
-                        self.receiver.write_all(&protocol::encode_copy_both()).await?;
+                let local_end = local_end
+                    .filter(|local_end| local_end.timeline == timeline && lsn < local_end.lsn);
+                match local_end.and_then(|local_end| {
+                    Some((self.local_segment_path(lsn, local_end)?, local_end.lsn))
+                }) {
+                    Some((segment, end))
+                        if !self.route.local_end_used.swap(true, Ordering::Relaxed) =>
+                    {
+                        self.session
+                            .send_commands(&[&start_replication_command(self.route, end, timeline)])
+                            .await?;
+                        self.receiver
+                            .write_all(&protocol::encode_copy_both())
+                            .await?;
                         self.send_local_wal(&segment, lsn, end).await?;
                         self.wait_for_stream_start().await?;
                     }
@@ -314,7 +368,9 @@ where
         let mut buffer = vec![0; protocol::WAL_CHUNK_SIZE];
         while lsn < end {
             let remaining = usize::try_from(end - lsn).unwrap_or(usize::MAX);
-            let chunk = buffer.get_mut(..remaining.min(protocol::WAL_CHUNK_SIZE)).unwrap_or_default();
+            let chunk = buffer
+                .get_mut(..remaining.min(protocol::WAL_CHUNK_SIZE))
+                .unwrap_or_default();
             file.read_exact(chunk).await?;
             // Segments are recycled. Their stale content must not be sent as WAL.
             ensure!(
@@ -340,7 +396,10 @@ where
                 b'S' | b'N' => {}
                 _ => {
                     self.receiver.write_all(frame.as_bytes()).await?;
-                    bail!("the upstream did not start streaming: {}", frame.error_message());
+                    bail!(
+                        "the upstream did not start streaming: {}",
+                        frame.error_message()
+                    );
                 }
             }
         }
@@ -382,13 +441,14 @@ where
             return Ok(false);
         }
         let response = self.session.read_response().await?;
-        let next_timeline = protocol::parse_first_two_columns(&response).and_then(|(next_timeline, lsn)| {
-            let text = |bytes: Vec<u8>| String::from_utf8(bytes).ok();
-            Some((
-                text(next_timeline)?.parse::<u32>().ok()?,
-                wal::parse_lsn(&text(lsn)?)?,
-            ))
-        });
+        let next_timeline =
+            protocol::parse_first_two_columns(&response).and_then(|(next_timeline, lsn)| {
+                let text = |bytes: Vec<u8>| String::from_utf8(bytes).ok();
+                Some((
+                    text(next_timeline)?.parse::<u32>().ok()?,
+                    wal::parse_lsn(&text(lsn)?)?,
+                ))
+            });
         let Some((next_timeline, lsn)) = next_timeline else {
             self.receiver.write_all(&response).await?;
             return Ok(true);
@@ -448,7 +508,8 @@ async fn read_prefetched<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> anyhow::Result<PrefetchedResponses> {
     let identity = session.read_response().await?;
     let history = session.read_response().await?;
-    let (_, text) = protocol::parse_first_two_columns(&history).context("the upstream returned no timeline history")?;
+    let (_, text) = protocol::parse_first_two_columns(&history)
+        .context("the upstream returned no timeline history")?;
     let switch_points = wal::parse_history(&String::from_utf8_lossy(&text));
     let switch_point = switch_points
         .and_then(|mut f| f.pop())

@@ -13,9 +13,9 @@ use tokio::sync::SetOnce;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::protocol::{self, Frame};
 use super::proxy::{self, LocalWalEnd, RouteState};
 use super::session::RelaySession;
-use super::protocol::{self, Frame};
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn};
 
@@ -106,7 +106,10 @@ impl ProxyFixture {
         Self::with_new_route(Some(1), SetOnce::new()).await
     }
 
-    async fn with_new_route(timeline: Option<u32>, local_end: SetOnce<Option<LocalWalEnd>>) -> Self {
+    async fn with_new_route(
+        timeline: Option<u32>,
+        local_end: SetOnce<Option<LocalWalEnd>>,
+    ) -> Self {
         let pgdata = Arc::new(tempfile::tempdir().unwrap());
         std::fs::create_dir(pgdata.path().join("pg_wal")).unwrap();
         let route = Arc::new(RouteState {
@@ -203,7 +206,13 @@ impl ProxyFixture {
         let (lsn, bytes) = receiver.recv_wal().await;
         assert_eq!((lsn, &bytes[..]), (SEGMENT_START, &segment[..20_000]));
         upstream.send(&protocol::encode_copy_both()).await;
-        upstream.send(&protocol::encode_xlog_data(LOCAL_END, LOCAL_END + 3, b"abc")).await;
+        upstream
+            .send(&protocol::encode_xlog_data(
+                LOCAL_END,
+                LOCAL_END + 3,
+                b"abc",
+            ))
+            .await;
         assert_eq!(receiver.recv_wal().await, (LOCAL_END, b"abc".to_vec()));
     }
 
@@ -228,8 +237,13 @@ impl ProxyFixture {
 /// Writes the timeline 1 segment at [`SEGMENT_START`]. Its first page has the correct address. The
 /// other pages are addressed as if the segment started at `base_address`.
 fn write_segment_file(pgdata: &Path, base_address: Lsn) -> Vec<u8> {
-    let mut bytes: Vec<u8> = (0..SEGMENT_SIZE).map(|n| u8::try_from(n % 251).unwrap()).collect();
-    for (page, page_address) in bytes.chunks_mut(PAGE_SIZE).zip((base_address..).step_by(PAGE_SIZE)) {
+    let mut bytes: Vec<u8> = (0..SEGMENT_SIZE)
+        .map(|n| u8::try_from(n % 251).unwrap())
+        .collect();
+    for (page, page_address) in bytes
+        .chunks_mut(PAGE_SIZE)
+        .zip((base_address..).step_by(PAGE_SIZE))
+    {
         page[8..16].copy_from_slice(&page_address.to_ne_bytes());
     }
     bytes[8..16].copy_from_slice(&SEGMENT_START.to_ne_bytes());
@@ -286,7 +300,9 @@ const HISTORY: &str = "1\t0/3004E20\tno recovery target specified\n";
 async fn serves_prefetched_responses_and_local_wal() {
     let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
     let segment = fixture.write_segment();
-    fixture.identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+    fixture
+        .identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY))
+        .await;
     let receiver = &mut fixture.receiver;
     receiver.expect_frames("TDCZ").await;
     receiver.send_query("TIMELINE_HISTORY 2").await;
@@ -314,19 +330,27 @@ async fn accepts_receiver_before_upstream_serves() {
     for _ in 0..2 {
         fixture.receiver.send_query("IDENTIFY_SYSTEM").await;
         let identity = [fixture.receiver.recv().await, fixture.receiver.recv().await];
-        let row = identity[1].as_ref().and_then(|row| protocol::parse_first_two_columns(row.as_bytes()));
+        let row = identity[1]
+            .as_ref()
+            .and_then(|row| protocol::parse_first_two_columns(row.as_bytes()));
         assert_eq!(row, Some((b"7".to_vec(), b"1".to_vec())));
         fixture.receiver.expect_frames("CZ").await;
     }
     fixture.receiver.send_query(START_TIMELINE_1).await;
     fixture.assert_no_traffic().await;
 
-    fixture.route.local_end.set(Some(local_end_at(LOCAL_END))).unwrap();
+    fixture
+        .route
+        .local_end
+        .set(Some(local_end_at(LOCAL_END)))
+        .unwrap();
     fixture.receiver.expect_frames("Wc").await;
     fixture.receiver.send(&protocol::encode_copy_done()).await;
     fixture.receiver.expect_frames("TDCCZ").await;
     fixture.receiver.send_query("TIMELINE_HISTORY 2").await;
-    fixture.expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+    fixture
+        .expect_prefetch(LOCAL_END, &history_response(HISTORY))
+        .await;
     fixture.receiver.expect_frames("TDCZ").await;
     fixture.stream_new_timeline(&segment).await;
 
@@ -345,12 +369,18 @@ async fn disconnects_early_receiver_on_switch_point_mismatch() {
     let mut fixture = ProxyFixture::with_early_receiver().await;
     fixture.write_segment();
     fixture.receiver.send_query(START_TIMELINE_1).await;
-    fixture.route.local_end.set(Some(local_end_at(LOCAL_END))).unwrap();
+    fixture
+        .route
+        .local_end
+        .set(Some(local_end_at(LOCAL_END)))
+        .unwrap();
     fixture.receiver.expect_frames("Wc").await;
     fixture.receiver.send(&protocol::encode_copy_done()).await;
     fixture.receiver.expect_frames("TDCCZ").await;
     fixture.receiver.send_query("TIMELINE_HISTORY 2").await;
-    fixture.expect_prefetch(LOCAL_END, &history_response("1\t0/3004E28\tx\n")).await;
+    fixture
+        .expect_prefetch(LOCAL_END, &history_response("1\t0/3004E28\tx\n"))
+        .await;
     assert_eq!(fixture.receiver.recv().await, None);
     fixture.finish().await.unwrap_err();
 }
@@ -391,7 +421,9 @@ async fn serves_whole_segment_or_nothing_at_segment_boundary() {
         let mut fixture = ProxyFixture::new(Some(local_end_at(SEGMENT_START + SEGMENT_SIZE))).await;
         let segment = fixture.write_segment();
         let history = history_response("1\t0/3010000\tx\n");
-        fixture.identify_and_expect_prefetch(SEGMENT_START + SEGMENT_SIZE, &history).await;
+        fixture
+            .identify_and_expect_prefetch(SEGMENT_START + SEGMENT_SIZE, &history)
+            .await;
         fixture.receiver.expect_frames("TDCZ").await;
         let start = format!("START_REPLICATION {start_lsn_text} TIMELINE 2");
         fixture.receiver.send_query(&start).await;
@@ -400,7 +432,11 @@ async fn serves_whole_segment_or_nothing_at_segment_boundary() {
             assert_eq!(fixture.receiver.recv_wal().await, (SEGMENT_START, segment));
         }
         fixture.upstream.send(&protocol::encode_copy_both()).await;
-        let xlog_data = protocol::encode_xlog_data(SEGMENT_START + SEGMENT_SIZE, SEGMENT_START + SEGMENT_SIZE + 1, b"x");
+        let xlog_data = protocol::encode_xlog_data(
+            SEGMENT_START + SEGMENT_SIZE,
+            SEGMENT_START + SEGMENT_SIZE + 1,
+            b"x",
+        );
         fixture.upstream.send(&xlog_data).await;
         assert_eq!(
             fixture.receiver.recv_wal().await,
@@ -424,7 +460,9 @@ async fn falls_back_to_passthrough_on_switch_point_mismatch() {
     ] {
         let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
         fixture.write_segment();
-        fixture.identify_and_expect_prefetch(LOCAL_END, &history_response(text)).await;
+        fixture
+            .identify_and_expect_prefetch(LOCAL_END, &history_response(text))
+            .await;
         assert_eq!(fixture.receiver.recv().await, None, "{text:?}");
         let (mut fixture, result) = fixture.reconnect().await;
         result.unwrap_err();
@@ -442,17 +480,24 @@ async fn falls_back_to_passthrough_on_switch_point_mismatch() {
 async fn fails_if_upstream_rejects_timeline_history() {
     let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
     fixture.write_segment();
-    fixture.identify_and_expect_prefetch(LOCAL_END, &error_response()).await;
+    fixture
+        .identify_and_expect_prefetch(LOCAL_END, &error_response())
+        .await;
     assert_eq!(fixture.receiver.recv().await, None);
     let error = fixture.finish().await.unwrap_err();
-    assert!(error.to_string().contains("no timeline history"), "{error:#}");
+    assert!(
+        error.to_string().contains("no timeline history"),
+        "{error:#}"
+    );
 }
 
 #[tokio::test]
 async fn forwards_upstream_error_if_stream_is_rejected() {
     let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
     fixture.write_segment();
-    fixture.identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+    fixture
+        .identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY))
+        .await;
     fixture.receiver.expect_frames("TDCZ").await;
     fixture.receiver.send_query(START_TIMELINE_2).await;
     fixture.receiver.expect_frames("W").await;
@@ -462,7 +507,10 @@ async fn forwards_upstream_error_if_stream_is_rejected() {
     assert_eq!(error_frame.error_message(), "requested WAL is gone");
     assert_eq!(fixture.receiver.recv().await, None);
     let error = fixture.finish().await.unwrap_err();
-    assert!(error.to_string().contains("requested WAL is gone"), "{error:#}");
+    assert!(
+        error.to_string().contains("requested WAL is gone"),
+        "{error:#}"
+    );
 }
 
 /// PostgreSQL recycles segments, so the bytes after the received WAL are stale. In this test,
@@ -471,14 +519,19 @@ async fn forwards_upstream_error_if_stream_is_rejected() {
 async fn never_serves_stale_content_of_recycled_segment() {
     let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
     write_segment_file(fixture.pgdata.path(), SEGMENT_START - SEGMENT_SIZE);
-    fixture.identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+    fixture
+        .identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY))
+        .await;
     fixture.receiver.expect_frames("TDCZ").await;
     fixture.receiver.send_query(START_TIMELINE_2).await;
     fixture.receiver.expect_frames("W").await;
     assert_eq!(fixture.receiver.recv().await, None, "no stale WAL is sent");
     let (mut fixture, result) = fixture.reconnect().await;
     let error = result.unwrap_err();
-    assert!(error.to_string().contains("is incomplete before"), "{error:#}");
+    assert!(
+        error.to_string().contains("is incomplete before"),
+        "{error:#}"
+    );
     // The next receiver gets the whole segment from the upstream.
     fixture.receiver.send_query(START_TIMELINE_2).await;
     fixture.upstream.expect_query(START_TIMELINE_2).await;
@@ -488,7 +541,9 @@ async fn never_serves_stale_content_of_recycled_segment() {
 #[tokio::test]
 async fn falls_back_to_passthrough_if_local_segment_is_missing() {
     let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
-    fixture.identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+    fixture
+        .identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY))
+        .await;
     fixture.receiver.expect_frames("TDCZ").await;
     fixture.receiver.send_query(START_TIMELINE_2).await;
     assert_eq!(fixture.receiver.recv().await, None);
@@ -513,13 +568,19 @@ async fn prefetches_new_timeline_when_upstream_is_promoted() {
     upstream.send(&protocol::encode_copy_done()).await;
     receiver.expect_frames("c").await;
     // Pending feedback is forwarded before CopyDone.
-    receiver.send(&protocol::encode_frame(b'd', b"r flushed")).await;
+    receiver
+        .send(&protocol::encode_frame(b'd', b"r flushed"))
+        .await;
     receiver.send(&protocol::encode_copy_done()).await;
     upstream.expect_frames("dc").await;
-    upstream.send(&protocol::encode_end_of_timeline(2, LOCAL_END)).await;
+    upstream
+        .send(&protocol::encode_end_of_timeline(2, LOCAL_END))
+        .await;
     // The receiver gets this before the upstream has responded to the pipelined commands.
     receiver.expect_frames("TDCCZ").await;
-    fixture.expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+    fixture
+        .expect_prefetch(LOCAL_END, &history_response(HISTORY))
+        .await;
     fixture.stream_new_timeline(&segment).await;
     fixture.finish().await.unwrap();
 }
@@ -540,7 +601,10 @@ async fn forwards_nothing_on_closed_route() {
     fixture.start_passthrough_stream(START_TIMELINE_1).await;
     fixture.route.closed.store(true, Ordering::SeqCst);
     // In particular, acknowledgments must not be forwarded.
-    fixture.receiver.send(&protocol::encode_frame(b'd', b"r flushed")).await;
+    fixture
+        .receiver
+        .send(&protocol::encode_frame(b'd', b"r flushed"))
+        .await;
     assert_eq!(fixture.upstream.recv().await, None);
     let (mut fixture, result) = fixture.reconnect().await;
     result.unwrap();
@@ -559,7 +623,9 @@ async fn rejects_command_that_does_not_match_prefetch() {
     ] {
         let mut fixture = ProxyFixture::new(Some(local_end_at(LOCAL_END))).await;
         fixture.write_segment();
-        fixture.identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY)).await;
+        fixture
+            .identify_and_expect_prefetch(LOCAL_END, &history_response(HISTORY))
+            .await;
         fixture.receiver.expect_frames("TDCZ").await;
         fixture.receiver.send_query(command).await;
         assert_eq!(fixture.receiver.recv().await, None, "{command}");
@@ -577,12 +643,17 @@ fn derives_next_timeline_from_era_history() {
         };
         (1..).zip(history).map(era).collect::<Vec<_>>()
     };
-    let timelines = |history: &[(u32, Lsn)]| LocalWalEnd::from_history(&eras(history), LOCAL_END).map(|l| (l.timeline, l.next_timeline));
+    let timelines = |history: &[(u32, Lsn)]| {
+        LocalWalEnd::from_history(&eras(history), LOCAL_END).map(|l| (l.timeline, l.next_timeline))
+    };
     assert_eq!(timelines(&[(1, 0), (2, LOCAL_END)]), Some((1, Some(2))));
     assert_eq!(timelines(&[(1, 0)]), Some((1, None)));
     assert_eq!(timelines(&[(1, 0), (2, LOCAL_END + 8)]), Some((1, None)));
     // The upstream has started yet another timeline, or has not been promoted yet.
-    assert_eq!(timelines(&[(1, 0), (2, LOCAL_END), (3, LOCAL_END + 8)]), None);
+    assert_eq!(
+        timelines(&[(1, 0), (2, LOCAL_END), (3, LOCAL_END + 8)]),
+        None
+    );
     assert_eq!(timelines(&[(1, 0), (0, LOCAL_END)]), None);
     assert_eq!(timelines(&[(0, 0)]), None);
 }

@@ -66,7 +66,10 @@ impl RelaySession {
     ) -> anyhow::Result<Self> {
         let mut stream = connect_tls(upstream, tls, connection_timeout).await?;
         stream
-            .write_all(&protocol::encode_startup(names::REPLICATION_ROLE, application_name))
+            .write_all(&protocol::encode_startup(
+                names::REPLICATION_ROLE,
+                application_name,
+            ))
             .await?;
         stream.flush().await?;
         let mut buffer = BytesMut::new();
@@ -80,7 +83,10 @@ impl RelaySession {
                     "the upstream requested a password instead of accepting the client certificate"
                 ),
                 b'S' => parameters.extend_from_slice(frame.as_bytes()),
-                b'E' => bail!("the upstream rejected the connection: {}", frame.error_message()),
+                b'E' => bail!(
+                    "the upstream rejected the connection: {}",
+                    frame.error_message()
+                ),
                 b'Z' => break,
                 _ => {}
             }
@@ -93,8 +99,9 @@ impl RelaySession {
             system_identifier: String::new(),
         };
         session.send_commands(&["IDENTIFY_SYSTEM"]).await?;
-        let (system_identifier, _) = protocol::parse_first_two_columns(&session.read_response().await?)
-            .context("the upstream returned no system identifier")?;
+        let (system_identifier, _) =
+            protocol::parse_first_two_columns(&session.read_response().await?)
+                .context("the upstream returned no system identifier")?;
         session.system_identifier = String::from_utf8(system_identifier)?;
         Ok(session)
     }
@@ -115,7 +122,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RelaySession<S> {
 
     /// Sends `commands` in one write, without waiting for responses.
     pub async fn send_commands(&mut self, commands: &[&str]) -> std::io::Result<()> {
-        let bytes: Vec<u8> = commands.iter().flat_map(|c| protocol::encode_query(c)).collect();
+        let bytes: Vec<u8> = commands
+            .iter()
+            .flat_map(|c| protocol::encode_query(c))
+            .collect();
         self.stream.write_all(&bytes).await?;
         self.stream.flush().await
     }

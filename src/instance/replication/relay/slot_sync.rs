@@ -13,8 +13,8 @@ use tracing::info;
 use super::{RelayState, session};
 use crate::peers;
 use crate::postgres::conninfo::Upstream;
-use crate::postgres::procfs::ProcessId;
 use crate::postgres::process_kind::{ProcessKind, classify_process};
+use crate::postgres::procfs::ProcessId;
 
 /// Returns whether the client is the slot sync worker. The worker sets its process title before it
 /// connects.

@@ -6,7 +6,7 @@
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::{BackupLocation, Region};
-use domicile_backup::bucket_location::{BucketLocationError, BucketInspection, check_location};
+use domicile_backup::bucket_location::{BucketInspection, BucketLocationError, check_location};
 use domicile_ledger::failure::FailureReason;
 
 use super::probe::ProbeResult;
@@ -32,17 +32,25 @@ impl LocationStatusDraft {
 /// Computes the location's status. The location is ready only if its bucket is usable and in the
 /// declared Region.
 #[must_use]
-pub fn assess_location(location: &BackupLocation, region: Option<&Region>, result: ProbeResult) -> LocationStatusDraft {
+pub fn assess_location(
+    location: &BackupLocation,
+    region: Option<&Region>,
+    result: ProbeResult,
+) -> LocationStatusDraft {
     let (bucket_info, not_ready) = match result {
         ProbeResult::Completed(bucket_info, None) => (Some(bucket_info), None),
-        ProbeResult::Completed(bucket_info, Some(failure)) => {
-            (Some(bucket_info), Some(classify_bucket_failure(location, &failure)))
-        }
-        ProbeResult::Failed(failure) => (last_known_config(location), Some(classify_bucket_failure(location, &failure))),
+        ProbeResult::Completed(bucket_info, Some(failure)) => (
+            Some(bucket_info),
+            Some(classify_bucket_failure(location, &failure)),
+        ),
+        ProbeResult::Failed(failure) => (
+            last_known_config(location),
+            Some(classify_bucket_failure(location, &failure)),
+        ),
         ProbeResult::Skipped(problem) => {
             let progress = Progress::Stalled;
-            let last_known =
-                (problem.reason == reasons::CREDENTIALS_MISSING).then(|| last_known_config(location));
+            let last_known = (problem.reason == reasons::CREDENTIALS_MISSING)
+                .then(|| last_known_config(location));
             (
                 last_known.flatten(),
                 Some((progress, problem.reason, problem.message)),
@@ -72,14 +80,24 @@ pub fn assess_location(location: &BackupLocation, region: Option<&Region>, resul
 /// The progress, reason and message of a location that is not ready.
 type NotReady = (Progress, &'static str, String);
 
-fn classify_bucket_failure(location: &BackupLocation, failure: &domicile_ledger::failure::TargetError) -> NotReady {
-    let is_transient = matches!(failure.reason, FailureReason::Unreachable | FailureReason::Timeout);
+fn classify_bucket_failure(
+    location: &BackupLocation,
+    failure: &domicile_ledger::failure::TargetError,
+) -> NotReady {
+    let is_transient = matches!(
+        failure.reason,
+        FailureReason::Unreachable | FailureReason::Timeout
+    );
     let progress = if is_transient {
         Progress::Reconciling
     } else {
         Progress::Stalled
     };
-    let message = format!("{}{}", failure.detail, config_hint(location, failure.reason));
+    let message = format!(
+        "{}{}",
+        failure.detail,
+        config_hint(location, failure.reason)
+    );
     (progress, reasons::BUCKET_FAILS, message)
 }
 
@@ -107,7 +125,10 @@ fn last_known_config(location: &BackupLocation) -> Option<BucketInspection> {
     let status = location.status.as_ref()?;
     let spec_unchanged = status.observed_generation == location.metadata.generation;
     let was_resident = conditions::is_true(&status.conditions, conditions::RESIDENT);
-    let observed = status.seen.clone().filter(|_| spec_unchanged && was_resident)?;
+    let observed = status
+        .seen
+        .clone()
+        .filter(|_| spec_unchanged && was_resident)?;
     Some(BucketInspection {
         observed,
         denied: Vec::new(),
@@ -122,7 +143,9 @@ fn resident_condition(
 ) -> ConditionDraft {
     let kind = conditions::RESIDENT;
     let Some(bucket_info) = bucket_info else {
-        let cause = not_ready.map_or("the object store was not queried", |(_, _, message)| message);
+        let cause = not_ready.map_or("the object store was not queried", |(_, _, message)| {
+            message
+        });
         let message = format!("the bucket's location is unknown: {cause}");
         return ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message);
     };
@@ -142,7 +165,9 @@ fn resident_condition(
             let message = format!("the bucket is in Region {name} and is not replicated");
             ConditionDraft::new(kind, true, reasons::AS_SPECIFIED, message)
         }
-        Err(BucketLocationError::Outside(message)) => ConditionDraft::new(kind, false, reasons::OUTSIDE, message),
+        Err(BucketLocationError::Outside(message)) => {
+            ConditionDraft::new(kind, false, reasons::OUTSIDE, message)
+        }
         Err(BucketLocationError::Unknown(message)) => {
             ConditionDraft::unknown(kind, reasons::WHEREABOUTS_UNKNOWN, message)
         }
@@ -205,8 +230,15 @@ mod tests {
             (FailureReason::Credentials, "Secret s3"),
             (FailureReason::Unreachable, "https://o.example"),
         ] {
-            let draft = assess_location(&with_endpoint, None, ProbeResult::Failed(TargetError::new(reason, "why")));
-            let ready = draft.conditions.iter().find(|v| v.kind == conditions::READY);
+            let draft = assess_location(
+                &with_endpoint,
+                None,
+                ProbeResult::Failed(TargetError::new(reason, "why")),
+            );
+            let ready = draft
+                .conditions
+                .iter()
+                .find(|v| v.kind == conditions::READY);
             let message = &ready.unwrap().message;
             assert!(
                 message.contains("why") && message.contains(expected),
@@ -218,7 +250,8 @@ mod tests {
     #[test]
     fn ready_requires_usable_bucket_in_declared_region() {
         let unprobed = location();
-        let unreachable = || ProbeResult::Failed(TargetError::new(FailureReason::Unreachable, "away"));
+        let unreachable =
+            || ProbeResult::Failed(TargetError::new(FailureReason::Unreachable, "away"));
         let skipped = |reason| {
             ProbeResult::Skipped(Problem {
                 reason,
@@ -239,7 +272,10 @@ mod tests {
                 ProbeResult::Completed(bucket_in("eu-central-1"), None),
                 "false Outside, false Outside",
             ),
-            (unreachable(), "false BucketFails, Unknown WhereaboutsUnknown"),
+            (
+                unreachable(),
+                "false BucketFails, Unknown WhereaboutsUnknown",
+            ),
             (
                 skipped(reasons::REGION_NOT_FOUND),
                 "false RegionNotFound, Unknown WhereaboutsUnknown",
@@ -264,7 +300,10 @@ mod tests {
             seen: draft.observed,
         });
         // The bucket stays resident during an outage or a key rotation.
-        assert_eq!(summarize(&probed, unreachable()), "false BucketFails, true AsSpecified");
+        assert_eq!(
+            summarize(&probed, unreachable()),
+            "false BucketFails, true AsSpecified"
+        );
         let no_credentials = skipped(reasons::CREDENTIALS_MISSING);
         assert_eq!(
             summarize(&probed, no_credentials),

@@ -10,9 +10,9 @@ use domicile_api::backup_location::S3Location;
 use domicile_api::conditions::reasons;
 use domicile_api::{BackupLocation, Region};
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::mounted_secret::BackupDestination;
 use domicile_backup::bucket_location::{self, BucketInspection};
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_backup::mounted_secret::BackupDestination;
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::workflow_file::ObjectStore;
 use kube::ResourceExt;
 
@@ -106,7 +106,8 @@ pub async fn prepare_probe(
             Ok(()) => credentials::read_credentials(&ctx.client, &namespace, s3).await?,
         },
     };
-    let folder = location_folder(location, "").ok_or_else(|| anyhow::anyhow!("{}", invalid().message))?;
+    let folder =
+        location_folder(location, "").ok_or_else(|| anyhow::anyhow!("{}", invalid().message))?;
     let uid_and_generation = |meta: &kube::api::ObjectMeta| {
         let uid = meta.uid.clone().unwrap_or_default();
         format!("{uid}/{}", meta.generation.unwrap_or_default())
@@ -122,7 +123,10 @@ pub async fn prepare_probe(
 }
 
 /// Checks that the location's Region exists and vouches for the endpoint.
-fn check_endpoint_allowed(location: &BackupLocation, region: Option<&Region>) -> Result<(), Problem> {
+fn check_endpoint_allowed(
+    location: &BackupLocation,
+    region: Option<&Region>,
+) -> Result<(), Problem> {
     let name = &location.spec.region;
     let Some(region) = region else {
         return Err(Problem {
@@ -135,10 +139,12 @@ fn check_endpoint_allowed(location: &BackupLocation, region: Option<&Region>) ->
         .s3
         .as_ref()
         .and_then(|s3| s3.endpoint.as_deref());
-    bucket_location::check_endpoint_trusted(endpoint, name, region.spec.buckets.as_ref()).map_err(|error| Problem {
-        reason: reasons::WHEREABOUTS_UNKNOWN,
-        message: error.message().to_owned(),
-    })
+    bucket_location::check_endpoint_trusted(endpoint, name, region.spec.buckets.as_ref()).map_err(
+        |error| Problem {
+            reason: reasons::WHEREABOUTS_UNKNOWN,
+            message: error.message().to_owned(),
+        },
+    )
 }
 
 /// Probes the bucket. A bucket with Object Lock gets the write test only if `changed` is set,
@@ -150,7 +156,8 @@ pub async fn probe_bucket(request: &ProbeRequest, changed: bool) -> ProbeResult 
     };
     let probe = async {
         let bucket = BackupBucket::open(&request.folder, &credentials.access)?;
-        let bucket_info = bucket_location::inspect_bucket(bucket.client(), &request.folder.folder).await?;
+        let bucket_info =
+            bucket_location::inspect_bucket(bucket.client(), &request.folder.folder).await?;
         // With Object Lock, every write test leaves a version that cannot be deleted.
         let run_write_test = changed || bucket_info.observed.lock_days.is_none();
         let write_error = match run_write_test {

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use super::inventory::BackupInventory;
 use super::spans::RestorableSpan;
 use crate::common::context::{Context, call_api};
-use crate::common::owned_objects::{is_conflict, is_not_found};
 use crate::common::effective_policy::Problem;
+use crate::common::owned_objects::{is_conflict, is_not_found};
 
 const FIELD_MANAGER: &str = "domicile-backup";
 /// Maximum number of base backups, and of restorable ranges, in the status.
@@ -43,14 +43,16 @@ impl BackupStatusFields {
     pub fn set_healthy(&mut self, message: Option<String>) {
         self.set_problem(None);
         let backup = self.backup.get_or_insert_default();
-        backup.message = message.map(|message| domicile_api::text::truncate(&message, MAX_MESSAGE_BYTES).to_owned());
+        backup.message = message
+            .map(|message| domicile_api::text::truncate(&message, MAX_MESSAGE_BYTES).to_owned());
     }
 
     /// Sets or clears the reason and message.
     pub fn set_problem(&mut self, problem: Option<Problem>) {
         let backup = self.backup.get_or_insert_default();
         backup.reason = problem.as_ref().map(|p| p.reason.to_owned());
-        let message = problem.map(|p| domicile_api::text::truncate(&p.message, MAX_MESSAGE_BYTES).to_owned());
+        let message =
+            problem.map(|p| domicile_api::text::truncate(&p.message, MAX_MESSAGE_BYTES).to_owned());
         backup.message = message;
     }
 }
@@ -65,14 +67,21 @@ pub fn ceil_to_second(at: Timestamp) -> MicroTime {
 
 /// Copies the base backups and the restorable ranges from the inventory into the status.
 pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventory) {
-    let entries = inventory.backups.iter().take(MAX_LIST_ENTRIES).map(|backup| BackupSeen {
-        id: backup.id.clone(),
-        finished_at: ceil_to_second(backup.finished_at),
-        bytes: i64::try_from(backup.bytes).unwrap_or(i64::MAX),
-    });
+    let entries = inventory
+        .backups
+        .iter()
+        .take(MAX_LIST_ENTRIES)
+        .map(|backup| BackupSeen {
+            id: backup.id.clone(),
+            finished_at: ceil_to_second(backup.finished_at),
+            bytes: i64::try_from(backup.bytes).unwrap_or(i64::MAX),
+        });
     status.backups = entries.collect();
     status.earliest = inventory.earliest.map(ceil_to_second);
-    let end = inventory.wal_end.as_ref().map(|wal_end| wal_end.uploaded_at);
+    let end = inventory
+        .wal_end
+        .as_ref()
+        .map(|wal_end| wal_end.uploaded_at);
     // WAL that was uploaded since the last full listing extends the range that contains the newest
     // backup. The status lists the ranges newest first.
     let extended_end = |span: &RestorableSpan| {
@@ -96,7 +105,11 @@ pub fn fill_from_inventory(status: &mut BackupStatus, inventory: &BackupInventor
 }
 
 /// Writes the fields if they changed. A store that was deleted or replaced is not an error.
-pub async fn write(ctx: &Context, store: &PrivacyDataStore, new: &BackupStatusFields) -> anyhow::Result<()> {
+pub async fn write(
+    ctx: &Context,
+    store: &PrivacyDataStore,
+    new: &BackupStatusFields,
+) -> anyhow::Result<()> {
     if *new == BackupStatusFields::from_store(store) {
         return Ok(());
     }
@@ -115,7 +128,10 @@ pub async fn write(ctx: &Context, store: &PrivacyDataStore, new: &BackupStatusFi
     });
     let namespace = store.namespace().unwrap_or_default();
     let api: Api<PrivacyDataStore> = Api::namespaced(ctx.client.clone(), &namespace);
-    let (params, patch) = (PatchParams::apply(FIELD_MANAGER).force(), Patch::Apply(patch));
+    let (params, patch) = (
+        PatchParams::apply(FIELD_MANAGER).force(),
+        Patch::Apply(patch),
+    );
     let name = store.name_any();
     let request = api.patch_status(&name, &params, &patch);
     match call_api("update the store's backup status", request).await {
@@ -159,6 +175,9 @@ mod tests {
         let at = |text: &str| text.parse::<Timestamp>().unwrap();
         let rounded = |text: &str| ceil_to_second(at(text)).0;
         assert_eq!(rounded("2026-11-22T02:10:00Z"), at("2026-11-22T02:10:00Z"));
-        assert_eq!(rounded("2026-11-22T02:10:00.001Z"), at("2026-11-22T02:10:01Z"));
+        assert_eq!(
+            rounded("2026-11-22T02:10:00.001Z"),
+            at("2026-11-22T02:10:01Z")
+        );
     }
 }

@@ -12,16 +12,20 @@ use std::time::{Duration, Instant};
 use domicile_api::store_backup::WantedBackup;
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::wal_summary::WalSummary;
-use domicile_backup::layout::{self, BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, base_backup_dir};
+use domicile_backup::layout::{
+    self, BACKUP_METADATA_FILE, LINEAGE_FILE, LineageMetadata, base_backup_dir,
+};
 use domicile_backup::mounted_secret::BackupDestination;
 use domicile_backup::retention::PrunePlan;
-use domicile_ledger::failure::{TargetError, FailureReason};
+use domicile_backup::wal_summary::WalSummary;
+use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::workflow_file::ObjectStore;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
-use super::inventory::{self, AvailableKeys, BackupInventory, ExpiredObjects, LineageSummary, InventoryParams};
+use super::inventory::{
+    self, AvailableKeys, BackupInventory, ExpiredObjects, InventoryParams, LineageSummary,
+};
 use super::key_escrow::KeyEscrow;
 
 /// Maximum size of a JSON metadata object.
@@ -61,7 +65,10 @@ fn corrupt_object_error(name: &str) -> TargetError {
     TargetError::new(FailureReason::Protocol, message)
 }
 
-async fn read_json<T: DeserializeOwned>(bucket: &BackupBucket, name: &str) -> Result<Option<T>, TargetError> {
+async fn read_json<T: DeserializeOwned>(
+    bucket: &BackupBucket,
+    name: &str,
+) -> Result<Option<T>, TargetError> {
     let Some(bytes) = bucket.get(name, MAX_METADATA_BYTES).await? else {
         return Ok(None);
     };
@@ -96,7 +103,9 @@ impl BackupCatalog {
     ) -> Result<bool, TargetError> {
         let due = |at: Option<Instant>, after| at.is_none_or(|at| at.elapsed() >= after);
         let list_inputs = Some((params.keys.clone(), params.forget));
-        let mut full_list = backup_completed || self.listed_with != list_inputs || due(self.last_full_list, self.relist_interval());
+        let mut full_list = backup_completed
+            || self.listed_with != list_inputs
+            || due(self.last_full_list, self.relist_interval());
         if !full_list && due(self.last_wal_poll, WAL_POLL_INTERVAL) {
             full_list = self.poll_new_wal(bucket).await?;
             self.last_wal_poll = Some(Instant::now());
@@ -104,14 +113,19 @@ impl BackupCatalog {
         if full_list {
             self.list_all(bucket, params, now).await?;
             self.listed_with = list_inputs;
-            (self.last_full_list, self.last_wal_poll) = (Some(Instant::now()), Some(Instant::now()));
+            (self.last_full_list, self.last_wal_poll) =
+                (Some(Instant::now()), Some(Instant::now()));
         }
         Ok(full_list)
     }
 
     /// How long a full listing stays valid.
     fn relist_interval(&self) -> Duration {
-        if self.inventory.as_ref().is_some_and(|contents| contents.has_wal_gap) {
+        if self
+            .inventory
+            .as_ref()
+            .is_some_and(|contents| contents.has_wal_gap)
+        {
             GAP_RELIST_INTERVAL
         } else if self.prune_error.is_some() {
             WAL_POLL_INTERVAL
@@ -120,7 +134,12 @@ impl BackupCatalog {
         }
     }
 
-    async fn list_all(&mut self, bucket: &BackupBucket, params: &InventoryParams<'_>, now: Timestamp) -> Result<(), TargetError> {
+    async fn list_all(
+        &mut self,
+        bucket: &BackupBucket,
+        params: &InventoryParams<'_>,
+        now: Timestamp,
+    ) -> Result<(), TargetError> {
         let (mut lineages, mut keys) = (BTreeMap::<String, LineageSummary>::new(), BTreeSet::new());
         let mut manifests = BTreeMap::new();
         let mut pages = bucket.list_pages("", "");
@@ -145,7 +164,8 @@ impl BackupCatalog {
                 };
                 let full_name = mem::replace(&mut object.name, name);
                 lineage.add(&object);
-                if !object.name.starts_with("base/") || !object.name.ends_with(BACKUP_METADATA_FILE) {
+                if !object.name.starts_with("base/") || !object.name.ends_with(BACKUP_METADATA_FILE)
+                {
                     continue;
                 }
                 let manifest = match self.manifests.remove(&full_name) {
@@ -171,15 +191,21 @@ impl BackupCatalog {
     }
 
     /// Returns the WAL segment size of a lineage, or 0 if its metadata object is missing.
-    async fn segment_bytes(&mut self, bucket: &BackupBucket, folder: &str) -> Result<u64, TargetError> {
+    async fn segment_bytes(
+        &mut self,
+        bucket: &BackupBucket,
+        folder: &str,
+    ) -> Result<u64, TargetError> {
         if let Some(cached) = self.segment_sizes.get(folder) {
             return Ok(*cached);
         }
-        let metadata = read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
+        let metadata =
+            read_json::<LineageMetadata>(bucket, &format!("{folder}{LINEAGE_FILE}")).await?;
         let Some(metadata) = metadata else {
             return Ok(0);
         };
-        self.segment_sizes.insert(folder.to_owned(), metadata.segment_bytes);
+        self.segment_sizes
+            .insert(folder.to_owned(), metadata.segment_bytes);
         Ok(metadata.segment_bytes)
     }
 
@@ -228,15 +254,24 @@ impl BackupCatalog {
         // missing.
         let mut manifest_names = Vec::new();
         for (lineage_dir, expired) in &expired {
-            let (ExpiredObjects::All(bases) | ExpiredObjects::BeforeCutoff(PrunePlan { base_backups: bases, .. }, _)) = expired;
+            let (ExpiredObjects::All(bases)
+            | ExpiredObjects::BeforeCutoff(
+                PrunePlan {
+                    base_backups: bases,
+                    ..
+                },
+                _,
+            )) = expired;
             let names = bases.iter();
-            let names = names.map(|id| format!("{lineage_dir}{}{BACKUP_METADATA_FILE}", base_backup_dir(id)));
+            let names = names
+                .map(|id| format!("{lineage_dir}{}{BACKUP_METADATA_FILE}", base_backup_dir(id)));
             manifest_names.extend(names.filter(|name| self.manifests.contains_key(name)));
         }
         for names in manifest_names.chunks(DELETE_BATCH_SIZE) {
             bucket.delete(names).await?;
         }
-        self.manifests.retain(|name, _| !manifest_names.contains(name));
+        self.manifests
+            .retain(|name, _| !manifest_names.contains(name));
         let mut count = manifest_names.len();
         for (lineage_dir, expired) in expired {
             count += prune_lineage(bucket, &lineage_dir, &expired).await?;
@@ -246,7 +281,11 @@ impl BackupCatalog {
 }
 
 /// Deletes the expired objects of one lineage.
-async fn prune_lineage(bucket: &BackupBucket, lineage_dir: &str, expired: &ExpiredObjects) -> Result<usize, TargetError> {
+async fn prune_lineage(
+    bucket: &BackupBucket,
+    lineage_dir: &str,
+    expired: &ExpiredObjects,
+) -> Result<usize, TargetError> {
     let (mut count, mut pages) = (0, bucket.list_pages(lineage_dir, ""));
     // Delete the lineage metadata last, because it is needed to interpret the other objects.
     let mut metadata_object = None;
@@ -256,8 +295,11 @@ async fn prune_lineage(bucket: &BackupBucket, lineage_dir: &str, expired: &Expir
             let name = object.name.clone();
             object.name = object.name.split_off(lineage_dir.len());
             match expired {
-                ExpiredObjects::All(_) if object.name == LINEAGE_FILE => metadata_object = Some(name),
-                ExpiredObjects::BeforeCutoff(cutoff, wal) if !cutoff.should_delete(&object, wal) => {}
+                ExpiredObjects::All(_) if object.name == LINEAGE_FILE => {
+                    metadata_object = Some(name)
+                }
+                ExpiredObjects::BeforeCutoff(cutoff, wal)
+                    if !cutoff.should_delete(&object, wal) => {}
                 _ => names.push(name),
             }
         }
@@ -294,7 +336,12 @@ pub async fn base_backup_progress(
         return Ok(BaseBackupProgress::default());
     };
     let folder = format!("{lineage_dir}{}", base_backup_dir(&requested.id));
-    let manifest = bucket.get(&format!("{folder}{BACKUP_METADATA_FILE}"), MAX_METADATA_BYTES).await?;
+    let manifest = bucket
+        .get(
+            &format!("{folder}{BACKUP_METADATA_FILE}"),
+            MAX_METADATA_BYTES,
+        )
+        .await?;
     let chunks = match late && manifest.is_none() {
         true => bucket.list(&folder, "").await?,
         false => Vec::new(),

@@ -12,9 +12,9 @@ use domicile_backup::retention::residue_days;
 use domicile_rules::schedule::{longest_interval_days, next_due};
 use jiff::Timestamp;
 
-use super::inventory::{BackupInventory, UndecryptableBackups};
 use super::backup_status::ceil_to_second;
-use super::scheduling::{is_overdue, failed_recently};
+use super::inventory::{BackupInventory, UndecryptableBackups};
+use super::scheduling::{failed_recently, is_overdue};
 use crate::common::effective_policy::Problem;
 
 /// The observed state from which backup health is derived.
@@ -66,7 +66,10 @@ pub fn find_problem(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Problem
         return problem(reasons::OBJECTS_EXPIRE, message);
     }
     let mut next_backup = match &inputs.status.wanted {
-        Some(requested) => format!("instance {} is taking a new base backup", requested.instance),
+        Some(requested) => format!(
+            "instance {} is taking a new base backup",
+            requested.instance
+        ),
         None => "no instance is ready to take a new base backup".to_owned(),
     };
     if let Some(message) = recent_failure_message(inputs.instances, now) {
@@ -114,9 +117,18 @@ pub fn find_problem(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Problem
 }
 
 /// Describes the base backups that cannot be decrypted, and the remedies.
-fn keys_lost_message(inputs: &HealthInputs<'_>, inventory: &BackupInventory, lost: &UndecryptableBackups) -> String {
+fn keys_lost_message(
+    inputs: &HealthInputs<'_>,
+    inventory: &BackupInventory,
+    lost: &UndecryptableBackups,
+) -> String {
     let secret = names::backup_keys(inputs.store);
-    let format_time = |at: Timestamp| ceil_to_second(at).0.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+    let format_time = |at: Timestamp| {
+        ceil_to_second(at)
+            .0
+            .strftime("%Y-%m-%dT%H:%M:%SZ")
+            .to_string()
+    };
     let (from, to) = (format_time(lost.from), format_time(lost.to));
     let affected = match lost.count {
         1 => format!("the base backup from {from}"),
@@ -146,7 +158,10 @@ fn keys_lost_message(inputs: &HealthInputs<'_>, inventory: &BackupInventory, los
 /// Describes a lifecycle rule that deletes or archives objects while they may still be needed.
 fn lifecycle_rule_conflict(spec: &Backup, rules: &BucketSeen, now: Timestamp) -> Option<String> {
     let keep_days = u32::try_from(spec.keep_days).unwrap_or(u32::MAX);
-    let needed = residue_days(keep_days, longest_interval_days(&spec.schedule, now).unwrap_or(1));
+    let needed = residue_days(
+        keep_days,
+        longest_interval_days(&spec.schedule, now).unwrap_or(1),
+    );
     let early = |days: Option<i32>| days.filter(|days| i64::from(*days) < i64::from(needed));
     let deleted = early(rules.expires_after_days).map(|days| (days, "deletes objects"));
     let archived = early(rules.archived_after_days);
@@ -219,9 +234,9 @@ mod tests {
         };
         let healthy = with_backup_at("2026-11-22T02:00:05Z");
         let reason_for = |spec: &Backup,
-                    inventory: &BackupInventory,
-                    status: &BackupStatus,
-                    instances: &[InstanceStatus]| {
+                          inventory: &BackupInventory,
+                          status: &BackupStatus,
+                          instances: &[InstanceStatus]| {
             let inputs = HealthInputs {
                 namespace: "n",
                 store: "s",
@@ -321,7 +336,11 @@ mod tests {
             lifecycle_rule_conflict(&spec, &rules, now)
         };
         assert_eq!(conflict(Some(90), Some(90)), None);
-        assert!(conflict(Some(14), None).unwrap().contains("deletes objects"));
+        assert!(
+            conflict(Some(14), None)
+                .unwrap()
+                .contains("deletes objects")
+        );
         assert!(conflict(Some(90), Some(1)).unwrap().contains("archives"));
     }
 }

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BucketObject;
-use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::layout::{self, BACKUP_METADATA_FILE, Lsn};
-use domicile_backup::retention::{self, ChunkSummary, PrunePlan, format_day, days_before};
+use domicile_backup::retention::{self, ChunkSummary, PrunePlan, days_before, format_day};
+use domicile_backup::wal_summary::WalSummary;
 use jiff::{SignedDuration, Timestamp};
 
 use super::spans::{RestorableSpan, restorable_spans};
@@ -35,7 +35,8 @@ pub enum ObjectKind<'a> {
 /// Classifies an object by its name.
 #[must_use]
 pub fn object_kind(name: &str) -> ObjectKind<'_> {
-    if layout::day_from_key_path(name).is_some() || layout::parse_workflow_key_path(name).is_some() {
+    if layout::day_from_key_path(name).is_some() || layout::parse_workflow_key_path(name).is_some()
+    {
         return ObjectKind::EscrowedKey;
     }
     let end = name.find('/').map_or(0, |at| at + 1);
@@ -114,7 +115,8 @@ impl LineageSummary {
     /// Returns whether a base backup lacks a chunk while a later backup is intact.
     fn is_damaged_and_superseded(&self, backup: &BaseBackup) -> bool {
         let mut others = self.backups.iter();
-        !self.is_intact(backup) && others.any(|other| other.end > backup.end && self.is_intact(other))
+        !self.is_intact(backup)
+            && others.any(|other| other.end > backup.end && self.is_intact(other))
     }
 
     /// Returns the base backups that count for retention: the intact ones, or all of them if none
@@ -136,9 +138,15 @@ impl LineageSummary {
             .iter()
             .filter(|(id, _)| !cutoff.base_backups.contains(*id));
         let bases = bases.map(|(_, chunks)| chunks.first_written).min();
-        let journal = self.journal_upload_range.filter(|(_, last)| *last >= cutoff.age_cutoff);
+        let journal = self
+            .journal_upload_range
+            .filter(|(_, last)| *last >= cutoff.age_cutoff);
         let journal = journal.map(|(first, _)| first.max(cutoff.age_cutoff));
-        let candidates = [bases, journal, self.wal.oldest_write_time(cutoff.wal_cutoff)];
+        let candidates = [
+            bases,
+            journal,
+            self.wal.oldest_write_time(cutoff.wal_cutoff),
+        ];
         candidates.into_iter().flatten().min()
     }
 }
@@ -163,8 +171,15 @@ impl AvailableKeys {
         }
         // The manifest does not name its key, so infer from the dates. A Secret that a user
         // restored has keys from before its own creation.
-        let (backup_day, secret_day) = (format_day(backup.begun_at), format_day(self.secret_created_at));
-        backup.begun_at >= self.secret_created_at || self.days.iter().any(|day| *day <= backup_day && *day < secret_day)
+        let (backup_day, secret_day) = (
+            format_day(backup.begun_at),
+            format_day(self.secret_created_at),
+        );
+        backup.begun_at >= self.secret_created_at
+            || self
+                .days
+                .iter()
+                .any(|day| *day <= backup_day && *day < secret_day)
     }
 }
 
@@ -248,12 +263,20 @@ pub struct BackupInventory {
 
 /// Evaluates all lineages in a store's directory.
 #[must_use]
-pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>, now: Timestamp) -> BackupInventory {
-    let is_ours = |lineage: &LineageSummary| layout::parse_lineage_term(&lineage.dir, Some(params.uid)).is_some();
+pub fn build_inventory(
+    lineages: &[LineageSummary],
+    params: &InventoryParams<'_>,
+    now: Timestamp,
+) -> BackupInventory {
+    let is_ours = |lineage: &LineageSummary| {
+        layout::parse_lineage_term(&lineage.dir, Some(params.uid)).is_some()
+    };
     // A previous store with the same name stopped before this one was created, so a later writer
     // belongs to another cluster.
     let is_foreign = |lineage: &LineageSummary| {
-        let since = params.store_created_at.and_then(|created_at| created_at.checked_add(PREDECESSOR_GRACE_PERIOD).ok());
+        let since = params
+            .store_created_at
+            .and_then(|created_at| created_at.checked_add(PREDECESSOR_GRACE_PERIOD).ok());
         !is_ours(lineage) && since.is_some_and(|since| lineage.last_upload > Some(since))
     };
     // A foreign writer can only be detected after the grace period.
@@ -273,10 +296,16 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
         let is_current = current.is_some_and(|current| current.dir == lineage.dir);
         replaced && !is_current && lineage.last_upload.is_none_or(|last| last < since)
     };
-    let retained_lineages = || lineages.iter().copied().filter(|lineage| !is_expired(lineage));
+    let retained_lineages = || {
+        lineages
+            .iter()
+            .copied()
+            .filter(|lineage| !is_expired(lineage))
+    };
     // Undecryptable backups can be discarded only once a decryptable one exists.
     let can_decrypt = |backup: &BaseBackup| params.keys.can_decrypt(backup);
-    let forget = params.forget && current.is_some_and(|lineage| lineage.backups.iter().any(can_decrypt));
+    let forget =
+        params.forget && current.is_some_and(|lineage| lineage.backups.iter().any(can_decrypt));
     let candidates = |lineage: &LineageSummary| {
         let mut all = lineage.retention_candidates();
         all.retain(|backup| !forget || can_decrypt(backup));
@@ -287,13 +316,16 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
         let retained_backups = retention::retained_backups(&all, params.keep_days, now);
         retained_backups.into_iter().cloned().collect()
     };
-    let start_times = retained_lineages().flat_map(retained_backups).map(|backup| backup.begun_at);
+    let start_times = retained_lineages()
+        .flat_map(retained_backups)
+        .map(|backup| backup.begun_at);
     let oldest_backup = start_times.min();
 
     let mut inventory = BackupInventory {
         oldest_backup,
         foreign_lineages: foreign.iter().map(|lineage| lineage.dir.clone()).collect(),
-        is_sole_writer: foreign.is_empty() && !lineages.iter().any(|lineage| may_be_foreign(lineage)),
+        is_sole_writer: foreign.is_empty()
+            && !lineages.iter().any(|lineage| may_be_foreign(lineage)),
         ..BackupInventory::default()
     };
     for lineage in lineages.iter().copied() {
@@ -306,37 +338,62 @@ pub fn build_inventory(lineages: &[LineageSummary], params: &InventoryParams<'_>
             continue;
         }
         let oldest = oldest_backup.unwrap_or(Timestamp::MIN);
-        let mut cutoff = PrunePlan::new(&lineage.chunks, &candidates(lineage), params.keep_days, oldest, now);
+        let mut cutoff = PrunePlan::new(
+            &lineage.chunks,
+            &candidates(lineage),
+            params.keep_days,
+            oldest,
+            now,
+        );
         if forget {
             let lost = lineage.backups.iter().filter(|backup| !can_decrypt(backup));
-            cutoff.base_backups.extend(lost.map(|backup| backup.id.clone()));
+            cutoff
+                .base_backups
+                .extend(lost.map(|backup| backup.id.clone()));
         }
         // A restore would pick the damaged backup and fail, although an earlier backup reaches the
         // same recovery targets.
-        let damaged = lineage.backups.iter().filter(|backup| lineage.is_damaged_and_superseded(backup));
-        cutoff.base_backups.extend(damaged.map(|backup| backup.id.clone()));
+        let damaged = lineage
+            .backups
+            .iter()
+            .filter(|backup| lineage.is_damaged_and_superseded(backup));
+        cutoff
+            .base_backups
+            .extend(damaged.map(|backup| backup.id.clone()));
         inventory.oldest_object = [inventory.oldest_object, lineage.oldest_retained(&cutoff)]
             .into_iter()
             .flatten()
             .min();
-        let has_expired_journal = lineage.journal_upload_range.is_some_and(|(first, _)| first < cutoff.age_cutoff);
-        let has_expired = !cutoff.base_backups.is_empty() || has_expired_journal || cutoff.wal_cutoff > 0 && lineage.wal.has_obsolete(cutoff.wal_cutoff);
+        let has_expired_journal = lineage
+            .journal_upload_range
+            .is_some_and(|(first, _)| first < cutoff.age_cutoff);
+        let has_expired = !cutoff.base_backups.is_empty()
+            || has_expired_journal
+            || cutoff.wal_cutoff > 0 && lineage.wal.has_obsolete(cutoff.wal_cutoff);
         if has_expired && !may_be_foreign(lineage) {
             let expired = ExpiredObjects::BeforeCutoff(cutoff, lineage.wal.clone());
             inventory.expired.insert(lineage.dir.clone(), expired);
         }
     }
     inventory.oldest_object = match oldest_backup {
-        Some(start_times) => inventory.oldest_object.map(|oldest| oldest.min(start_times)),
+        Some(start_times) => inventory
+            .oldest_object
+            .map(|oldest| oldest.min(start_times)),
         None => None,
     };
     for lineage in retained_lineages() {
-        let (readable, lost): (Vec<BaseBackup>, Vec<BaseBackup>) = retained_backups(lineage).into_iter().partition(can_decrypt);
+        let (readable, lost): (Vec<BaseBackup>, Vec<BaseBackup>) =
+            retained_backups(lineage).into_iter().partition(can_decrypt);
         if is_ours(lineage) {
             inventory.add_undecryptable(&lost);
         }
-        let intact: Vec<&BaseBackup> = readable.iter().filter(|backup| lineage.is_intact(backup)).collect();
-        inventory.spans.extend(restorable_spans(&lineage.wal, &intact));
+        let intact: Vec<&BaseBackup> = readable
+            .iter()
+            .filter(|backup| lineage.is_intact(backup))
+            .collect();
+        inventory
+            .spans
+            .extend(restorable_spans(&lineage.wal, &intact));
         inventory.backups.extend(intact.into_iter().cloned());
     }
     inventory.spans.sort_unstable();
@@ -365,7 +422,11 @@ impl BackupInventory {
     }
 
     /// Fills in the fields that describe the current lineage.
-    fn summarize_current_lineage(&mut self, lineage: &LineageSummary, can_decrypt: &dyn Fn(&BaseBackup) -> bool) {
+    fn summarize_current_lineage(
+        &mut self,
+        lineage: &LineageSummary,
+        can_decrypt: &dyn Fn(&BaseBackup) -> bool,
+    ) {
         let decryptable = lineage.backups.iter().filter(|backup| can_decrypt(backup));
         let (mut backups, damaged): (Vec<&BaseBackup>, Vec<&BaseBackup>) =
             decryptable.partition(|backup| lineage.is_intact(backup));
@@ -373,18 +434,26 @@ impl BackupInventory {
         // If a later backup was encrypted with a lost key, the WAL since then cannot be decrypted
         // either.
         let last = backups.last().copied();
-        let lost = |backup: &BaseBackup| !can_decrypt(backup) && last.is_none_or(|last| backup.end > last.end);
+        let lost = |backup: &BaseBackup| {
+            !can_decrypt(backup) && last.is_none_or(|last| backup.end > last.end)
+        };
         let newest = last.filter(|_| !lineage.backups.iter().any(lost));
         self.newest = newest.cloned();
         let damaged = damaged.into_iter().max_by_key(|backup| backup.end);
         let damaged = damaged.filter(|backup| newest.is_none_or(|newest| newest.end < backup.end));
         self.damaged_backup = damaged.map(|backup| backup.id.clone());
-        let is_retained = |backup: &&&BaseBackup| self.backups.iter().any(|is_retained| is_retained.id == backup.id);
-        let has_continuous_wal = |backup: &&&BaseBackup| lineage.wal.first_gap(backup.start).is_none();
+        let is_retained = |backup: &&&BaseBackup| {
+            self.backups
+                .iter()
+                .any(|is_retained| is_retained.id == backup.id)
+        };
+        let has_continuous_wal =
+            |backup: &&&BaseBackup| lineage.wal.first_gap(backup.start).is_none();
         let first = backups.iter().filter(is_retained).find(has_continuous_wal);
         let first = first.filter(|_| newest.is_some());
         self.earliest = first.map(|backup| backup.finished_at);
-        self.has_wal_gap = newest.is_some_and(|backup| lineage.wal.first_gap(backup.start).is_some());
+        self.has_wal_gap =
+            newest.is_some_and(|backup| lineage.wal.first_gap(backup.start).is_some());
         self.wal_end = lineage.wal.end().map(|(end, written)| WalArchiveEnd {
             dir: lineage.dir.clone(),
             segment_bytes: lineage.segment_bytes,
@@ -398,7 +467,10 @@ impl BackupInventory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_backup::layout::{LINEAGE_FILE, WalObject, base_backup_dir, base_backup_chunk_path, journal_object_path, segment_name};
+    use domicile_backup::layout::{
+        LINEAGE_FILE, WalObject, base_backup_chunk_path, base_backup_dir, journal_object_path,
+        segment_name,
+    };
 
     const SEGMENT_BYTES: u64 = 1 << 30;
 
@@ -420,7 +492,10 @@ mod tests {
         for day in days {
             let number = u64::try_from(day).unwrap();
             add(base_backup_chunk_path(&id(day), 0), day);
-            add(format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id(day))), day);
+            add(
+                format!("{}{BACKUP_METADATA_FILE}", base_backup_dir(&id(day))),
+                day,
+            );
             let file = segment_name(1, number, SEGMENT_BYTES);
             let segment = WalObject {
                 term,
@@ -495,8 +570,14 @@ mod tests {
         for (name, expected) in [
             ("README.txt", ObjectKind::Other),
             ("keys/2026-11-22.age", ObjectKind::EscrowedKey),
-            ("workflow-keys/readers/3f9a01c2/hash.age", ObjectKind::EscrowedKey),
-            ("u_00000001/wal/x", ObjectKind::Lineage("u_00000001/", "wal/x")),
+            (
+                "workflow-keys/readers/3f9a01c2/hash.age",
+                ObjectKind::EscrowedKey,
+            ),
+            (
+                "u_00000001/wal/x",
+                ObjectKind::Lineage("u_00000001/", "wal/x"),
+            ),
             ("notes/mine", ObjectKind::Other),
         ] {
             assert_eq!(object_kind(name), expected, "{name}");
@@ -524,12 +605,19 @@ mod tests {
             "an erasure of the day before"
         );
         let later = inventory_at(&lineages, "u", &keys(), 4, 15);
-        assert!(matches!(later.expired[&lineages[0].dir], ExpiredObjects::All(_)));
+        assert!(matches!(
+            later.expired[&lineages[0].dir],
+            ExpiredObjects::All(_)
+        ));
         assert!(later.backups.iter().all(|backup| backup.begun_at >= at(11)));
         // A new store with the same name, which has no backup yet.
         let new = inventory_at(&lineages, "v", &keys(), 1, 40);
         assert!(new.newest.is_none() && !new.backups.is_empty() && new.spans.len() == 2);
-        assert!(!new.expired.values().any(|expired| matches!(expired, ExpiredObjects::All(_))));
+        assert!(
+            !new.expired
+                .values()
+                .any(|expired| matches!(expired, ExpiredObjects::All(_)))
+        );
     }
 
     #[test]
@@ -552,17 +640,27 @@ mod tests {
             ..params
         };
         let inventory = super::build_inventory(&young, &just_created, at(20));
-        assert!(inventory.expired.is_empty() && !inventory.is_sole_writer, "{inventory:?}");
+        assert!(
+            inventory.expired.is_empty() && !inventory.is_sole_writer,
+            "{inventory:?}"
+        );
         let inventory = super::build_inventory(&lineages, &params, at(30));
         assert!(!inventory.expired.contains_key("theirs_00000001/"));
-        assert_eq!(inventory.oldest_backup, Some(at(29)), "foreign backups must not affect key retention");
+        assert_eq!(
+            inventory.oldest_backup,
+            Some(at(29)),
+            "foreign backups must not affect key retention"
+        );
         // A lineage that ended before the store was created belongs to a predecessor.
         let later = InventoryParams {
             store_created_at: Some(at(20)),
             ..params
         };
         let inventory = super::build_inventory(&lineages, &later, at(30));
-        assert!(inventory.foreign_lineages.is_empty() && inventory.expired.contains_key("theirs_00000001/"));
+        assert!(
+            inventory.foreign_lineages.is_empty()
+                && inventory.expired.contains_key("theirs_00000001/")
+        );
     }
 
     #[test]
@@ -572,7 +670,8 @@ mod tests {
         second.backups.retain(|backup| backup.begun_at >= at(14));
         let first = lineage("u", 1, 1..=10);
         let inventory = inventory_at(&[first, second.clone()], "u", &keys(), 7, 15);
-        let Some(ExpiredObjects::BeforeCutoff(cutoff, wal)) = inventory.expired.get(&second.dir) else {
+        let Some(ExpiredObjects::BeforeCutoff(cutoff, wal)) = inventory.expired.get(&second.dir)
+        else {
             panic!("WAL before the first backup should expire");
         };
         let erased = BucketObject {
@@ -590,7 +689,10 @@ mod tests {
         gap.retain(|object| !object.name.contains(&missing));
         let mut gap = summarize("u", 1, &gap);
         let inventory = inventory_at(&[gap.clone()], "u", &keys(), 30, 5);
-        assert_eq!((inventory.earliest, inventory.has_wal_gap), (Some(at(4)), false));
+        assert_eq!(
+            (inventory.earliest, inventory.has_wal_gap),
+            (Some(at(4)), false)
+        );
         assert_eq!(inventory.spans.len(), 2, "{:?}", inventory.spans);
         gap.backups.truncate(2);
         assert!(inventory_at(&[gap.clone()], "u", &keys(), 30, 5).has_wal_gap);
@@ -600,7 +702,11 @@ mod tests {
             ..AvailableKeys::default()
         };
         let inventory = inventory_at(&[gap], "u", &lost, 30, 9);
-        assert!(inventory.newest.is_none() && inventory.backups.is_empty() && inventory.spans.is_empty());
+        assert!(
+            inventory.newest.is_none()
+                && inventory.backups.is_empty()
+                && inventory.spans.is_empty()
+        );
         let unreadable = inventory.undecryptable.unwrap();
         assert_eq!((unreadable.count, unreadable.to), (2, at(2)));
     }
@@ -617,7 +723,10 @@ mod tests {
         };
         let count = |keys: &AvailableKeys| {
             let inventory = inventory_at(&[summary.clone()], "u", keys, 30, 5);
-            (inventory.backups.len(), inventory.undecryptable.map(|lost| lost.count))
+            (
+                inventory.backups.len(),
+                inventory.undecryptable.map(|lost| lost.count),
+            )
         };
         assert_eq!(count(&keys(&["new"])), (1, Some(4)));
         // The backup is no older than the Secret, but was encrypted with a key from the previous
@@ -634,10 +743,14 @@ mod tests {
             forget: true,
         };
         let inventory = super::build_inventory(&[summary.clone()], &params, at(5));
-        let Some(ExpiredObjects::BeforeCutoff(cutoff, _)) = inventory.expired.get(&summary.dir) else {
+        let Some(ExpiredObjects::BeforeCutoff(cutoff, _)) = inventory.expired.get(&summary.dir)
+        else {
             panic!("undecryptable backups should expire");
         };
-        assert_eq!((cutoff.base_backups.len(), inventory.undecryptable), (4, None));
+        assert_eq!(
+            (cutoff.base_backups.len(), inventory.undecryptable),
+            (4, None)
+        );
     }
 
     #[test]
@@ -648,12 +761,17 @@ mod tests {
             inventory_at(&[summarize("u", 1, &objects)], "u", &keys(), 30, 5)
         };
         let expired_ids = |inventory: &BackupInventory| match inventory.expired.values().next() {
-            Some(ExpiredObjects::BeforeCutoff(cutoff, _)) => cutoff.base_backups.iter().cloned().collect(),
+            Some(ExpiredObjects::BeforeCutoff(cutoff, _)) => {
+                cutoff.base_backups.iter().cloned().collect()
+            }
             _ => Vec::new(),
         };
         let newest = without_chunk(5);
         assert_eq!(newest.damaged_backup, Some(id(5)));
-        assert!(expired_ids(&newest).is_empty(), "no later intact backup exists yet");
+        assert!(
+            expired_ids(&newest).is_empty(),
+            "no later intact backup exists yet"
+        );
         assert_eq!(newest.newest.map(|backup| backup.begun_at), Some(at(4)));
         let first = without_chunk(1);
         assert_eq!(expired_ids(&first), [id(1)]);

@@ -67,7 +67,8 @@ pub async fn read_workflow_keys(
     for workflow in workflows {
         let same_namespace = workflow.namespace().as_deref() == Some(owned.namespace());
         // The keys of a shadow workflow are deleted with it and need no escrow.
-        if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_shadow() {
+        if !same_namespace || workflow.spec.ledger_ref.name != owned.name() || workflow.is_shadow()
+        {
             continue;
         }
         let name = names::rights::keys(&workflow.name_any());
@@ -111,7 +112,9 @@ impl KeyEscrow {
         let escrowed = self.object_names.get_or_insert_default();
         // Existing objects may be encrypted for a different recipient.
         let same_recipient = self.recipient.as_deref() == Some(recipient);
-        let desired = backup_key_objects(keys)?.into_iter().chain(workflow_key_objects(workflows));
+        let desired = backup_key_objects(keys)?
+            .into_iter()
+            .chain(workflow_key_objects(workflows));
         for (name, key) in desired {
             if same_recipient && escrowed.contains(&name) {
                 continue;
@@ -151,7 +154,10 @@ fn backup_key_objects(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, Stri
     let mut objects = BTreeMap::new();
     for (day, private) in keys.private_keys_by_day() {
         let text = std::str::from_utf8(private).map_err(|e| e.to_string())?;
-        objects.insert(layout::daily_key_path(day, &derive_public_key(text)?), private);
+        objects.insert(
+            layout::daily_key_path(day, &derive_public_key(text)?),
+            private,
+        );
     }
     Ok(objects)
 }
@@ -171,7 +177,9 @@ fn expired_objects(
     workflows: &[WorkflowKeySet],
     oldest: Option<Timestamp>,
 ) -> Vec<String> {
-    let days = escrowed.iter().filter_map(|name| layout::day_from_key_path(name));
+    let days = escrowed
+        .iter()
+        .filter_map(|name| layout::day_from_key_path(name));
     let days: BTreeSet<&str> = days.collect();
     let days = oldest.map(|oldest| retention::expired_key_days(days.into_iter(), oldest));
     let days: BTreeSet<&str> = days.into_iter().flatten().collect();
@@ -226,10 +234,20 @@ mod tests {
         ]
         .into();
         let oldest = Some("2026-11-20T01:00:00Z".parse().unwrap());
-        let expired_for = |workflows: &[WorkflowKeySet], oldest| expired_objects(&escrowed, workflows, oldest);
-        assert_eq!(expired_for(&[key_set("a", false)], None), [name("epoch-2026-11-20")]);
-        assert!(expired_for(&[key_set("a", true)], None).is_empty(), "some are lost");
-        assert!(expired_for(&[key_set("b", false)], None).is_empty(), "all were lost");
+        let expired_for =
+            |workflows: &[WorkflowKeySet], oldest| expired_objects(&escrowed, workflows, oldest);
+        assert_eq!(
+            expired_for(&[key_set("a", false)], None),
+            [name("epoch-2026-11-20")]
+        );
+        assert!(
+            expired_for(&[key_set("a", true)], None).is_empty(),
+            "some are lost"
+        );
+        assert!(
+            expired_for(&[key_set("b", false)], None).is_empty(),
+            "all were lost"
+        );
         assert_eq!(expired_for(&[], oldest), ["keys/2026-11-18.x.age"]);
         let later = Some("2026-11-21T01:00:00Z".parse().unwrap());
         assert!(expired_for(&[], later).contains(&name("epoch-2026-11-20")));

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_backup::layout::{day_from_key_name, key_suffix, key_name};
+use domicile_backup::layout::{day_from_key_name, key_name, key_suffix};
 use domicile_backup::retention::{self, format_day};
 use domicile_shared::encryption::{KeyPair, derive_public_key};
 use jiff::{SignedDuration, Timestamp};
@@ -158,7 +158,11 @@ impl BackupKeys {
             .data
             .as_mut()
             .context("the backup keys Secret is empty")?;
-        data.retain(|name, _| !expired_days.iter().any(|day| day == day_from_key_name(name)));
+        data.retain(|name, _| {
+            !expired_days
+                .iter()
+                .any(|day| day == day_from_key_name(name))
+        });
         let (api, name) = (owned.secrets(), secret.name_any());
         let params = PostParams::default();
         let request = api.replace(&name, &params, &secret);
@@ -212,8 +216,14 @@ mod tests {
     #[test]
     fn generates_key_one_day_ahead() {
         let now = "2026-11-30T23:59:59Z".parse().unwrap();
-        assert_eq!(missing_days([].into_iter(), now), ["2026-11-30", "2026-12-01"]);
-        assert_eq!(missing_days(["2026-11-30"].into_iter(), now), ["2026-12-01"]);
+        assert_eq!(
+            missing_days([].into_iter(), now),
+            ["2026-11-30", "2026-12-01"]
+        );
+        assert_eq!(
+            missing_days(["2026-11-30"].into_iter(), now),
+            ["2026-12-01"]
+        );
     }
 
     fn key(pair: &KeyPair) -> ByteString {
@@ -248,11 +258,15 @@ mod tests {
     #[test]
     fn overwriting_secret_with_old_copy_loses_no_key() {
         let (old, new) = (KeyPair::new(), KeyPair::new());
-        let single_key = |name: &str, pair: &KeyPair| PrivateKeys::from([(name.to_owned(), key(pair))]);
+        let single_key =
+            |name: &str, pair: &KeyPair| PrivateKeys::from([(name.to_owned(), key(pair))]);
         // The Secret is replaced by one in the old format, which names keys by day only.
         let mut keys = single_key("2026-11-22", &old);
         assert!(merge(&mut keys, &single_key("2026-11-22", &new)));
-        assert!(!merge(&mut keys, &single_key("2026-11-22", &new)), "the key is already merged");
+        assert!(
+            !merge(&mut keys, &single_key("2026-11-22", &new)),
+            "the key is already merged"
+        );
         let name = key_name("2026-11-22", &new.public);
         assert_eq!(keys.get(&name), Some(&key(&new)));
         assert_eq!(keys.get("2026-11-22"), Some(&key(&old)));

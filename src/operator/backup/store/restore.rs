@@ -7,7 +7,7 @@ use domicile_api::conditions::reasons;
 use domicile_api::store_backup::{Restore, RestoreRecord};
 use domicile_api::{BackupLocation, PrivacyDataStore, RightsWorkflow, labels, names};
 use domicile_backup::base_backup::RecoveryTarget;
-use domicile_backup::erasure_journal::{JournalRow, JournalBatch, UNARCHIVED_ROWS_FILE};
+use domicile_backup::erasure_journal::{JournalBatch, JournalRow, UNARCHIVED_ROWS_FILE};
 use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{
@@ -20,12 +20,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::target_adoption::targets_for_store;
-use super::{source_journal, secret, target};
+use super::{secret, source_journal, target};
 use crate::backup::credentials;
 use crate::common::context::{call_api, format_error};
-use crate::common::owned_objects::OwnedObjects;
 use crate::common::effective_policy::Problem;
-use crate::store::restore_container::{RESTORE_CONTAINER, NO_EVICTION_ANNOTATIONS, has_outdated_keys_secret, keys_secret_name};
+use crate::common::owned_objects::OwnedObjects;
+use crate::store::restore_container::{
+    NO_EVICTION_ANNOTATIONS, RESTORE_CONTAINER, has_outdated_keys_secret, keys_secret_name,
+};
 
 /// The key in the restore Secret that holds the name of the `BackupLocation`.
 const LOCATION_KEY: &str = "location";
@@ -73,7 +75,9 @@ pub async fn cancel_outdated(
     let existing = call_api("get the restore Secret", owned.secrets().get_opt(&name)).await?;
     let existing = existing.filter(|existing| {
         let (labels, owners) = (existing.labels(), existing.owner_references());
-        owned.check_ownership("Secret", &name, labels, owners).is_ok()
+        owned
+            .check_ownership("Secret", &name, labels, owners)
+            .is_ok()
     });
     let request = RestoreRequest::new(
         restore,
@@ -91,7 +95,9 @@ pub async fn cancel_outdated(
     let matches_spec = existing.as_ref().is_some_and(|existing| !differs(existing));
     let mut pods = list_instance_pods(owned).await?;
     // A pod that mounts a different key Secret would wait for it forever.
-    let is_outdated = |pod: &mut Pod| (existing.is_some() && !matches_spec) || has_outdated_keys_secret(pod, restore);
+    let is_outdated = |pod: &mut Pod| {
+        (existing.is_some() && !matches_spec) || has_outdated_keys_secret(pod, restore)
+    };
     for pod in pods.extract_if(.., is_outdated) {
         let resource = ApiResource::erase::<Pod>(&());
         let uid = pod.meta().uid.as_deref().unwrap_or_default();
@@ -101,7 +107,11 @@ pub async fn cancel_outdated(
     if let Some(existing) = existing.as_ref().filter(|_| !matches_spec) {
         invalidate_secret(owned, store, &name, existing).await?;
     }
-    Ok(ObservedRestore { secret: existing, matches_spec, pods })
+    Ok(ObservedRestore {
+        secret: existing,
+        matches_spec,
+        pods,
+    })
 }
 
 /// Invalidates the restore Secret so that no pod can start from it. The journal entries are kept,
@@ -112,11 +122,17 @@ async fn invalidate_secret(
     name: &str,
     existing: &Secret,
 ) -> anyhow::Result<()> {
-    let (Some(request), Some(rows)) = (secret_value(existing, RESTORE_REQUEST_FILE), secret_value(existing, UNARCHIVED_ROWS_FILE)) else {
+    let (Some(request), Some(rows)) = (
+        secret_value(existing, RESTORE_REQUEST_FILE),
+        secret_value(existing, UNARCHIVED_ROWS_FILE),
+    ) else {
         return secret::remove(owned, name).await;
     };
     // Without the bucket configuration, no restore can start.
-    let remaining = [(RESTORE_REQUEST_FILE, request), (UNARCHIVED_ROWS_FILE, rows)];
+    let remaining = [
+        (RESTORE_REQUEST_FILE, request),
+        (UNARCHIVED_ROWS_FILE, rows),
+    ];
     let remaining = remaining.map(|(name, bytes)| (name.to_owned(), bytes.to_vec()));
     secret::put(owned, store, name, remaining.into()).await?;
     Ok(())
@@ -137,10 +153,11 @@ pub async fn prepare(
     if let Some(untargeted) = missing_target_problem(store, restore, workflows) {
         return Ok(Err(untargeted));
     }
-    let request = match RestoreRequest::new(restore, (namespace, owned.name()), &store.spec.database) {
-        Ok(request) => request,
-        Err(message) => return Ok(Err(problem(reasons::INVALID, message))),
-    };
+    let request =
+        match RestoreRequest::new(restore, (namespace, owned.name()), &store.spec.database) {
+            Ok(request) => request,
+            Err(message) => return Ok(Err(problem(reasons::INVALID, message))),
+        };
     if let Some(message) = future_target_error(request.recovery_target, Timestamp::now()) {
         return Ok(Err(problem(reasons::INVALID, message)));
     }
@@ -180,17 +197,27 @@ pub async fn prepare(
     }
     let mut files = secret::bucket_files(&folder, &credentials)?;
     let existing = observed.secret.as_ref();
-    let earlier = existing.and_then(|existing| serde_json::from_slice::<RestoreRequest>(secret_value(existing, RESTORE_REQUEST_FILE)?).ok());
+    let earlier = existing.and_then(|existing| {
+        serde_json::from_slice::<RestoreRequest>(secret_value(existing, RESTORE_REQUEST_FILE)?).ok()
+    });
     let same_source = earlier.is_some_and(|earlier| earlier.store == request.store);
     let saved_entries = existing.filter(|_| same_source);
-    let saved_entries = saved_entries.and_then(|existing| Some(secret_value(existing, UNARCHIVED_ROWS_FILE)?.to_vec()));
-    let unarchived = match observed.matches_spec || (source_namespace, source_store) == (namespace, owned.name()) {
+    let saved_entries = saved_entries
+        .and_then(|existing| Some(secret_value(existing, UNARCHIVED_ROWS_FILE)?.to_vec()));
+    let unarchived = match observed.matches_spec
+        || (source_namespace, source_store) == (namespace, owned.name())
+    {
         // Erasures since the Secret was written also ran on this store. A store that is restored
         // under its old name has no source store left to query.
         true => Ok(saved_entries),
         // Keep the saved entries: the source store was their only other holder and may have been
         // deleted.
-        false => match source_journal::read_unarchived_entries(&owned.ctx.client, (source_namespace, source_store)).await? {
+        false => match source_journal::read_unarchived_entries(
+            &owned.ctx.client,
+            (source_namespace, source_store),
+        )
+        .await?
+        {
             Ok(rows) => Ok(merge_journal_entries(saved_entries, rows)?),
             Err(problem) => Err(problem),
         },
@@ -199,7 +226,10 @@ pub async fn prepare(
         Ok(rows) => files.extend(rows.map(|rows| (UNARCHIVED_ROWS_FILE.to_owned(), rows))),
         Err(problem) => return Ok(Err(problem)),
     }
-    files.insert(RESTORE_REQUEST_FILE.to_owned(), serde_json::to_vec(&request)?);
+    files.insert(
+        RESTORE_REQUEST_FILE.to_owned(),
+        serde_json::to_vec(&request)?,
+    );
     files.insert(LOCATION_KEY.to_owned(), name.clone().into_bytes());
     let secret = names::restore_secret(owned.name());
     secret::put(owned, store, &secret, files).await?;
@@ -237,7 +267,10 @@ pub async fn allow_eviction(owned: &OwnedObjects<'_>, pods: &[Pod]) {
 }
 
 /// Merges two JSON lists of erasure journal entries, without duplicate IDs.
-fn merge_journal_entries(saved: Option<Vec<u8>>, rows: Option<Vec<u8>>) -> serde_json::Result<Option<Vec<u8>>> {
+fn merge_journal_entries(
+    saved: Option<Vec<u8>>,
+    rows: Option<Vec<u8>>,
+) -> serde_json::Result<Option<Vec<u8>>> {
     let (Some(saved), Some(rows)) = (&saved, &rows) else {
         return Ok(saved.or(rows));
     };
@@ -280,12 +313,15 @@ fn missing_target_problem(
     let source = restore.store.split_once('/');
     let (source_namespace, source) = source.unwrap_or((&namespace, &restore.store));
     let has_target = |workflow: &RightsWorkflow, in_namespace: &str, store: &str| {
-        workflow.namespace().as_deref() == Some(in_namespace) && !targets_for_store(workflow, store).is_empty()
+        workflow.namespace().as_deref() == Some(in_namespace)
+            && !targets_for_store(workflow, store).is_empty()
     };
     if workflows.iter().any(|w| has_target(w, &namespace, &name)) {
         return None;
     }
-    let mut source_workflows = workflows.iter().filter(|w| has_target(w, source_namespace, source));
+    let mut source_workflows = workflows
+        .iter()
+        .filter(|w| has_target(w, source_namespace, source));
     let workflow = source_workflows.next()?.name_any();
     Some(problem(
         reasons::NOT_A_TARGET,
@@ -299,7 +335,9 @@ fn missing_target_problem(
 /// Returns the state of the restore container.
 #[must_use]
 pub fn restore_progress(pods: &[Pod], now: Timestamp) -> RestoreProgress {
-    let reported = pods.iter().find_map(|pod| container_result(pod, RESTORE_CONTAINER));
+    let reported = pods
+        .iter()
+        .find_map(|pod| container_result(pod, RESTORE_CONTAINER));
     let running = pods.iter().find_map(running_state);
     let started = running.and_then(|running| running.started_at.as_ref());
     let is_stable = started.is_some_and(|at| now.duration_since(at.0) >= RETRY_STABLE_AFTER);
@@ -340,7 +378,8 @@ pub fn container_result(pod: &Pod, container: &str) -> Option<RestoreProgress> {
     let container_status = statuses.find(|c| c.name == container)?;
     let terminated =
         |state: &Option<ContainerState>| state.as_ref().and_then(|state| state.terminated.clone());
-    let terminated = terminated(&container_status.state).or_else(|| terminated(&container_status.last_state))?;
+    let terminated =
+        terminated(&container_status.state).or_else(|| terminated(&container_status.last_state))?;
     parse_termination(&terminated)
 }
 
@@ -353,7 +392,10 @@ fn parse_termination(terminated: &ContainerStateTerminated) -> Option<RestorePro
     Some(parse_termination_message(terminated, message))
 }
 
-fn parse_termination_message(terminated: &ContainerStateTerminated, message: &str) -> RestoreProgress {
+fn parse_termination_message(
+    terminated: &ContainerStateTerminated,
+    message: &str,
+) -> RestoreProgress {
     if terminated.exit_code == 0 {
         return match serde_json::from_str(message) {
             Ok(record) => RestoreProgress::Completed(Box::new(record)),
@@ -456,16 +498,25 @@ mod tests {
         let running = json!({ "running": { "startedAt": "2026-11-22T09:41:00Z" } });
         let pulling = json!({ "waiting": { "reason": "ImagePullBackOff" } });
         let cause = || "no room".to_owned();
-        assert_eq!(restore_progress(&[], Timestamp::now()), RestoreProgress::Pending);
+        assert_eq!(
+            restore_progress(&[], Timestamp::now()),
+            RestoreProgress::Pending
+        );
         assert_eq!(after(0, &pulling, &none), RestoreProgress::Pending);
         assert_eq!(after(0, &running, &none), RestoreProgress::Running(None));
         // A retry usually fails in the same way. One that keeps running may follow a node restart.
-        assert_eq!(after(9, &running, &failed), RestoreProgress::Failed(cause()));
+        assert_eq!(
+            after(9, &running, &failed),
+            RestoreProgress::Failed(cause())
+        );
         assert_eq!(
             after(90, &running, &failed),
             RestoreProgress::Running(Some(cause()))
         );
-        assert_eq!(after(90, &pulling, &failed), RestoreProgress::Failed(cause()));
+        assert_eq!(
+            after(90, &pulling, &failed),
+            RestoreProgress::Failed(cause())
+        );
     }
 
     #[test]
@@ -475,10 +526,12 @@ mod tests {
             serde_json::from_value(json!({ "status": { "initContainerStatuses": [container] } }))
                 .unwrap()
         };
-        let terminated =
-            |code: i32, message: &str| json!({ "terminated": { "exitCode": code, "message": message } });
+        let terminated = |code: i32, message: &str| json!({ "terminated": { "exitCode": code, "message": message } });
         let running = json!({ "running": {} });
-        assert_eq!(container_result(&pod(running.clone(), json!({})), "restore"), None);
+        assert_eq!(
+            container_result(&pod(running.clone(), json!({})), "restore"),
+            None
+        );
         let failed = RestoreProgress::Failed("no room".into());
         assert_eq!(
             container_result(&pod(running, terminated(1, "no room\n")), "restore"),
@@ -488,7 +541,10 @@ mod tests {
             "store": "n/old", "backup": "20261122T020000Z", "lsn": "1/28", "listed": 1, "erased": 1, "left": 0,
             "fetchSeconds": 1, "replaySeconds": 1, "eraseSeconds": 1, "finishedAt": "2026-11-22T02:00:00Z",
         });
-        let result = container_result(&pod(terminated(0, &record.to_string()), json!({})), "restore");
+        let result = container_result(
+            &pod(terminated(0, &record.to_string()), json!({})),
+            "restore",
+        );
         assert!(matches!(result, Some(RestoreProgress::Completed(record)) if record.listed == 1));
     }
 }

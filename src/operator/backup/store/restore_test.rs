@@ -19,10 +19,10 @@ use kube::api::ApiResource;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::inventory::BackupInventory;
-use super::restore_test_volume;
 use super::backup_status::ceil_to_second;
+use super::inventory::BackupInventory;
 use super::restore::{self, RestoreProgress};
+use super::restore_test_volume;
 use super::secret;
 use super::target::BackupTarget;
 use crate::common::context::call_api;
@@ -137,7 +137,10 @@ pub async fn reconcile(
             .unwrap_or_default(),
     };
     let mut files = secret::bucket_files(&inputs.target.folder, &inputs.target.credentials)?;
-    files.insert(RESTORE_REQUEST_FILE.to_owned(), serde_json::to_vec(&request)?);
+    files.insert(
+        RESTORE_REQUEST_FILE.to_owned(),
+        serde_json::to_vec(&request)?,
+    );
     secret::put(owned, store, &pod_name(owned.name()), files).await?;
     let regions = owned.ctx.regions.state();
     let region = choose_region(store, &inputs.target.region);
@@ -202,7 +205,10 @@ fn test_result(pod: &Pod) -> Option<RestoreTestResult> {
     let finish_times =
         containers.filter_map(|c| c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref());
     let created_at = pod.metadata.creation_timestamp.as_ref();
-    let at = finish_times.map(|at| at.0).max().or(created_at.map(|at| at.0));
+    let at = finish_times
+        .map(|at| at.0)
+        .max()
+        .or(created_at.map(|at| at.0));
     let failed = |cause: String| RestoreTestResult {
         finished_at: ceil_to_second(at.unwrap_or(Timestamp::UNIX_EPOCH)),
         passed: false,
@@ -235,7 +241,10 @@ fn test_result(pod: &Pod) -> Option<RestoreTestResult> {
 fn choose_region(store: &PrivacyDataStore, bucket_region: &str) -> String {
     let mut regions = store.spec.placement().iter().map(|p| p.region.as_str());
     let colocated = regions.clone().find(|region| *region == bucket_region);
-    colocated.or(regions.next()).unwrap_or(bucket_region).to_owned()
+    colocated
+        .or(regions.next())
+        .unwrap_or(bucket_region)
+        .to_owned()
 }
 
 /// Builds the test pod from an instance pod, without the labels, certificate and PVC that make a
@@ -357,7 +366,8 @@ mod tests {
             inventory: &inventory,
         };
         let sunday = at("2026-11-22T05:00:10.5Z");
-        let midpoint = due_recovery_target(&store("True"), &inputs, &BackupStatus::default(), sunday);
+        let midpoint =
+            due_recovery_target(&store("True"), &inputs, &BackupStatus::default(), sunday);
         assert_eq!(midpoint, Some(at("2026-11-15T00:00:01Z")));
         assert_eq!(
             due_recovery_target(&store("False"), &inputs, &BackupStatus::default(), sunday),
@@ -374,11 +384,17 @@ mod tests {
             last_drill: Some(last_result),
             ..BackupStatus::default()
         };
-        assert_eq!(due_recovery_target(&store("True"), &inputs, &tested, sunday), None);
+        assert_eq!(
+            due_recovery_target(&store("True"), &inputs, &tested, sunday),
+            None
+        );
         // A failed test is retried after the next base backup.
         let mut failed = tested.clone();
         failed.last_drill.as_mut().unwrap().passed = false;
-        assert_eq!(due_recovery_target(&store("True"), &inputs, &failed, sunday), None);
+        assert_eq!(
+            due_recovery_target(&store("True"), &inputs, &failed, sunday),
+            None
+        );
         let later = at("2026-11-23T02:00:00Z");
         let newest = BaseBackup {
             id: "20261123T020000Z".into(),
@@ -414,7 +430,12 @@ mod tests {
         let store = store("True");
         assert_eq!(choose_region(&store, "west"), "west");
         assert_eq!(choose_region(&store, "north"), "east");
-        let pod = build_pod(&store, "west", &NodeRequirements::default(), &Settings::default());
+        let pod = build_pod(
+            &store,
+            "west",
+            &NodeRequirements::default(),
+            &Settings::default(),
+        );
         assert!(pod["metadata"]["labels"][labels::STORE].is_null());
         // An eviction would restart the test from the beginning.
         let no_eviction = json!({ "cluster-autoscaler.kubernetes.io/safe-to-evict": "false", "karpenter.sh/do-not-disrupt": "true" });
@@ -423,7 +444,8 @@ mod tests {
         assert!(container["readinessProbe"].is_null() && container["env"].is_null());
         let names = |list: &Value| -> std::collections::BTreeSet<String> {
             let entries = list.as_array().unwrap().iter();
-            entries.map(|entry| entry["name"].as_str().unwrap().to_owned())
+            entries
+                .map(|entry| entry["name"].as_str().unwrap().to_owned())
                 .collect()
         };
         let volumes = &pod["spec"]["volumes"];
@@ -442,8 +464,7 @@ mod tests {
     #[test]
     fn reads_result_from_pod_status() {
         let pod = |code: i32, message: &str, phase: &str| -> Pod {
-            let terminated =
-                json!({ "exitCode": code, "message": message, "finishedAt": "2026-11-22T05:10:00Z" });
+            let terminated = json!({ "exitCode": code, "message": message, "finishedAt": "2026-11-22T05:10:00Z" });
             let container = json!({ "name": "restore", "image": "i", "imageID": "i", "ready": false, "restartCount": 0, "state": { "terminated": terminated } });
             serde_json::from_value(json!({ "metadata": {}, "status": { "phase": phase, "containerStatuses": [container] } })).unwrap()
         };

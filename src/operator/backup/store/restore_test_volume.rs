@@ -53,10 +53,7 @@ pub async fn ensure_deleted_with_pod(owned: &OwnedObjects<'_>, pod: &Pod) -> any
 /// Returns the name of the PVC's volume, if the PVC is bound and owned by the pod.
 fn bound_volume_name<'c>(pvc: &'c PersistentVolumeClaim, pod: &Pod) -> Option<&'c str> {
     let uid = pod.uid()?;
-    let is_owned = pvc
-        .owner_references()
-        .iter()
-        .any(|owner| owner.uid == uid);
+    let is_owned = pvc.owner_references().iter().any(|owner| owner.uid == uid);
     let volume = pvc.spec.as_ref()?.volume_name.as_deref()?;
     (is_owned && !volume.is_empty()).then_some(volume)
 }
@@ -100,7 +97,13 @@ mod tests {
         let patch = reclaim_policy_patch(&volume("c", "Retain"), &pvc("p")).unwrap();
         assert_eq!(patch["spec"]["persistentVolumeReclaimPolicy"], "Delete");
         assert_eq!(patch["metadata"]["resourceVersion"], "7");
-        assert_eq!(reclaim_policy_patch(&volume("c", "Delete"), &pvc("p")), None);
-        assert_eq!(reclaim_policy_patch(&volume("another", "Retain"), &pvc("p")), None);
+        assert_eq!(
+            reclaim_policy_patch(&volume("c", "Delete"), &pvc("p")),
+            None
+        );
+        assert_eq!(
+            reclaim_policy_patch(&volume("another", "Retain"), &pvc("p")),
+            None
+        );
     }
 }

@@ -65,7 +65,8 @@ pub fn desired_backup(inputs: &SchedulingInputs<'_>, now: Timestamp) -> Option<W
         let is_active = !is_late(current, now) || is_progressing;
         let failed =
             |i: &InstanceStatus| i.failed_backup.as_ref().is_some_and(|f| f.id == current.id);
-        let should_reassign = inputs.instances.iter().any(failed) && eligible_instances(inputs).any(|i| !failed_recently(i, now));
+        let should_reassign = inputs.instances.iter().any(failed)
+            && eligible_instances(inputs).any(|i| !failed_recently(i, now));
         if instance_exists && is_active && !should_reassign {
             return Some(current.clone());
         }
@@ -87,7 +88,9 @@ pub fn desired_backup(inputs: &SchedulingInputs<'_>, now: Timestamp) -> Option<W
 }
 
 /// Returns the instances that can take a base backup.
-fn eligible_instances<'a>(inputs: &SchedulingInputs<'a>) -> impl Iterator<Item = &'a InstanceStatus> + use<'a> {
+fn eligible_instances<'a>(
+    inputs: &SchedulingInputs<'a>,
+) -> impl Iterator<Item = &'a InstanceStatus> + use<'a> {
     inputs.instances.iter().filter(|i| {
         let serves = matches!(i.role, Some(InstanceRole::Primary | InstanceRole::Standby));
         i.ready == Some(true) && serves && i.leaving != Some(true)
@@ -106,10 +109,18 @@ pub fn failed_recently(instance: &InstanceStatus, now: Timestamp) -> bool {
 /// that failed recently or did not complete the outstanding request come last.
 fn choose_instance<'a>(inputs: &SchedulingInputs<'a>, now: Timestamp) -> Option<&'a str> {
     let rank = |i: &&InstanceStatus| {
-        let already_tried = inputs.current.is_some_and(|current| current.instance == i.name);
+        let already_tried = inputs
+            .current
+            .is_some_and(|current| current.instance == i.name);
         let is_primary = i.role == Some(InstanceRole::Primary);
         let is_remote = i.region.as_deref() != Some(inputs.region);
-        (failed_recently(i, now), already_tried, is_primary, is_remote, i.name.clone())
+        (
+            failed_recently(i, now),
+            already_tried,
+            is_primary,
+            is_remote,
+            i.name.clone(),
+        )
     };
     Some(eligible_instances(inputs).min_by_key(rank)?.name.as_str())
 }
@@ -160,7 +171,8 @@ mod tests {
             requested: false,
         };
         assert_eq!(desired_backup(&up_to_date, now), None);
-        let chosen_instance = |inputs: &SchedulingInputs<'_>| desired_backup(inputs, now).map(|w| w.instance);
+        let chosen_instance =
+            |inputs: &SchedulingInputs<'_>| desired_backup(inputs, now).map(|w| w.instance);
         let first = SchedulingInputs {
             newest: None,
             ..up_to_date
@@ -177,7 +189,10 @@ mod tests {
                 newest: yesterday,
                 ..up_to_date
             },
-            SchedulingInputs { has_gap: true, ..up_to_date },
+            SchedulingInputs {
+                has_gap: true,
+                ..up_to_date
+            },
             SchedulingInputs {
                 requested: true,
                 ..up_to_date
@@ -230,7 +245,10 @@ mod tests {
             instances: &instances[..1],
             ..progressing
         };
-        assert_eq!(desired_backup(&instance_removed, soon).unwrap().instance, "s-1");
+        assert_eq!(
+            desired_backup(&instance_removed, soon).unwrap().instance,
+            "s-1"
+        );
     }
 
     #[test]

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use domicile_api::PrivacyDataStore;
 use domicile_api::rights_targets::files;
-use domicile_backup::mounted_secret::{BackupDestination, DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups};
+use domicile_backup::mounted_secret::{
+    BackupDestination, DESTINATION_FILE, SUSPENDED_FILE, SuspendedBackups,
+};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -21,7 +23,10 @@ use crate::store::build;
 pub type SecretFiles = BTreeMap<String, Vec<u8>>;
 
 /// Returns the files with the bucket configuration and credentials.
-pub fn bucket_files(folder: &BackupDestination, credentials: &ResolvedCredentials) -> anyhow::Result<SecretFiles> {
+pub fn bucket_files(
+    folder: &BackupDestination,
+    credentials: &ResolvedCredentials,
+) -> anyhow::Result<SecretFiles> {
     let access = &credentials.access;
     let mut files = SecretFiles::from([
         (DESTINATION_FILE.to_owned(), serde_json::to_vec(folder)?),
@@ -66,7 +71,8 @@ pub async fn suspend_uploads(
     };
     let files = existing.data.unwrap_or_default();
     let files = files.into_iter().map(|(name, bytes)| (name, bytes.0));
-    let Some(suspended) = SuspendedBackups::from_secret_files(&files.collect(), hold_wal_until) else {
+    let Some(suspended) = SuspendedBackups::from_secret_files(&files.collect(), hold_wal_until)
+    else {
         return remove(owned, name).await;
     };
     let files = SecretFiles::from([(SUSPENDED_FILE.to_owned(), serde_json::to_vec(&suspended)?)]);
@@ -85,7 +91,12 @@ pub async fn remove(owned: &OwnedObjects<'_>, name: &str) -> anyhow::Result<()> 
         return Ok(());
     };
     if owned
-        .check_ownership("Secret", name, existing.labels(), existing.owner_references())
+        .check_ownership(
+            "Secret",
+            name,
+            existing.labels(),
+            existing.owner_references(),
+        )
         .is_err()
     {
         return Ok(());

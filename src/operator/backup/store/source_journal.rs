@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use domicile_api::conditions::reasons;
 use domicile_api::{PrivacyDataStore, names};
-use domicile_backup::erasure_journal::{JournalRow, JournalBatch};
+use domicile_backup::erasure_journal::{JournalBatch, JournalRow};
 use domicile_backup::mounted_secret::SUSPENDED_FILE;
 use domicile_shared::postgres::PgConnector;
 use k8s_openapi::api::core::v1::Secret;
@@ -24,7 +24,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The space for journal entries in the restore Secret, which leaves room for its other contents.
 const MAX_JOURNAL_BYTES: usize = 700 << 10;
 /// Restricts `search_path` so that the queries cannot call application-defined functions.
-const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s";
+const SESSION_OPTIONS: &str =
+    "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s";
 const JOURNAL_EXISTS_SQL: &str = "SELECT to_regclass('domicile.erased') IS NOT NULL";
 /// Selects entries that are not uploaded, with their cumulative size and total count, so that the
 /// caller can keep only as many as fit in a Secret.
@@ -61,7 +62,9 @@ pub async fn read_unarchived_entries(
         let reason = reasons::LIST_INCOMPLETE;
         Ok(Err(Problem { reason, message }))
     };
-    let backups_suspended = backup.data.is_some_and(|files| files.contains_key(SUSPENDED_FILE));
+    let backups_suspended = backup
+        .data
+        .is_some_and(|files| files.contains_key(SUSPENDED_FILE));
     match result {
         Ok((rows, total)) if rows.rows.len() < total => problem(format!(
             "{total} erasure journal entries of source store {namespace}/{name} are not in the bucket, because its backups are disabled or \
@@ -100,18 +103,23 @@ pub async fn query_journal(app: &Secret) -> Result<(JournalBatch, usize), String
         }
     };
     let query = tokio::time::timeout(QUERY_TIMEOUT, query).await;
-    let query = query.map_err(|_| format!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
+    let query =
+        query.map_err(|_| format!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
     let (mut rows, mut total) = (JournalBatch::default(), 0);
     for row in query.map_err(query_failed)? {
         let count: i64 = row.try_get(3).map_err(query_failed)?;
         total = usize::try_from(count).unwrap_or(usize::MAX);
         let bytes: i64 = row.try_get(2).map_err(query_failed)?;
         // Allow for base64 encoding and for the JSON around each entry.
-        let fits = usize::try_from(bytes).is_ok_and(|bytes| bytes / 3 * 4 + total * 100 <= MAX_JOURNAL_BYTES);
+        let fits = usize::try_from(bytes)
+            .is_ok_and(|bytes| bytes / 3 * 4 + total * 100 <= MAX_JOURNAL_BYTES);
         let id: String = row.try_get(0).map_err(query_failed)?;
         if let Some(id) = id.parse().ok().filter(|_| fits) {
             let ciphertext = row.try_get(1).map_err(query_failed)?;
-            rows.rows.push(JournalRow { id, sealed: ciphertext });
+            rows.rows.push(JournalRow {
+                id,
+                sealed: ciphertext,
+            });
         }
     }
     Ok((rows, total))

@@ -4,8 +4,8 @@
 //! the hole were made, and a listing cannot tell that case from any other. Upload times therefore never bound a range before a hole.
 
 use domicile_backup::base_backup::BaseBackup;
-use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::layout::Lsn;
+use domicile_backup::wal_summary::WalSummary;
 use jiff::Timestamp;
 
 /// A range of recovery targets, including both ends.
@@ -23,7 +23,10 @@ pub(super) fn restorable_spans(wal: &WalSummary, backups: &[&BaseBackup]) -> Vec
     backups.sort_by_key(|backup| backup.end);
     let mut spans: Vec<(Lsn, RestorableSpan)> = Vec::new();
     for backup in backups {
-        let Some((end, uploaded_at)) = wal.contiguous_end(backup.start).filter(|(at, _)| *at >= backup.end) else {
+        let Some((end, uploaded_at)) = wal
+            .contiguous_end(backup.start)
+            .filter(|(at, _)| *at >= backup.end)
+        else {
             continue;
         };
         let from = backup.finished_at;

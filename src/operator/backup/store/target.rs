@@ -19,7 +19,7 @@ use kube::{Api, ResourceExt};
 use crate::backup::credentials::{self, ResolvedCredentials};
 use crate::backup::location::probe;
 use crate::common::context::{Context, call_api};
-use crate::common::effective_policy::{Problem, PolicyUsage};
+use crate::common::effective_policy::{PolicyUsage, Problem};
 
 /// A bucket that is permitted to hold a store's backups.
 #[derive(Clone, Debug)]
@@ -98,7 +98,11 @@ pub async fn resolve(
 
 /// Returns a store's directory in a location's bucket.
 #[must_use]
-pub fn folder_for_store(location: &BackupLocation, namespace: &str, store: &str) -> Option<BackupDestination> {
+pub fn folder_for_store(
+    location: &BackupLocation,
+    namespace: &str,
+    store: &str,
+) -> Option<BackupDestination> {
     probe::location_folder(location, &store_dir(None, namespace, store))
 }
 
@@ -134,8 +138,10 @@ fn check_region_permitted(
     };
     // A missing policy may reappear shortly, and the instances also keep running without it.
     let effective_policy = binding.resolve();
-    let effective_policy = effective_policy.map_err(|problem| transient_rejection(problem.reason, problem.message))?;
-    effective_policy.permissions
+    let effective_policy =
+        effective_policy.map_err(|problem| transient_rejection(problem.reason, problem.message))?;
+    effective_policy
+        .permissions
         .check(Data::Backup, region)
         .map_err(|rejection| TargetRejection {
             problem: Problem {
@@ -189,7 +195,9 @@ fn validate_location<'a>(
         "False" => Err(reject(reasons::OUTSIDE, message())),
         // The bucket is unreachable after a change to the location. The instances keep their
         // current bucket, because otherwise the WAL that is waiting for upload would be discarded.
-        _ if is_unreachable(&status.conditions) => Err(transient_rejection(reasons::WHEREABOUTS_UNKNOWN, message())),
+        _ if is_unreachable(&status.conditions) => {
+            Err(transient_rejection(reasons::WHEREABOUTS_UNKNOWN, message()))
+        }
         _ => Err(reject(reasons::WHEREABOUTS_UNKNOWN, message())),
     }
 }
@@ -197,7 +205,9 @@ fn validate_location<'a>(
 /// Returns whether the location is not ready only because its bucket cannot be queried.
 fn is_unreachable(location_conditions: &[Condition]) -> bool {
     let transient_reasons = [reasons::BUCKET_FAILS, reasons::CREDENTIALS_MISSING];
-    let mut ready = location_conditions.iter().filter(|c| c.type_ == conditions::READY);
+    let mut ready = location_conditions
+        .iter()
+        .filter(|c| c.type_ == conditions::READY);
     ready.any(|c| transient_reasons.contains(&c.reason.as_str()))
 }
 
@@ -226,9 +236,15 @@ mod tests {
         };
         assert!(validate_location(Some(&location("True", 2)), "west", allow).is_ok());
         assert_eq!(rejection_for(None), (reasons::LOCATION_NOT_FOUND, true));
-        assert_eq!(rejection_for(Some(&location("False", 2))), (reasons::OUTSIDE, true));
+        assert_eq!(
+            rejection_for(Some(&location("False", 2))),
+            (reasons::OUTSIDE, true)
+        );
         let unknown = reasons::WHEREABOUTS_UNKNOWN;
-        assert_eq!(rejection_for(Some(&location("Unknown", 2))), (unknown, true));
+        assert_eq!(
+            rejection_for(Some(&location("Unknown", 2))),
+            (unknown, true)
+        );
         // The spec has just changed, so the instances keep their configuration until the next
         // probe.
         assert_eq!(rejection_for(Some(&location("True", 1))), (unknown, false));
@@ -238,7 +254,12 @@ mod tests {
         (ready.type_, ready.reason) = ("Ready".into(), reasons::BUCKET_FAILS.into());
         location_conditions.push(ready);
         assert_eq!(rejection_for(Some(&unreachable)), (unknown, false));
-        let deny = |_: &str| Err(transient_rejection(reasons::REGION_NOT_PERMITTED, String::new()));
+        let deny = |_: &str| {
+            Err(transient_rejection(
+                reasons::REGION_NOT_PERMITTED,
+                String::new(),
+            ))
+        };
         assert!(validate_location(Some(&location("True", 2)), "west", deny).is_err());
         let folder = folder_for_store(&location("True", 2), "records", "consumers").unwrap();
         assert_eq!(folder.folder, "p/records/consumers/");

@@ -15,8 +15,8 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 
 use crate::common::context::call_api;
-use crate::common::mounted_files::refresh_mounted_files;
 use crate::common::effective_policy::Problem;
+use crate::common::mounted_files::refresh_mounted_files;
 use crate::topology::ReferenceCaches;
 use crate::workflow::backlog::connect_to_ledger;
 use crate::workflow::build::{CONFIG_KEY, WORKER};
@@ -133,7 +133,10 @@ mod tests {
                       "identifiers": ["id"], "targets": [target("accounts", "old"), target("again", "new")], "workers": { "pools": [] } },
         });
         let workflow: RightsWorkflow = serde_json::from_value(workflow).unwrap();
-        assert_eq!(targets_for_store(&workflow, "new"), ["again".to_owned()].into());
+        assert_eq!(
+            targets_for_store(&workflow, "new"),
+            ["again".to_owned()].into()
+        );
         assert!(targets_for_store(&workflow, "other").is_empty());
         assert!(configured_targets(&ConfigMap::default()).is_empty());
     }

@@ -17,8 +17,8 @@ use crate::common::context::call_api;
 use crate::common::owned_objects::NameConflictError;
 use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY};
 use crate::store::build;
-use crate::store::observe::{referenced_role_password, referenced_password, get_shared_secret};
 use crate::store::connection_variants::VariantSecret;
+use crate::store::observe::{get_shared_secret, referenced_password, referenced_role_password};
 use crate::store::{role_secrets, shared_secret, witness_secret};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{labels, names};
@@ -37,7 +37,11 @@ impl StepExecutor<'_> {
             certificates::generate_ca(&self.name, &self.namespace, now)?
         };
         let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let store_secrets = call_api("list the Secrets of the store", self.secrets().list(&selector)).await?;
+        let store_secrets = call_api(
+            "list the Secrets of the store",
+            self.secrets().list(&selector),
+        )
+        .await?;
         let trusted: String = store_secrets
             .iter()
             .filter(|s| s.labels().contains_key(labels::INSTANCE))
@@ -57,7 +61,9 @@ impl StepExecutor<'_> {
         let pair = certificates::generate_ca(&self.name, &self.namespace, Timestamp::now())?;
         let mut content = key_pair_entries(keys::ACTIVE, active_ca(&secret)?);
         content.extend(key_pair_entries(keys::NEXT, pair));
-        content.extend(old_cas_entry(&read_secret_text(&secret, keys::OLD).unwrap_or_default()));
+        content.extend(old_cas_entry(
+            &read_secret_text(&secret, keys::OLD).unwrap_or_default(),
+        ));
         let switch_time = switch_after.to_string();
         self.put_ca_secret(Some(&switch_time), &content).await
     }
@@ -72,7 +78,10 @@ impl StepExecutor<'_> {
         let mut trusted = read_secret_text(&secret, keys::ACTIVE.0)?;
         trusted.push_str(&read_secret_text(&secret, keys::OLD).unwrap_or_default());
         let mut content = key_pair_entries(keys::ACTIVE, next);
-        content.extend(old_cas_entry(&certificates::prune_ca_bundle(&trusted, Timestamp::now())));
+        content.extend(old_cas_entry(&certificates::prune_ca_bundle(
+            &trusted,
+            Timestamp::now(),
+        )));
         self.put_ca_secret(None, &content).await
     }
 
@@ -103,7 +112,12 @@ impl StepExecutor<'_> {
         dns_names: &[String],
     ) -> anyhow::Result<()> {
         let secret = self.get_ca_secret().await?;
-        let pair = certificates::issue_instance_certificate(&active_ca(&secret)?, instance, dns_names, Timestamp::now())?;
+        let pair = certificates::issue_instance_certificate(
+            &active_ca(&secret)?,
+            instance,
+            dns_names,
+            Timestamp::now(),
+        )?;
         self.put_certificate(instance, certificates::ca_bundle(&secret), pair)
             .await
     }
@@ -113,7 +127,8 @@ impl StepExecutor<'_> {
         let reference = self.store.spec.database.password_secret_ref.as_ref();
         let reference = ("spec.database.passwordSecretRef", reference);
         let name = names::app_secret(&self.name);
-        self.write_connection_secret(&name, desired, referenced, reference).await
+        self.write_connection_secret(&name, desired, referenced, reference)
+            .await
     }
 
     pub(super) async fn write_role_secret(&self, desired: &AppSecret) -> anyhow::Result<()> {
@@ -126,13 +141,18 @@ impl StepExecutor<'_> {
             "the role's passwordSecretRef",
             role.password_secret_ref.as_ref(),
         );
-        self.write_connection_secret(&name, desired, referenced, reference).await
+        self.write_connection_secret(&name, desired, referenced, reference)
+            .await
     }
 
     /// Copies the current passwords of the declared roles into the Secret that the instances mount.
     pub(super) async fn sync_role_passwords(&self) -> anyhow::Result<()> {
         let selector = ListParams::default().labels(&format!("{}={}", labels::STORE, self.name));
-        let store_secrets = call_api("list the Secrets of the store", self.secrets().list(&selector)).await?;
+        let store_secrets = call_api(
+            "list the Secrets of the store",
+            self.secrets().list(&selector),
+        )
+        .await?;
         let passwords = role_secrets::passwords(self.store, &store_secrets.items);
         let content = passwords.into_iter().map(|(role, p)| (role, p.0));
         let metadata = build::metadata(self.store, &names::roles_secret(&self.name), &[]);
@@ -164,7 +184,9 @@ impl StepExecutor<'_> {
         let bundle = certificates::ca_bundle(&self.get_ca_secret().await?);
         let existing = call_api("read the connection Secret", self.secrets().get_opt(name)).await?;
         let current_password = match &existing {
-            Some(secret) => app_secret::read_password(secret, PASSWORD_KEY).map_err(anyhow::Error::msg),
+            Some(secret) => {
+                app_secret::read_password(secret, PASSWORD_KEY).map_err(anyhow::Error::msg)
+            }
             None => Ok(None),
         };
         let password = match referenced {
@@ -321,7 +343,10 @@ fn active_ca(secret: &Secret) -> anyhow::Result<CertKeyPair> {
     certificates::read_cert_key_pair(secret, keys::ACTIVE)
 }
 
-fn key_pair_entries(keys: (&'static str, &'static str), pair: CertKeyPair) -> Vec<(&'static str, String)> {
+fn key_pair_entries(
+    keys: (&'static str, &'static str),
+    pair: CertKeyPair,
+) -> Vec<(&'static str, String)> {
     vec![(keys.0, pair.certificate), (keys.1, pair.key)]
 }
 

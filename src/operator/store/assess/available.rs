@@ -6,14 +6,17 @@ use kube::ResourceExt;
 
 use crate::common::pods::is_pod_ready;
 use crate::store::build::{DRAIN_ADVICE, commits_need_all_instances};
-use crate::store::remote_clusters;
 use crate::store::observe::ObservedState;
 use crate::store::primary::instance_name;
+use crate::store::remote_clusters;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::privacy_data_store::InstanceRole;
 
 /// Returns the `Available` condition: whether the store accepts writes.
-pub(crate) fn available_condition(observed: &ObservedState, primary: Option<&str>) -> ConditionDraft {
+pub(crate) fn available_condition(
+    observed: &ObservedState,
+    primary: Option<&str>,
+) -> ConditionDraft {
     let Some(primary) = primary else {
         return ConditionDraft::new(
             conditions::AVAILABLE,
@@ -27,7 +30,8 @@ pub(crate) fn available_condition(observed: &ObservedState, primary: Option<&str
     }
     let pod = observed.pods.iter().find(|p| p.name_any() == primary);
     let mut entries = observed.store.status.iter().flat_map(|s| &s.instances);
-    let primary_status = entries.find(|e| e.name == primary && e.role == Some(InstanceRole::Primary));
+    let primary_status =
+        entries.find(|e| e.name == primary && e.role == Some(InstanceRole::Primary));
     let is_serving = primary_status.is_some_and(|e| e.ready == Some(true));
     if is_serving && is_pod_ready(pod) && !primary_lacks_quorum(observed) {
         if primary_status.is_some_and(|e| e.commits_wait == Some(true)) {
@@ -68,7 +72,8 @@ pub(crate) fn available_condition(observed: &ObservedState, primary: Option<&str
 /// instances last received from it.
 fn remote_primary_condition(observed: &ObservedState, primary: &str) -> ConditionDraft {
     let primary_status = remote_clusters::remote_status(&observed.store, primary);
-    let serving = primary_status.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
+    let serving =
+        primary_status.filter(|e| e.role == Some(InstanceRole::Primary) && e.ready == Some(true));
     let (is_available, reason, message) = match serving {
         Some(e) if e.commits_wait == Some(true) => (
             false,
@@ -107,7 +112,11 @@ fn primary_lacks_quorum(observed: &ObservedState) -> bool {
     let reports_no_primary = |voter: &&String| {
         entries().any(|e| e.name == instance_name(voter) && e.no_primary == Some(true))
     };
-    let without_primary = configuration.voters.iter().filter(reports_no_primary).count();
+    let without_primary = configuration
+        .voters
+        .iter()
+        .filter(reports_no_primary)
+        .count();
     without_primary > 0 && without_primary * 2 >= configuration.voters.len()
 }
 
@@ -127,7 +136,11 @@ pub(crate) fn durable_condition(observed: &ObservedState, primary: Option<&str>)
     let remote = remote
         .filter(|e| e.ready == Some(true))
         .and_then(|e| e.durable);
-    match primary_status.and_then(|e| e.durable).filter(|_| primary_pod_ready).or(remote) {
+    match primary_status
+        .and_then(|e| e.durable)
+        .filter(|_| primary_pod_ready)
+        .or(remote)
+    {
         Some(true) => {
             let mut message =
                 "commits are acknowledged only after enough synchronous standbys have flushed their WAL".to_owned();

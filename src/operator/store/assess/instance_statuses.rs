@@ -3,9 +3,9 @@
 use kube::ResourceExt;
 
 use super::AssessmentInput;
-use crate::store::remote_clusters;
 use crate::store::instances::Instance;
 use crate::store::lifecycle::disk_id;
+use crate::store::remote_clusters;
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;

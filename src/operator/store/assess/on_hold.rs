@@ -18,7 +18,11 @@ use domicile_rules::placement::Placement;
 
 /// Returns a draft that preserves the recorded status and starts with the three progress
 /// conditions.
-fn preserve_status(observed: &ObservedState, progress: Progress, (reason, message): (&'static str, &str)) -> StatusDraft {
+fn preserve_status(
+    observed: &ObservedState,
+    progress: Progress,
+    (reason, message): (&'static str, &str),
+) -> StatusDraft {
     let status = observed.store.status.clone().unwrap_or_default();
     let mut drafts = progress.conditions(reason, message).to_vec();
     // Failovers happen without the operator, so the current primary is still reported.
@@ -114,7 +118,11 @@ pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
 
 /// Returns the status of a store for which no primary candidate can be placed yet.
 #[must_use]
-pub fn waiting_for_node(observed: &ObservedState, validated: &ValidatedSpec, placement: &Placement) -> StatusDraft {
+pub fn waiting_for_node(
+    observed: &ObservedState,
+    validated: &ValidatedSpec,
+    placement: &Placement,
+) -> StatusDraft {
     let mut message = no_node_message(observed, placement);
     if message.is_empty() {
         message = format!(

@@ -7,14 +7,16 @@ use crate::common::pods::{container_error, unschedulable_reason};
 use crate::common::progress::Progress;
 use crate::store::annotations::is_fenced;
 use crate::store::declared;
-use crate::store::remote_clusters;
 use crate::store::external;
-use crate::store::pending_changes::{PendingChange, pending_change};
 use crate::store::instances::{Instance, is_bound};
-use crate::store::lifecycle::{is_pvc_terminating, instance_status, is_creation_permitted, is_primary_volume_lost};
+use crate::store::lifecycle::{
+    instance_status, is_creation_permitted, is_primary_volume_lost, is_pvc_terminating,
+};
 use crate::store::observe::ObservedState;
+use crate::store::pending_changes::{PendingChange, pending_change};
 use crate::store::pooler;
 use crate::store::primary::Leader;
+use crate::store::remote_clusters;
 use crate::store::storage;
 use domicile_api::conditions::{ConditionDraft, reasons};
 use domicile_api::labels;
@@ -86,7 +88,9 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         let reason = reasons::NO_LAWFUL_NODE;
         issues.push(StoreIssue::new(Severity::NoNode, reason, no_node_text));
     }
-    let residency = input.violations.resident_condition(input.observed, input.validated);
+    let residency = input
+        .violations
+        .resident_condition(input.observed, input.validated);
     // An unknown location is reported by the `Resident` condition and does not make the store
     // unready.
     if residency.status == Some(false) {
@@ -102,14 +106,17 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
         ..StoreIssue::new(Severity::Minor, None, external_issue.message)
     }));
     issues.extend(
-        remote_clusters::workflow_conflict_message(&input.observed.store).map(|message| StoreIssue {
-            needs_user_action: true,
-            ..StoreIssue::new(Severity::Minor, reasons::INVALID, message)
+        remote_clusters::workflow_conflict_message(&input.observed.store).map(|message| {
+            StoreIssue {
+                needs_user_action: true,
+                ..StoreIssue::new(Severity::Minor, reasons::INVALID, message)
+            }
         }),
     );
     let minor = minor_issue_messages(input).into_iter();
     issues.extend(minor.map(|text| StoreIssue::new(Severity::Minor, None, text)));
-    let (ready, unready): (Vec<_>, Vec<_>) = input.instances.iter().partition(|i| input.is_ready(i));
+    let (ready, unready): (Vec<_>, Vec<_>) =
+        input.instances.iter().partition(|i| input.is_ready(i));
     if unready.is_empty() {
         issues.extend(durability_issue(input).or_else(|| availability_issue(input)));
     }
@@ -125,7 +132,8 @@ pub(super) fn collect_issues(input: &AssessmentInput<'_>) -> Vec<StoreIssue> {
 fn declared_objects_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
     let mut instances = input.instances.iter();
     instances.find(|i| i.name == input.leader.name && input.is_ready(i))?;
-    let pending = declared::find_unapplied(input.observed, input.leader, input.primary_update_pending())?;
+    let pending =
+        declared::find_unapplied(input.observed, input.leader, input.primary_update_pending())?;
     let (severity, reason) = match pending.needs_user_action {
         true => (Severity::Rejected, reasons::DECLARATION_REFUSED),
         false => (Severity::Updating, reasons::UPDATING),
@@ -191,7 +199,9 @@ fn lost_volume_issue(input: &AssessmentInput<'_>) -> Option<StoreIssue> {
         .instances
         .iter()
         .filter(|i| i.name != primary && i.pvc.is_some_and(|c| !is_pvc_terminating(c)))
-        .filter(|i| instance_status(observed, &i.name).is_some_and(|e| e.system_identifier.is_some()))
+        .filter(|i| {
+            instance_status(observed, &i.name).is_some_and(|e| e.system_identifier.is_some())
+        })
         .map(|i| i.name.as_str())
         .collect();
     let message = if survivors.is_empty() {
@@ -230,9 +240,13 @@ fn unready_instance_issue(observed: &ObservedState, instance: &Instance<'_>) -> 
 
 /// Returns the `Ready`, `Reconciling` and `Stalled` conditions. The most severe issue supplies the
 /// reason.
-pub(super) fn ready_conditions(input: &AssessmentInput<'_>, issues: &[StoreIssue]) -> [ConditionDraft; 3] {
+pub(super) fn ready_conditions(
+    input: &AssessmentInput<'_>,
+    issues: &[StoreIssue],
+) -> [ConditionDraft; 3] {
     let (summary, primary) = (input.summary(), input.leader.name);
-    let complete = input.ready_count() == usize::try_from(desired_instances(input.observed)).unwrap_or(0);
+    let complete =
+        input.ready_count() == usize::try_from(desired_instances(input.observed)).unwrap_or(0);
     if complete && issues.is_empty() {
         let mut instances = input.instances.iter();
         let local = instances.find(|i| i.name == primary);
@@ -318,7 +332,8 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
                 "PVC {name} is being deleted and will be removed, with its data, when pod {name} terminates"
             ));
         }
-        if !is_creation_permitted(observed, validated, instance, primary) && instance.pod.is_none() {
+        if !is_creation_permitted(observed, validated, instance, primary) && instance.pod.is_none()
+        {
             messages.push(format!(
                 "instance {name} cannot be created: ResidencyPolicy {} does not permit it in region {region}",
                 validated.permissions.policy_name()
@@ -342,7 +357,10 @@ fn minor_issue_messages(input: &AssessmentInput<'_>) -> Vec<String> {
 
 /// Returns the condition reason, if any, and the most specific explanation of why an instance is
 /// not ready.
-fn explain_not_ready(observed: &ObservedState, instance: &Instance<'_>) -> (Option<&'static str>, String) {
+fn explain_not_ready(
+    observed: &ObservedState,
+    instance: &Instance<'_>,
+) -> (Option<&'static str>, String) {
     let Some(pod) = instance.pod else {
         return (None, "the pod is being created".to_owned());
     };

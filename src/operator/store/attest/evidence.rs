@@ -12,19 +12,19 @@ use kube::ResourceExt;
 
 use super::super::assess::desired_instances;
 use super::super::child_kinds::ChildKind;
-use super::super::remote_clusters;
 use super::super::observe::ObservedState;
 use super::super::primary;
+use super::super::remote_clusters;
 use super::super::validate::validate;
 use super::status_client::fetch_status;
 use domicile_api::instance_status::Status;
 use domicile_api::names;
 use domicile_api::privacy_data_store::InstanceRole;
-use domicile_rules::residency::attestation::evidence::{
-    ObservedEndpoint, StoreEvidence, ReplicationReport, ObservedVolume,
-};
 use domicile_rules::residency::attestation::evaluate::evaluate_evidence;
-use domicile_rules::residency::attestation::{AttestedKind, AttestationContent, Unobserved};
+use domicile_rules::residency::attestation::evidence::{
+    ObservedEndpoint, ObservedVolume, ReplicationReport, StoreEvidence,
+};
+use domicile_rules::residency::attestation::{AttestationContent, AttestedKind, Unobserved};
 
 /// The report of each instance, or the reason why it is unavailable, by instance name.
 pub type InstanceReports = BTreeMap<String, Result<ReplicationReport, String>>;
@@ -99,7 +99,10 @@ fn pod_ip(pod: &Pod) -> Option<IpAddr> {
 }
 
 /// Evaluates the observed state and the instance reports, and returns the content to attest.
-pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -> AttestationContent {
+pub fn attestation_content(
+    observed: &ObservedState,
+    reports: InstanceReports,
+) -> AttestationContent {
     let store = observed.store.name_any();
     let validated = validate(observed);
     let policy = match (&validated, &observed.policy) {
@@ -119,7 +122,8 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
     };
     let reports = reports.into_iter().map(|(name, report)| {
         let report = report.map(|mut report| {
-            let remote_slots: BTreeSet<String> = remote_clusters::replication_slots(&observed.store);
+            let remote_slots: BTreeSet<String> =
+                remote_clusters::replication_slots(&observed.store);
             report.slots.retain(|slot, _| !remote_slots.contains(slot));
             if let Some(streams) = &mut report.clients {
                 streams.retain(|name| !is_remote(name));
@@ -163,10 +167,9 @@ pub fn attestation_content(observed: &ObservedState, reports: InstanceReports) -
 fn observed_endpoints(observed: &ObservedState) -> Vec<ObservedEndpoint> {
     let store = observed.store.name_any();
     let slice_names = [names::rw(&store), names::ro(&store)];
-    let slices = observed
-        .children
-        .iter()
-        .filter(|((kind, name), _)| *kind == ChildKind::EndpointSlice && slice_names.contains(name));
+    let slices = observed.children.iter().filter(|((kind, name), _)| {
+        *kind == ChildKind::EndpointSlice && slice_names.contains(name)
+    });
     let mut observed_addresses = Vec::new();
     for ((_, slice), object) in slices {
         let endpoints = object.data["endpoints"].as_array();
@@ -181,7 +184,11 @@ fn observed_endpoints(observed: &ObservedState) -> Vec<ObservedEndpoint> {
                 (Some(pod_address), Ok(endpoint_address)) => pod_address == endpoint_address,
                 _ => false,
             };
-            let pod = observed.pods.iter().find(has_address).map(ResourceExt::name_any);
+            let pod = observed
+                .pods
+                .iter()
+                .find(has_address)
+                .map(ResourceExt::name_any);
             if pod.is_some() || !multi_cluster {
                 observed_addresses.push(ObservedEndpoint {
                     slice: slice.clone(),

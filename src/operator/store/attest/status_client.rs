@@ -21,7 +21,9 @@ pub async fn fetch_status(address: IpAddr) -> anyhow::Result<Status> {
     let endpoint = SocketAddr::new(address, names::HTTP_PORT);
     tokio::time::timeout(REQUEST_TIMEOUT, get_status(endpoint))
         .await
-        .with_context(|| format!("timed out after {REQUEST_TIMEOUT:?} waiting for the instance status"))?
+        .with_context(|| {
+            format!("timed out after {REQUEST_TIMEOUT:?} waiting for the instance status")
+        })?
 }
 
 async fn get_status(endpoint: SocketAddr) -> anyhow::Result<Status> {
@@ -53,7 +55,10 @@ mod tests {
             route(move || async move { axum::Json(response.clone()) }),
         );
         assert_eq!(get_status(serve(app).await).await.unwrap(), status);
-        let app = Router::new().route("/status", route(|| async { "{}x".repeat(MAX_RESPONSE_BYTES) }));
+        let app = Router::new().route(
+            "/status",
+            route(|| async { "{}x".repeat(MAX_RESPONSE_BYTES) }),
+        );
         assert!(get_status(serve(app).await).await.is_err());
         assert!(get_status(serve(Router::new()).await).await.is_err());
     }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use crate::common::envelopes::{StoredEnvelopes, entry_key};
 use crate::common::keyring::Keyring;
 use domicile_rules::residency::attestation::StatementBody;
-use domicile_rules::residency::attestation::chain::{self, MAX_CHAIN_BYTES, ChainTail};
+use domicile_rules::residency::attestation::chain::{self, ChainTail, MAX_CHAIN_BYTES};
 use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
 
 impl StoredEnvelopes {
@@ -105,7 +105,8 @@ pub(super) fn find_resume_point(
         },
         (Ok(Some(tail)), Some(remembered)) => {
             let same = tail.sequence == remembered.sequence && tail.hash == remembered.hash;
-            let later = tail.sequence > remembered.sequence && keyring.get(&tail.next_key_id).is_some();
+            let later =
+                tail.sequence > remembered.sequence && keyring.get(&tail.next_key_id).is_some();
             if same || later {
                 ResumePoint {
                     tail: Some(tail),
@@ -146,7 +147,11 @@ pub(super) fn append_patch(
     let prune_count = if discard_stored {
         sizes.len()
     } else {
-        chain::count_to_prune(&sizes, stored.bytes_needed(&key, &text, signer), MAX_CHAIN_BYTES)
+        chain::count_to_prune(
+            &sizes,
+            stored.bytes_needed(&key, &text, signer),
+            MAX_CHAIN_BYTES,
+        )
     };
     stored.append_patch(prune_count, (key, text), signer)
 }

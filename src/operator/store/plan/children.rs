@@ -10,12 +10,12 @@ use crate::common::settings::Settings;
 use crate::store::app_secret::AppSecret;
 use crate::store::build;
 use crate::store::child_kinds::ChildKind;
-use crate::store::remote_clusters;
+use crate::store::connection_variants::{ConnectionVariant, VariantSecret};
 use crate::store::external;
 use crate::store::lifecycle::ensure_certificate;
 use crate::store::observe::ObservedState;
-use crate::store::connection_variants::{ConnectionVariant, VariantSecret};
 use crate::store::pooler;
+use crate::store::remote_clusters;
 use crate::store::role_secrets;
 use crate::store::step::{ObjectKind, Step};
 use crate::store::validate::ValidatedSpec;
@@ -81,7 +81,9 @@ pub(super) fn ensure_children(
     let secret = AppSecret::new(&observed.store, placed, |r| {
         validated.permissions.permits(Data::Primary, r)
     });
-    let bundle = cas.map(|a| a.bundle_fingerprint.as_str()).unwrap_or_default();
+    let bundle = cas
+        .map(|a| a.bundle_fingerprint.as_str())
+        .unwrap_or_default();
     let unusable = observed.unusable_password.as_ref();
     if observed.app_secret_hash.as_deref() != Some(secret.hash(bundle).as_str())
         && unusable.is_none_or(|u| u.has_fallback)
@@ -103,11 +105,18 @@ pub(super) fn ensure_children(
 
 /// Plans the Secrets for the alternative ways to connect, such as through the pooler or from
 /// outside the cluster.
-fn ensure_variant_secrets(observed: &ObservedState, app: &AppSecret, bundle: &str, steps: &mut Vec<Step>) {
+fn ensure_variant_secrets(
+    observed: &ObservedState,
+    app: &AppSecret,
+    bundle: &str,
+    steps: &mut Vec<Step>,
+) {
     for variant in ConnectionVariant::ALL {
         let name = variant.secret_name(&observed.store.name_any());
         match VariantSecret::new(variant, &observed.store, app) {
-            Some(secret) if observed.variant_secret_hashes.get(&variant) != Some(&secret.hash(bundle)) => {
+            Some(secret)
+                if observed.variant_secret_hashes.get(&variant) != Some(&secret.hash(bundle)) =>
+            {
                 steps.push(Step::WriteVariantSecret(Box::new(secret)));
             }
             Some(_) => {}

@@ -12,15 +12,15 @@ use kube::ResourceExt;
 use super::ResidencyViolations;
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
-use crate::store::remote_clusters;
 use crate::store::lifecycle::instance_status;
 use crate::store::observe::ObservedState;
+use crate::store::remote_clusters;
 use crate::store::tolerated_violations::ToleratedViolations;
 use crate::store::validate::ValidatedSpec;
 use domicile_api::privacy_data_store::{Durability, InstanceElsewhere};
 use domicile_api::residency_policy::Data;
 use domicile_api::{labels, names};
-use domicile_rules::residency::violations::{ViolationFinder, Compliance};
+use domicile_rules::residency::violations::{Compliance, ViolationFinder};
 
 /// Checks the instances and volumes of one store against its residency policy.
 struct ResidencyChecker<'a> {
@@ -86,7 +86,12 @@ impl ResidencyChecker<'_> {
 impl ResidencyViolations {
     /// Finds the residency violations of the observed store.
     #[must_use]
-    pub fn detect(observed: &ObservedState, validated: &ValidatedSpec, primary: Option<&str>, now: Timestamp) -> Self {
+    pub fn detect(
+        observed: &ObservedState,
+        validated: &ValidatedSpec,
+        primary: Option<&str>,
+        now: Timestamp,
+    ) -> Self {
         let checker = ResidencyChecker {
             observed,
             validated,
@@ -118,7 +123,10 @@ impl ResidencyViolations {
             match checker.evaluate(&name, |data| checker.finder.check_node(node, data)) {
                 Compliance::Outside(description) => {
                     let description = format!("{name} is on {description}");
-                    let group = if checker.finder.is_node_unchanged(node, &selectors::required_node_affinity(pod)) {
+                    let group = if checker
+                        .finder
+                        .is_node_unchanged(node, &selectors::required_node_affinity(pod))
+                    {
                         &mut unmoved
                     } else {
                         &mut violations.running
@@ -126,7 +134,9 @@ impl ResidencyViolations {
                     group.insert(name.clone(), description);
                 }
                 Compliance::Unknown(description) => {
-                    violations.unverified.push(format!("{name} is bound to {description}"));
+                    violations
+                        .unverified
+                        .push(format!("{name} is bound to {description}"));
                 }
                 Compliance::Within => {
                     if let Some(description) = checker.volume_violation(&name) {
@@ -143,14 +153,22 @@ impl ResidencyViolations {
             }
             scheduled.insert(name);
         }
-        violations.tolerated = ToleratedViolations::select(observed, validated, primary, &mut violations.running, unmoved, now);
+        violations.tolerated = ToleratedViolations::select(
+            observed,
+            validated,
+            primary,
+            &mut violations.running,
+            unmoved,
+            now,
+        );
         let confirmation = observed.store.annotations().get(labels::STOP_OUTSIDE);
         if confirmation.is_some_and(|w| w.trim() == violations.confirmation_token()) {
             violations.confirmed = true;
             violations.running.append(&mut violations.tolerated.take());
         }
         violations.causes_outage = violations.would_cause_outage(observed, validated, primary);
-        violations.stop_deferred = observed.stop_deferred && violations.causes_outage && !violations.confirmed;
+        violations.stop_deferred =
+            observed.stop_deferred && violations.causes_outage && !violations.confirmed;
         for pvc in &observed.pvcs {
             let name = pvc.name_any();
             if names::slot(&store, &name).is_none() || scheduled.contains(&name) {
@@ -175,7 +193,12 @@ impl ResidencyViolations {
 
     /// Returns whether stopping the violating instances would take down a store whose primary is
     /// running.
-    fn would_cause_outage(&self, observed: &ObservedState, validated: &ValidatedSpec, primary: Option<&str>) -> bool {
+    fn would_cause_outage(
+        &self,
+        observed: &ObservedState,
+        validated: &ValidatedSpec,
+        primary: Option<&str>,
+    ) -> bool {
         let Some(primary) = primary.filter(|_| !self.running.is_empty()) else {
             return false;
         };
@@ -235,9 +258,12 @@ fn find_unauthorized_clients(observed: &ObservedState) -> Vec<String> {
     entries
         .filter(|e| observed.pods.iter().any(|p| p.name_any() == e.name))
         .flat_map(|e| {
-            e.strangers
-                .iter()
-                .map(|description| format!("{description}; {} disconnects this replication client", e.name))
+            e.strangers.iter().map(|description| {
+                format!(
+                    "{description}; {} disconnects this replication client",
+                    e.name
+                )
+            })
         })
         .collect()
 }

@@ -19,7 +19,12 @@ use domicile_api::{PrivacyDataStore, labels};
 impl ResidencyViolations {
     /// Summarizes the violations for the metrics.
     #[must_use]
-    pub fn summary(&self, observed: &ObservedState, validated: &ValidatedSpec, now: Timestamp) -> ResidencySummary {
+    pub fn summary(
+        &self,
+        observed: &ObservedState,
+        validated: &ValidatedSpec,
+        now: Timestamp,
+    ) -> ResidencySummary {
         let enforced_since = |name: &String| {
             let pvc = observed.pvcs.iter().find(|c| c.name_any() == *name);
             match pvc.and_then(ViolationMark::from_pvc) {
@@ -41,8 +46,14 @@ impl ResidencyViolations {
 
     /// Returns the `Resident` condition.
     #[must_use]
-    pub fn resident_condition(&self, observed: &ObservedState, validated: &ValidatedSpec) -> conditions::ConditionDraft {
-        let descriptions = |by_instance: &BTreeMap<String, String>| by_instance.values().cloned().collect::<Vec<_>>();
+    pub fn resident_condition(
+        &self,
+        observed: &ObservedState,
+        validated: &ValidatedSpec,
+    ) -> conditions::ConditionDraft {
+        let descriptions = |by_instance: &BTreeMap<String, String>| {
+            by_instance.values().cloned().collect::<Vec<_>>()
+        };
         let mut message = descriptions(&self.running);
         if self.stop_deferred {
             message.push(format!(

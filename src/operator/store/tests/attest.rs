@@ -16,13 +16,15 @@ use kube::runtime::reflector;
 use serde_json::{Value, json};
 
 use super::super::attest::{Attestor, attest};
-use super::super::observe::ObservedState;
 use super::super::controller_state::StoreControllerState;
+use super::super::observe::ObservedState;
 use super::world::{World, node, sample_world, settings, store};
 use crate::common::context::{Context, Metrics};
 use crate::common::envelopes::StoredEnvelopes;
 use domicile_api::conditions::{ConditionDraft, reasons};
-use domicile_rules::residency::attestation::chain::{VerifiedAttestation, AttestationExport, TrustAnchors, verify_chain};
+use domicile_rules::residency::attestation::chain::{
+    AttestationExport, TrustAnchors, VerifiedAttestation, verify_chain,
+};
 use domicile_rules::residency::attestation::signing::PublicKey;
 use domicile_rules::residency::attestation::{
     AttestedFinding, AttestedKind, ResidencyVerdict, StatementBody as Said,
@@ -169,7 +171,9 @@ impl FakeApiServer {
     }
 
     fn export(&self) -> AttestationExport {
-        let stored = StoredEnvelopes::from_config_map(&serde_json::from_value(self.get(CHAIN_PATH)).unwrap());
+        let stored = StoredEnvelopes::from_config_map(
+            &serde_json::from_value(self.get(CHAIN_PATH)).unwrap(),
+        );
         let stored = stored.parse().unwrap();
         AttestationExport::new(stored.envelopes, &stored.keys)
     }
@@ -182,8 +186,8 @@ impl FakeApiServer {
             let secret = self.get(KEY_SECRET_PATH)["data"][format!("{n}.pem")].clone();
             let pem = STANDARD.decode(secret.as_str().unwrap()).unwrap();
             let pem = String::from_utf8(pem).unwrap();
-            let key =
-                domicile_rules::residency::attestation::signing::SigningKey::from_pem(&pem).unwrap();
+            let key = domicile_rules::residency::attestation::signing::SigningKey::from_pem(&pem)
+                .unwrap();
             let id = key.public_key().id();
             let public = published[format!("{id}.pem")].as_str().unwrap();
             assert_eq!(PublicKey::from_pem(public).unwrap(), key.public_key());
@@ -216,7 +220,11 @@ pub(super) fn new_operator(server: &FakeApiServer) -> StoreControllerState {
         identity: "one".into(),
         namespace: "system".into(),
     };
-    StoreControllerState::new(Arc::new(operator), reflector::store().0, Attestor::default())
+    StoreControllerState::new(
+        Arc::new(operator),
+        reflector::store().0,
+        Attestor::default(),
+    )
 }
 
 fn at_minute(minutes: i64) -> Timestamp {
@@ -253,7 +261,10 @@ async fn writes_entry_only_on_change_and_hourly() {
     let server = FakeApiServer::default();
     let operator = new_operator(&server);
     assert_attested(attest(&operator, &settled_store(), at_minute(0)).await);
-    assert_eq!(server.take_writes(), [KEY_SECRET_PATH, PUBLIC_KEYS_PATH, CHAIN_PATH]);
+    assert_eq!(
+        server.take_writes(),
+        [KEY_SECRET_PATH, PUBLIC_KEYS_PATH, CHAIN_PATH]
+    );
     assert_attested(attest(&operator, &settled_store(), at_minute(1)).await);
     assert!(server.take_writes().is_empty());
     assert_attested(attest(&operator, &moved_store(), at_minute(2)).await);
@@ -358,7 +369,10 @@ async fn concurrent_operators_continue_chain_without_forking() {
     assert_eq!(server.verified_chain(&[1]).len(), 1);
     // Both operators observe a change at the same time, and each reads before the other writes.
     let (original, moved) = (settled_store(), moved_store());
-    let (a, b) = tokio::join!(attest(&first, &moved, at_minute(2)), attest(&second, &moved, at_minute(2)));
+    let (a, b) = tokio::join!(
+        attest(&first, &moved, at_minute(2)),
+        attest(&second, &moved, at_minute(2))
+    );
     assert_attested(a);
     assert_attested(b);
     assert_eq!(server.verified_chain(&[1]).len(), 2);
@@ -446,7 +460,13 @@ async fn old_key_introduces_new_key_and_lost_key_is_reported() {
         "{warning}"
     );
     // All previously published keys remain.
-    assert_eq!(server.get(PUBLIC_KEYS_PATH)["data"].as_object().unwrap().len(), 3);
+    assert_eq!(
+        server.get(PUBLIC_KEYS_PATH)["data"]
+            .as_object()
+            .unwrap()
+            .len(),
+        3
+    );
 }
 
 #[tokio::test]
@@ -459,7 +479,9 @@ async fn reports_attestation_errors_and_leaves_foreign_config_map() {
         .unwrap()
         .insert(CHAIN_PATH.into(), foreign.clone());
     let operator = new_operator(&server);
-    let condition = attest(&operator, &settled_store(), at_minute(0)).await.unwrap();
+    let condition = attest(&operator, &settled_store(), at_minute(0))
+        .await
+        .unwrap();
     assert_eq!(
         (condition.status, condition.reason),
         (Some(false), reasons::NAME_TAKEN)
@@ -469,11 +491,21 @@ async fn reports_attestation_errors_and_leaves_foreign_config_map() {
     let server = FakeApiServer::default();
     let bad =
         json!({ "metadata": { "name": "k" }, "data": { "1.pem": STANDARD.encode("not a key") } });
-    server.objects.lock().unwrap().insert(KEY_SECRET_PATH.into(), bad);
+    server
+        .objects
+        .lock()
+        .unwrap()
+        .insert(KEY_SECRET_PATH.into(), bad);
     let operator = new_operator(&server);
-    let condition = attest(&operator, &settled_store(), at_minute(0)).await.unwrap();
+    let condition = attest(&operator, &settled_store(), at_minute(0))
+        .await
+        .unwrap();
     assert_eq!(
-        (condition.status, condition.reason, condition.message.as_str()),
+        (
+            condition.status,
+            condition.reason,
+            condition.message.as_str()
+        ),
         (
             Some(false),
             reasons::NOT_ATTESTED,
@@ -486,7 +518,11 @@ async fn reports_attestation_errors_and_leaves_foreign_config_map() {
 
     let mut terminating = settled_store();
     terminating.namespace_terminating = true;
-    assert!(attest(&operator, &terminating, at_minute(2)).await.is_none());
+    assert!(
+        attest(&operator, &terminating, at_minute(2))
+            .await
+            .is_none()
+    );
 }
 
 #[tokio::test]

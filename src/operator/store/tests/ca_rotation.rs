@@ -56,7 +56,8 @@ fn only_signer(signer: &str) -> BTreeSet<String> {
 
 fn rotation_event_reasons(world: &World) -> Vec<&str> {
     let event_reasons = world.events.iter().map(|(reason, _)| reason.as_str());
-    event_reasons.filter(|r| r.starts_with("Authority") || r.starts_with("Rotation"))
+    event_reasons
+        .filter(|r| r.starts_with("Authority") || r.starts_with("Rotation"))
         .collect()
 }
 
@@ -73,7 +74,10 @@ fn rotation_adds_and_activates_new_ca_then_retires_old_one() {
     );
     request_rotation(&mut world, "1h");
     world.settle();
-    assert!(!is_rotation_requested(&world), "the annotation is removed once the rotation starts");
+    assert!(
+        !is_rotation_requested(&world),
+        "the annotation is removed once the rotation starts"
+    );
     assert_eq!(bundle(&world), "ca-1+ca-2");
     assert_eq!(signers(&world), only_signer("ca-1"));
     assert_eq!(
@@ -92,7 +96,10 @@ fn rotation_adds_and_activates_new_ca_then_retires_old_one() {
     world.settle();
     assert_eq!(signers(&world), only_signer("ca-2"));
     assert_eq!(bundle(&world), "ca-2");
-    assert_ne!(world.observed.app_secret_hash, app_secret_hash, "the application Secret gets the new bundle");
+    assert_ne!(
+        world.observed.app_secret_hash, app_secret_hash,
+        "the application Secret gets the new bundle"
+    );
     assert_eq!(certified_condition(&world).0, reasons::AS_SPECIFIED);
     assert_eq!(
         rotation_event_reasons(&world),
@@ -143,7 +150,10 @@ fn rotation_waits_for_lagging_instances_and_names_them() {
     );
     request_rotation(&mut world, "0s");
     world.settle();
-    assert!(is_rotation_requested(&world), "a new rotation waits for the current one");
+    assert!(
+        is_rotation_requested(&world),
+        "a new rotation waits for the current one"
+    );
     world.stale_tls.clear();
     world.run_pods();
     world.settle();
@@ -192,7 +202,11 @@ fn recreates_lost_ca_without_breaking_mutual_trust() {
     world.stale_tls = ["consumers-2".to_owned()].into();
     world.settle();
     assert_eq!(bundle(&world), "ca-2+ca-1");
-    assert_eq!(signers(&world), only_signer("ca-1"), "consumers-2 does not trust the new CA yet");
+    assert_eq!(
+        signers(&world),
+        only_signer("ca-1"),
+        "consumers-2 does not trust the new CA yet"
+    );
     world.stale_tls.clear();
     world.run_pods();
     world.settle();
@@ -263,7 +277,12 @@ fn action_strategy() -> impl Strategy<Value = Action> {
 
 /// Returns the trusted CAs and the certificate's signer that each running instance reports.
 fn reported_tls(world: &World) -> BTreeMap<String, (Vec<String>, String)> {
-    let entries = world.observed.store.status.iter().flat_map(|s| &s.instances);
+    let entries = world
+        .observed
+        .store
+        .status
+        .iter()
+        .flat_map(|s| &s.instances);
     entries
         .filter(|e| world.observed.pods.iter().any(|p| p.name_any() == e.name))
         .filter_map(|e| {

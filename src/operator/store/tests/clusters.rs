@@ -93,7 +93,12 @@ fn provision_load_balancers(world: &mut World) {
 fn creates_only_local_instances_and_follows_remote_primary() {
     let mut east = world_in_cluster("us-east");
     east.settle();
-    let pods: Vec<String> = east.observed.pods.iter().map(ResourceExt::name_any).collect();
+    let pods: Vec<String> = east
+        .observed
+        .pods
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect();
     assert_eq!(pods, ["consumers-101"]);
     let status = east.observed.store.status.clone().unwrap();
     assert_eq!(status.primary.as_deref(), Some("consumers-1"));
@@ -123,7 +128,13 @@ fn creates_only_local_instances_and_follows_remote_primary() {
     let mut west = world_in_cluster("us-west");
     west.settle();
     assert_eq!(
-        west.observed.store.status.as_ref().unwrap().primary.as_deref(),
+        west.observed
+            .store
+            .status
+            .as_ref()
+            .unwrap()
+            .primary
+            .as_deref(),
         Some("consumers-1")
     );
 }
@@ -148,7 +159,11 @@ fn rolling_update_waits_for_cluster_slot_and_ready_remote_instances() {
         assert_eq!(uid_at_second(&mut east, secs), before, "{secs}");
     }
     report_remote_instances(&mut east, "consumers-1", false);
-    assert_eq!(uid_at_second(&mut east, 240), before, "remote instances are not ready");
+    assert_eq!(
+        uid_at_second(&mut east, 240),
+        before,
+        "remote instances are not ready"
+    );
     report_remote_instances(&mut east, "consumers-1", true);
     assert_ne!(uid_at_second(&mut east, 241), before);
 }
@@ -172,7 +187,8 @@ fn bucket_witness_blocks_rolling_update_only_while_unreachable() {
     let uid = |world: &World| world.observed.pods.first().and_then(ResourceExt::uid);
     let set_unreachable = |world: &mut World, set_unreachable: bool| {
         world.update_store(|s| {
-            s.status.as_mut().unwrap().elsewhere[0].witness_silent = set_unreachable.then_some(true);
+            s.status.as_mut().unwrap().elsewhere[0].witness_silent =
+                set_unreachable.then_some(true);
         });
     };
     east.settle();
@@ -250,7 +266,8 @@ fn applies_remote_primary_report_in_every_cluster() {
         s.spec.databases = serde_json::from_value(json!([{ "name": "crm" }])).unwrap();
     });
     report(&mut east, &|e| e.volume_wanted = Some("2Gi".into()));
-    let size = |world: &World| super::super::storage::requested_size(&world.observed.pvcs[0]).to_owned();
+    let size =
+        |world: &World| super::super::storage::requested_size(&world.observed.pvcs[0]).to_owned();
     assert_eq!(size(&east), "2Gi");
 
     assert_eq!(east.condition(DECLARED).0, "False");
@@ -276,9 +293,14 @@ fn applies_remote_primary_report_in_every_cluster() {
 fn new_pvc_is_large_enough_for_remote_primary() {
     let mut east = world_in_cluster("us-east");
     report_remote_instances(&mut east, "consumers-1", true);
-    east.update_store(|s| s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into()));
+    east.update_store(|s| {
+        s.status.as_mut().unwrap().elsewhere[0].volume_wanted = Some("7Gi".into())
+    });
     east.settle();
-    assert_eq!(super::super::storage::requested_size(&east.observed.pvcs[0]), "7Gi");
+    assert_eq!(
+        super::super::storage::requested_size(&east.observed.pvcs[0]),
+        "7Gi"
+    );
 }
 
 #[test]

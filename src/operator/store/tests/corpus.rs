@@ -162,7 +162,8 @@ impl CorpusFixture {
         let observed = &mut self.world.observed;
         observed.policy = policy(&store.spec.residency_policy_ref.name);
         let namespace = store.namespace().unwrap();
-        let namespace: Namespace = deserialize(&self.objects[&format!("/api/v1/namespaces/{namespace}")]);
+        let namespace: Namespace =
+            deserialize(&self.objects[&format!("/api/v1/namespaces/{namespace}")]);
         observed.namespace_labels = namespace.metadata.labels.unwrap_or_default();
         observed.namespace_policy = observed
             .namespace_labels
@@ -233,7 +234,9 @@ impl CorpusFixture {
             (None, None) => ("True", ""),
         };
         if status != expected.0 || !message.contains(expected.1) {
-            return Err(format!("{expected:?} was expected, but the condition is {status}: {message}"));
+            return Err(format!(
+                "{expected:?} was expected, but the condition is {status}: {message}"
+            ));
         }
         for _ in 0..RECONCILE_COUNT {
             self.sync_region_labels();
@@ -299,7 +302,12 @@ fn drift_corpus_stops_exactly_the_violating_instances() {
             failures.push(format!("{}: {error}", drift.name));
         }
     }
-    assert!(failures.is_empty(), "{}:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        failures.is_empty(),
+        "{}:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }
 
 /// Covers stores that were created without passing through admission.
@@ -351,6 +359,14 @@ fn operator_rejects_stores_with_same_message_as_admission() {
             failures.push(format!("{}: {stalled:?}, {:?}", case.name, plan.steps));
         }
     }
-    assert!(rejected > 40 && permitted > 20, "{rejected} and {permitted}");
-    assert!(failures.is_empty(), "{}:\n{}", failures.len(), failures.join("\n"));
+    assert!(
+        rejected > 40 && permitted > 20,
+        "{rejected} and {permitted}"
+    );
+    assert!(
+        failures.is_empty(),
+        "{}:\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }

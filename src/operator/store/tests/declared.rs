@@ -108,7 +108,10 @@ fn missing_password_blocks_only_its_role() {
     assert_eq!(secrets.len(), 1);
     assert_eq!(secrets[0].username, "billing");
     world.settle();
-    assert_eq!(status_and_reason(&world, conditions::DECLARED), declaration_refused());
+    assert_eq!(
+        status_and_reason(&world, conditions::DECLARED),
+        declaration_refused()
+    );
     let (_, _, message) = world.condition(conditions::DECLARED);
     assert!(
         message.contains(
@@ -126,7 +129,9 @@ fn store_is_not_ready_until_primary_applies_declarations() {
     assert_eq!(status_and_reason(&world, conditions::DECLARED), updating);
     assert_eq!(status_and_reason(&world, conditions::READY), updating);
 
-    report_from_primary(&mut world, |primary, fingerprint| primary.declared = fingerprint);
+    report_from_primary(&mut world, |primary, fingerprint| {
+        primary.declared = fingerprint
+    });
     assert_eq!(world.condition(conditions::DECLARED).0, "True");
     assert_eq!(world.condition(conditions::READY).0, "True");
 
@@ -140,8 +145,14 @@ fn store_is_not_ready_until_primary_applies_declarations() {
         primary.declared_troubles =
             vec!["extension vectro of database app isn't in the image".into()];
     });
-    assert_eq!(status_and_reason(&world, conditions::DECLARED), declaration_refused());
-    assert_eq!(status_and_reason(&world, conditions::READY), declaration_refused());
+    assert_eq!(
+        status_and_reason(&world, conditions::DECLARED),
+        declaration_refused()
+    );
+    assert_eq!(
+        status_and_reason(&world, conditions::READY),
+        declaration_refused()
+    );
 
     // The same spec change sets an image with the extension, but the primary is replaced last.
     world.update_store(|s| s.spec.postgres.image = "postgres:17-vector".into());

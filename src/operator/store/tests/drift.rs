@@ -9,10 +9,10 @@ use kube::ResourceExt;
 use proptest::prelude::*;
 
 use super::super::lost_volumes::VolumeInfo;
-use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::primary;
+use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::step::{ObjectKind, Step};
-use super::world::{World, node, volume_on_node, policy, region, sample_world};
+use super::world::{World, node, policy, region, sample_world, volume_on_node};
 use crate::topology::affected::{self, Topology};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
@@ -31,7 +31,10 @@ pub(super) fn spread_world() -> World {
         ("consumers-2", "w2"),
         ("consumers-3", "e1"),
     ] {
-        world.observed.volumes.insert(name.into(), volume_on_node(node_name));
+        world
+            .observed
+            .volumes
+            .insert(name.into(), volume_on_node(node_name));
         let pods = world.observed.pods.iter_mut();
         for pod in pods.filter(|p| p.name_any() == name) {
             pod.spec.as_mut().unwrap().node_name = Some(node_name.to_owned());
@@ -96,7 +99,12 @@ pub(super) fn primary_name(world: &World) -> String {
 }
 
 pub(super) fn pod_names(world: &World) -> BTreeSet<String> {
-    world.observed.pods.iter().map(ResourceExt::name_any).collect()
+    world
+        .observed
+        .pods
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect()
 }
 
 pub(super) fn name_set(names: &[&str]) -> BTreeSet<String> {
@@ -114,7 +122,10 @@ fn fences_standby_on_relabeled_node_and_replaces_it_in_region() {
     relabel(&mut world, "w2", "eu-central");
     // The violation is reported, and the instance is marked as leaving.
     let plan = world.plan();
-    assert!(plan.requeue_after.is_some_and(|a| a <= FENCE_GRACE_PERIOD.unsigned_abs()));
+    assert!(
+        plan.requeue_after
+            .is_some_and(|a| a <= FENCE_GRACE_PERIOD.unsigned_abs())
+    );
     reconcile(&mut world);
     let (status, reason, message) = world.condition(conditions::RESIDENT);
     assert_eq!(
@@ -144,11 +155,22 @@ fn fences_standby_on_relabeled_node_and_replaces_it_in_region() {
         "{message}"
     );
     assert!(
-        world.observed.store.status.as_ref().unwrap().summary.as_deref() == Some("3/3"),
+        world
+            .observed
+            .store
+            .status
+            .as_ref()
+            .unwrap()
+            .summary
+            .as_deref()
+            == Some("3/3"),
         "all instances are ready again"
     );
     // A user deletes the retained PVC.
-    world.observed.pvcs.retain(|c| c.name_any() != "consumers-2");
+    world
+        .observed
+        .pvcs
+        .retain(|c| c.name_any() != "consumers-2");
     world.observed.volumes.remove("consumers-2");
     world.settle();
     assert_eq!(world.condition(conditions::READY).0, "True");
@@ -178,7 +200,10 @@ fn violating_primary_switches_over_before_it_is_fenced() {
     let old = primary_name(&world);
     relabel(&mut world, "w1", "eu-central");
     reconcile(&mut world);
-    assert!(pod_names(&world).contains(&old), "the primary gets time for a switchover");
+    assert!(
+        pod_names(&world).contains(&old),
+        "the primary gets time for a switchover"
+    );
     world.settle();
     assert_ne!(primary_name(&world), old);
     assert!(!pod_names(&world).contains(&old));
@@ -269,7 +294,13 @@ fn shortens_grace_period_of_terminating_violating_pod_once() {
     terminating.metadata.deletion_timestamp =
         Some(serde_json::from_value("2026-01-01T00:00:00Z".into()).unwrap());
     terminating.metadata.deletion_grace_period_seconds = Some(75);
-    let node = terminating.spec.as_ref().unwrap().node_name.clone().unwrap();
+    let node = terminating
+        .spec
+        .as_ref()
+        .unwrap()
+        .node_name
+        .clone()
+        .unwrap();
     world.observed.pods.insert(0, terminating);
     let fenced = |world: &World| {
         let steps = world.plan().steps;
@@ -277,7 +308,10 @@ fn shortens_grace_period_of_terminating_violating_pod_once() {
             .iter()
             .any(|s| matches!(s, Step::Fence { name: n, .. } if *n == name))
     };
-    assert!(!fenced(&world), "a compliant pod keeps its full grace period");
+    assert!(
+        !fenced(&world),
+        "a compliant pod keeps its full grace period"
+    );
     relabel(&mut world, &node, "eu-central");
     reconcile(&mut world);
     advance_time(&mut world, FENCE_GRACE_PERIOD);
@@ -348,7 +382,10 @@ fn creates_no_pod_that_a_stale_region_label_would_attract() {
     let mut overlapping = (*region("us-west")).clone();
     overlapping.metadata.name = Some("twin".into());
     world.observed.regions.push(Arc::new(overlapping));
-    world.observed.pods.retain(|p| p.name_any() == "consumers-1");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() == "consumers-1");
     let plan = world.plan();
     let steps: Vec<String> = plan.steps.iter().map(ToString::to_string).collect();
     assert!(
@@ -438,7 +475,10 @@ fn apply_drift(world: &mut World, drift: &Drift) {
                 world.observed.pods.remove(n);
             }
         }
-        Drift::Wait(half_seconds) => advance_time(world, SignedDuration::from_millis(500 * i64::from(*half_seconds))),
+        Drift::Wait(half_seconds) => advance_time(
+            world,
+            SignedDuration::from_millis(500 * i64::from(*half_seconds)),
+        ),
     }
 }
 
@@ -462,14 +502,15 @@ fn violating_instances(world: &World) -> Vec<String> {
         }
     };
     let instances = pod_names(world).into_iter();
-    instances.filter(|name| {
-        let pod = world.observed.pods.iter().find(|p| p.name_any() == *name);
-        let placed = pod.unwrap().labels()[labels::REGION].clone();
-        node_of(world, name)
-            .and_then(|node_name| region_of(&node_name))
-            .is_some_and(|r| r != placed && !permissions.permits(data(name), &r))
-    })
-    .collect()
+    instances
+        .filter(|name| {
+            let pod = world.observed.pods.iter().find(|p| p.name_any() == *name);
+            let placed = pod.unwrap().labels()[labels::REGION].clone();
+            node_of(world, name)
+                .and_then(|node_name| region_of(&node_name))
+                .is_some_and(|r| r != placed && !permissions.permits(data(name), &r))
+        })
+        .collect()
 }
 
 /// Returns the fingerprint with which the operator detects topology changes that affect the store.
@@ -481,7 +522,8 @@ fn topology_fingerprint(world: &World) -> u64 {
         nodes: &world.observed.nodes,
         namespaces: &BTreeMap::new(),
     };
-    let fingerprints = affected::store_fingerprints(&topology, std::slice::from_ref(&world.observed.store));
+    let fingerprints =
+        affected::store_fingerprints(&topology, std::slice::from_ref(&world.observed.store));
     *fingerprints.values().next().unwrap()
 }
 

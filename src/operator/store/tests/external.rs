@@ -60,7 +60,12 @@ fn creates_updates_and_removes_external_services() {
         names.iter().any(|n| n == "consumers-2.db.example.com"),
         "{names:?}"
     );
-    assert!(world.observed.variant_secret_hashes.contains_key(&ConnectionVariant::External));
+    assert!(
+        world
+            .observed
+            .variant_secret_hashes
+            .contains_key(&ConnectionVariant::External)
+    );
     let key = (ChildKind::Service, "consumers-1-external".to_owned());
     let annotations = world.observed.children[&key]
         .metadata

@@ -44,7 +44,10 @@ fn records_failover_and_recreates_old_primary_as_standby() {
     let mut world = sample_world();
     world.settle();
     assert_eq!(primary_and_term(&world), ("consumers-1".into(), 2));
-    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-1");
     world.run_pods();
     world.settle();
     assert_eq!(primary_and_term(&world), ("consumers-2".into(), 3));
@@ -65,7 +68,10 @@ fn records_failover_and_recreates_old_primary_as_standby() {
 fn keeps_last_primary_and_reports_instance_messages_during_outage() {
     let mut world = sample_world();
     world.settle();
-    world.observed.pods.retain(|p| p.name_any() == "consumers-2");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() == "consumers-2");
     world.update_store(|s| {
         for entry in &mut s.status.as_mut().unwrap().instances {
             entry.role = Some(domicile_api::privacy_data_store::InstanceRole::Starting);
@@ -266,11 +272,18 @@ fn deletes_surplus_instance_only_after_it_leaves_quorum() {
             .and_then(|i| i.leaving)
     };
     let plan = world.plan();
-    assert!(deleted_objects(&plan).is_empty(), "{:?}", deleted_objects(&plan));
+    assert!(
+        deleted_objects(&plan).is_empty(),
+        "{:?}",
+        deleted_objects(&plan)
+    );
     world.write_status(&plan);
     assert_eq!(leaving(&world), Some(true));
     let plan = world.plan();
-    assert!(deleted_objects(&plan).is_empty(), "the instance is still a voter");
+    assert!(
+        deleted_objects(&plan).is_empty(),
+        "the instance is still a voter"
+    );
     // A configuration without the instance does not count if it is from an earlier term.
     world.run_pods();
     let configuration = world
@@ -282,7 +295,12 @@ fn deletes_surplus_instance_only_after_it_leaves_quorum() {
         .configuration
         .clone()
         .unwrap();
-    assert!(configuration.voters.iter().all(|v| !v.starts_with("consumers-3/")));
+    assert!(
+        configuration
+            .voters
+            .iter()
+            .all(|v| !v.starts_with("consumers-3/"))
+    );
     world.update_store(|s| {
         s.status
             .as_mut()
@@ -316,7 +334,12 @@ fn primary_in_unlisted_region_switches_over_and_is_removed() {
     world.update_store(|s| s.spec = spec);
     world.settle();
     assert_eq!(primary_and_term(&world).0, "consumers-3");
-    let mut names: Vec<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
+    let mut names: Vec<String> = world
+        .observed
+        .pods
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect();
     names.sort();
     assert_eq!(names.len(), 2, "{names:?}");
     assert!(
@@ -358,9 +381,15 @@ fn recreates_pvc_lost_with_its_node() {
     let mut world = sample_world();
     world.settle();
     lose_node(&mut world, "consumers-2");
-    assert!(deleted_objects(&world.plan()).is_empty(), "the node may still come back");
+    assert!(
+        deleted_objects(&world.plan()).is_empty(),
+        "the node may still come back"
+    );
     let plan = plan_at(&world, after_timeout);
-    assert_eq!(deleted_objects(&plan), ["Claim consumers-2", "Pod consumers-2"]);
+    assert_eq!(
+        deleted_objects(&plan),
+        ["Claim consumers-2", "Pod consumers-2"]
+    );
     let before: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
     for step in &plan.steps {
         world.execute(step);
@@ -400,7 +429,8 @@ fn never_deletes_pvc_that_may_be_the_last_good_copy() {
     // The PVC is kept if the other standby is missing, commits are not durable, or the primary is
     // not ready.
     for degrade in [
-        (|w: &mut World| w.observed.pods.retain(|p| p.name_any() != "consumers-3")) as fn(&mut World),
+        (|w: &mut World| w.observed.pods.retain(|p| p.name_any() != "consumers-3"))
+            as fn(&mut World),
         |w| w.update_store(|s| s.status.as_mut().unwrap().instances[0].durable = Some(false)),
         |w| w.update_store(|s| s.status.as_mut().unwrap().instances[0].ready = Some(false)),
     ] {
@@ -457,11 +487,16 @@ fn waits_for_switchover_and_explains_rejections() {
         "{events:?}"
     );
     annotate_store(&mut world, labels::PROMOTE, "consumers-1");
-    assert_eq!(annotation_outcome(&world, NOW), (true, vec![]), "the target is already the primary");
+    assert_eq!(
+        annotation_outcome(&world, NOW),
+        (true, vec![]),
+        "the target is already the primary"
+    );
     annotate_store(&mut world, labels::PROMOTE, "consumers-9");
     let (removed, events) = annotation_outcome(&world, NOW);
     assert!(
-        removed && events[0].contains("no such instance; its instances are consumers-1, consumers-2"),
+        removed
+            && events[0].contains("no such instance; its instances are consumers-1, consumers-2"),
         "{events:?}"
     );
     annotate_store(&mut world, labels::PROMOTE, "consumers-3");
@@ -521,7 +556,10 @@ fn emits_failover_event_once() {
     });
     world.settle();
     world.settle();
-    let events = world.events.iter().filter(|(reason, _)| reason == "Failover");
+    let events = world
+        .events
+        .iter()
+        .filter(|(reason, _)| reason == "Failover");
     assert_eq!(events.count(), 1);
 }
 

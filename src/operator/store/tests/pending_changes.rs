@@ -85,7 +85,10 @@ fn ready_waits_for_parameters_and_primary_restarts_last_and_once() {
         .as_ref()
         .unwrap()
         .observed_generation;
-    assert_eq!(observed_generation, world.observed.store.metadata.generation);
+    assert_eq!(
+        observed_generation,
+        world.observed.store.metadata.generation
+    );
 
     // Two instances report a pending restart. The operator waits for the third, which might have to
     // restart first.
@@ -208,7 +211,9 @@ fn older_instance_manager_without_parameter_hash_does_not_block_ready() {
     let mut world = sample_world();
     world.settle();
     // The instances report a pending restart for a setting that a restart did not apply.
-    report_status(&mut world, &INSTANCES, |e, _| e.pending_restart = Some(true));
+    report_status(&mut world, &INSTANCES, |e, _| {
+        e.pending_restart = Some(true)
+    });
     assert!(reconcile(&mut world).is_empty());
     assert_eq!(ready_condition(&world).0, "True");
 }

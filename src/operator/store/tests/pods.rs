@@ -80,7 +80,14 @@ fn pod_spec_follows_store_spec_and_operator_settings() {
             pull_secrets: vec![secret_ref("common")],
             ..Settings::default()
         };
-        build::pod(store, &placement, &settings, false, &NodeRequirements::default())["spec"].clone()
+        build::pod(
+            store,
+            &placement,
+            &settings,
+            false,
+            &NodeRequirements::default(),
+        )["spec"]
+            .clone()
     };
     assert_eq!(
         pod(&store, false)["imagePullSecrets"],
@@ -174,7 +181,11 @@ fn only_first_primary_restores_and_only_once() {
     store.spec.restore = Some(serde_json::from_value(restore).unwrap());
     world.settle();
     let mounted_keys = |world: &World| {
-        let specs = world.observed.pods.iter().filter_map(|pod| pod.spec.clone());
+        let specs = world
+            .observed
+            .pods
+            .iter()
+            .filter_map(|pod| pod.spec.clone());
         let mut keys = Vec::new();
         for spec in specs {
             let init_containers = spec.init_containers.unwrap_or_default();
@@ -212,7 +223,10 @@ fn canceling_pending_restore_replaces_waiting_pod() {
     // The first pod is created and waits for its restore request.
     while restoring_pods(&world).is_empty() {
         let plan = world.plan();
-        assert!(!plan.steps.is_empty(), "no pod with a restore container was planned");
+        assert!(
+            !plan.steps.is_empty(),
+            "no pod with a restore container was planned"
+        );
         for step in &plan.steps {
             world.execute(step);
         }
@@ -238,7 +252,8 @@ fn only_restoring_pod_is_protected_from_autoscalers() {
     let mut world = sample_world();
     let protected_pods = |world: &World| -> Vec<String> {
         let is_protected = |pod: &&Pod| {
-            let has_annotation = |name, value| pod.annotations().get(name).is_some_and(|v| v == value);
+            let has_annotation =
+                |name, value| pod.annotations().get(name).is_some_and(|v| v == value);
             // These are the annotations that Cluster Autoscaler and Karpenter document.
             let both = [
                 has_annotation("cluster-autoscaler.kubernetes.io/safe-to-evict", "false"),
@@ -274,12 +289,19 @@ fn pdb_blocks_eviction_that_would_block_commits() {
         let key = (ChildKind::PodDisruptionBudget, "consumers".to_owned());
         let pdb = &world.observed.children[&key];
         let explanation = pdb.annotations()[labels::EXPLANATION].clone();
-        (pdb.data["spec"]["minAvailable"].as_i64().unwrap(), explanation)
+        (
+            pdb.data["spec"]["minAvailable"].as_i64().unwrap(),
+            explanation,
+        )
     };
     for (instances, min_available) in [(1, 0), (2, 2), (3, 2), (5, 4)] {
         let mut world = World::new(&[("us-west", instances)]);
         world.settle();
-        assert_eq!(budget(&world).0, min_available, "with {instances} instances");
+        assert_eq!(
+            budget(&world).0,
+            min_available,
+            "with {instances} instances"
+        );
     }
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
@@ -291,12 +313,18 @@ fn pdb_blocks_eviction_that_would_block_commits() {
     };
     assert!(!durable_message(&mut world).contains("evicted"));
     // A user cordons the standby's node.
-    let node = world.observed.pods[1].spec.clone().unwrap().node_name.unwrap();
+    let node = world.observed.pods[1]
+        .spec
+        .clone()
+        .unwrap()
+        .node_name
+        .unwrap();
     let cordoned = world.observed.nodes.iter_mut().find(|n| n.name == node);
     cordoned.unwrap().usable = false;
     let message = durable_message(&mut world);
     assert!(
-        message.contains("cannot be evicted from node") && message.contains("set its spec.durability"),
+        message.contains("cannot be evicted from node")
+            && message.contains("set its spec.durability"),
         "{message}"
     );
     world.update_store(|s| s.spec.durability = Durability::Preferred);
@@ -311,7 +339,8 @@ fn image_of_other_major_version_restarts_no_pod() {
     let mut world = World::new(&[("us-west", 2)]);
     world.settle();
     world.report_version("17.6");
-    let uids = |world: &World| -> Vec<_> { world.observed.pods.iter().map(ResourceExt::uid).collect() };
+    let uids =
+        |world: &World| -> Vec<_> { world.observed.pods.iter().map(ResourceExt::uid).collect() };
     let before = uids(&world);
     world.update_store(|s| s.spec.postgres.image = "postgres:18".into());
     world.settle();

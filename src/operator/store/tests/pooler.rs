@@ -21,7 +21,9 @@ fn set_available_poolers(world: &mut World, poolers: i64) {
 fn pooler_steps_affect_only_client_access() {
     let mut world = sample_world();
     world.settle();
-    world.update_store(|s| s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok());
+    world.update_store(|s| {
+        s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok()
+    });
     let steps = world.plan().steps;
     assert!(steps.len() > 4);
     for step in &steps {
@@ -40,7 +42,9 @@ fn poolers_run_in_permitted_regions_and_are_removed_completely() {
     let mut world = sample_world();
     world.settle();
     let before = world.snapshot();
-    world.update_store(|s| s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok());
+    world.update_store(|s| {
+        s.spec.pooler = serde_json::from_value(json!({ "image": "pgbouncer:1" })).ok()
+    });
     world.settle();
     let ready = world.condition(READY);
     assert!(
@@ -57,15 +61,22 @@ fn poolers_run_in_permitted_regions_and_are_removed_completely() {
     assert!(template["metadata"]["labels"].get(labels::STORE).is_none());
     let affinity = template["spec"]["affinity"].to_string();
     assert!(
-        affinity.contains("us-west") && affinity.contains("us-east") && !affinity.contains("eu-central"),
+        affinity.contains("us-west")
+            && affinity.contains("us-east")
+            && !affinity.contains("eu-central"),
         "{affinity}"
     );
     assert!(
         world.observed.secret_uids.contains_key("consumers-pooler")
-            && world.observed.secret_uids.contains_key("consumers-pooler-tls")
+            && world
+                .observed
+                .secret_uids
+                .contains_key("consumers-pooler-tls")
     );
     assert_eq!(
-        world.observed.certificates["consumers-pooler"].dns_names.len(),
+        world.observed.certificates["consumers-pooler"]
+            .dns_names
+            .len(),
         4,
         "the certificate covers only the pooler Service"
     );

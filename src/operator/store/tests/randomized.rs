@@ -26,10 +26,10 @@ use rand::{Rng, SeedableRng};
 
 use super::super::assess::{AssessmentInput, available};
 use super::super::lifecycle::ensure_pvc_and_pod;
-use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::plan::build_plan_basis;
 use super::super::primary::{self, Leader};
 use super::super::removal::InstanceRemovals;
+use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::step::{ObjectKind, Step};
 use super::world::{World, settings};
 use domicile_api::conditions::{self, ConditionDraft, reasons};
@@ -115,7 +115,8 @@ impl<'a> Oracle<'a> {
     /// Returns whether all policies that apply to the store exist.
     fn has_policies(&self) -> bool {
         let namespace_policy = self.world.observed.namespace_labels.get(labels::RESIDENCY);
-        self.world.observed.policy.is_some() && (namespace_policy.is_none() || self.world.observed.namespace_policy.is_some())
+        self.world.observed.policy.is_some()
+            && (namespace_policy.is_none() || self.world.observed.namespace_policy.is_some())
     }
 
     fn permits(&self, data: Data, region: &str) -> bool {
@@ -124,7 +125,13 @@ impl<'a> Oracle<'a> {
             permits.flat_map(|p| &p.regions).any(|r| r == region)
         };
         let policy = self.world.observed.policy.as_deref();
-        policy.is_some_and(listed) && self.world.observed.namespace_policy.as_deref().is_none_or(listed)
+        policy.is_some_and(listed)
+            && self
+                .world
+                .observed
+                .namespace_policy
+                .as_deref()
+                .is_none_or(listed)
     }
 
     /// Returns the Region that matches this node, if exactly one does.
@@ -187,7 +194,9 @@ impl<'a> Oracle<'a> {
         let terms = required["nodeSelectorTerms"].as_array();
         terms.into_iter().flatten().any(|term| {
             let expressions = term["matchExpressions"].as_array().unwrap();
-            let node_expressions = expressions.iter().filter(|e| e["key"] != labels::NODE_REGION);
+            let node_expressions = expressions
+                .iter()
+                .filter(|e| e["key"] != labels::NODE_REGION);
             node_expressions.clone().count() > 0
                 && node_expressions.into_iter().all(|e| {
                     let value = node.labels.get(e["key"].as_str().unwrap());
@@ -217,7 +226,8 @@ impl<'a> Oracle<'a> {
         // In these tests, a volume is pinned to at most one node.
         let pinned = pinned.iter().flatten().flat_map(|r| &r.values);
         let nodes: Vec<&NodeFacts> = pinned.filter_map(|n| self.node(n)).collect();
-        let is_forbidden = |n: &&NodeFacts| self.region(n).is_some() && !self.is_permitted_on(n, categories);
+        let is_forbidden =
+            |n: &&NodeFacts| self.region(n).is_some() && !self.is_permitted_on(n, categories);
         Some(if !nodes.is_empty() && nodes.iter().all(is_forbidden) {
             ResidencyState::Moved
         } else {
@@ -227,7 +237,11 @@ impl<'a> Oracle<'a> {
 }
 
 fn node_of(world: &World, instance: &str) -> Option<String> {
-    let pod = world.observed.pods.iter().find(|p| p.name_any() == instance)?;
+    let pod = world
+        .observed
+        .pods
+        .iter()
+        .find(|p| p.name_any() == instance)?;
     pod.spec.as_ref()?.node_name.clone()
 }
 
@@ -255,9 +269,18 @@ impl PartialPlan {
         basis
             .violations
             .plan_fencing(observed, leader, world.now, &mut steps);
-        basis.violations.plan_pvc_annotations(observed, world.now, &mut steps);
+        basis
+            .violations
+            .plan_pvc_annotations(observed, world.now, &mut steps);
         for instance in &basis.instances {
-            ensure_pvc_and_pod(observed, validated, instance, leader, &settings(), &mut steps);
+            ensure_pvc_and_pod(
+                observed,
+                validated,
+                instance,
+                leader,
+                &settings(),
+                &mut steps,
+            );
         }
         let instances = &basis.instances;
         let removals = InstanceRemovals::compute(
@@ -289,13 +312,17 @@ impl PartialPlan {
     }
 
     fn describe_steps(&self) -> Vec<String> {
-        self.steps.iter().filter_map(describe_placement_step).collect()
+        self.steps
+            .iter()
+            .filter_map(describe_placement_step)
+            .collect()
     }
 }
 
 /// Describes a step if it records the primary, reports a fencing, or creates a pod or PVC.
 fn describe_placement_step(step: &Step) -> Option<String> {
-    let reports_fencing = matches!(step, Step::EmitEvent { reason, .. } if *reason == reasons::FENCED);
+    let reports_fencing =
+        matches!(step, Step::EmitEvent { reason, .. } if *reason == reasons::FENCED);
     let creates_instance = matches!(step, Step::Create(ObjectKind::Pod | ObjectKind::Claim, _));
     let records_primary = matches!(step, Step::RecordPrimary { .. });
     (reports_fencing || creates_instance || records_primary).then(|| step.to_string())
@@ -304,8 +331,14 @@ fn describe_placement_step(step: &Step) -> Option<String> {
 /// Asserts that the full plan agrees with the partial plan.
 fn assert_matches_full_plan(world: &World, partial_plan: Option<&PartialPlan>) {
     let plan = world.plan();
-    let mut full_steps: Vec<String> = plan.steps.iter().filter_map(describe_placement_step).collect();
-    let mut partial_steps = partial_plan.map(PartialPlan::describe_steps).unwrap_or_default();
+    let mut full_steps: Vec<String> = plan
+        .steps
+        .iter()
+        .filter_map(describe_placement_step)
+        .collect();
+    let mut partial_steps = partial_plan
+        .map(PartialPlan::describe_steps)
+        .unwrap_or_default();
     full_steps.sort();
     partial_steps.sort();
     assert_eq!(full_steps, partial_steps);
@@ -324,7 +357,10 @@ fn schedulable_nodes<'a>(pod: &serde_json::Value, nodes: &'a [NodeFacts]) -> Vec
     let matches_affinity = |node: &&NodeFacts| {
         terms.iter().any(|term| {
             let expressions = term["matchExpressions"].as_array().unwrap();
-            assert!(!expressions.is_empty(), "the pod can be scheduled on any node");
+            assert!(
+                !expressions.is_empty(),
+                "the pod can be scheduled on any node"
+            );
             expressions.iter().all(|e| {
                 let value = node.labels.get(e["key"].as_str().unwrap());
                 if e["operator"] == "DoesNotExist" {
@@ -380,12 +416,22 @@ fn check_placement(world: &World, partial_plan: &PartialPlan, coverage: &mut Cov
 /// within the grace period.
 fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &mut Coverage) {
     let oracle = Oracle::new(world);
-    let names: Vec<String> = world.observed.pods.iter().map(ResourceExt::name_any).collect();
+    let names: Vec<String> = world
+        .observed
+        .pods
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect();
     let pods_in_state = |state: ResidencyState| -> BTreeSet<String> {
-        let pods_in_state = names.iter().filter(|n| oracle.residency_state(n) == Some(state));
+        let pods_in_state = names
+            .iter()
+            .filter(|n| oracle.residency_state(n) == Some(state));
         pods_in_state.cloned().collect()
     };
-    let (moved, tolerated) = (pods_in_state(ResidencyState::Moved), pods_in_state(ResidencyState::RuleChanged));
+    let (moved, tolerated) = (
+        pods_in_state(ResidencyState::Moved),
+        pods_in_state(ResidencyState::RuleChanged),
+    );
     let compliant = pods_in_state(ResidencyState::Compliant);
     let fenced = |partial_plan: &PartialPlan| -> BTreeSet<String> {
         let fenced_names = partial_plan.steps.iter().filter_map(|s| match s {
@@ -399,7 +445,10 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
         fenced_names.map(str::to_owned).collect()
     };
     let fenced_at_once = fenced(partial_plan);
-    assert!(fenced_at_once.is_subset(&moved), "{fenced_at_once:?} {moved:?}");
+    assert!(
+        fenced_at_once.is_subset(&moved),
+        "{fenced_at_once:?} {moved:?}"
+    );
     if oracle.leader.is_none() || (moved.is_empty() && tolerated.is_empty()) {
         coverage.compliant += u64::from(!compliant.is_empty());
         return;
@@ -413,7 +462,10 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
         assert!(message.contains(name), "{name} isn't in: {message}");
     }
     let leader = oracle.leader.clone();
-    let (entries, drafts) = (partial_plan.instances.clone(), [partial_plan.resident.clone()]);
+    let (entries, drafts) = (
+        partial_plan.instances.clone(),
+        [partial_plan.resident.clone()],
+    );
     let now = world.now;
     world.update_store(|s| {
         let generation = s.metadata.generation;
@@ -426,7 +478,10 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
             }
         }
     });
-    world.observed.pods.retain(|p| !fenced_at_once.contains(&p.name_any()));
+    world
+        .observed
+        .pods
+        .retain(|p| !fenced_at_once.contains(&p.name_any()));
     let steps = partial_plan.steps.iter();
     for step in steps.filter(|s| matches!(s, Step::AnnotateViolation { .. })) {
         world.execute(step);
@@ -439,16 +494,29 @@ fn check_enforcement(world: &mut World, partial_plan: &PartialPlan, coverage: &m
     assert_eq!(fenced, moved, "{message}");
     // Once the primary is fenced, the next reconciliation must report the store as unavailable.
     if leader.is_some_and(|l| fenced.contains(&l)) {
-        world.observed.pods.retain(|p| !fenced.contains(&p.name_any()));
+        world
+            .observed
+            .pods
+            .retain(|p| !fenced.contains(&p.name_any()));
         let after_fencing = PartialPlan::compute(world).unwrap();
         coverage.non_trivial += 1;
-        assert_eq!(after_fencing.available.status, Some(false), "{:?}", after_fencing.available);
+        assert_eq!(
+            after_fencing.available.status,
+            Some(false),
+            "{:?}",
+            after_fencing.available
+        );
     }
 }
 
 /// Asserts that an election based on the planned status promotes no instance where the policy
 /// forbids a primary.
-fn check_promotion(world: &World, partial_plan: &PartialPlan, rng: &mut StdRng, coverage: &mut Coverage) {
+fn check_promotion(
+    world: &World,
+    partial_plan: &PartialPlan,
+    rng: &mut StdRng,
+    coverage: &mut Coverage,
+) {
     let oracle = Oracle::new(world);
     let is_running = |name: &str| node_of(world, name).is_some();
     let has_permitted_placement = |i: &InstanceStatus| {
@@ -491,7 +559,10 @@ fn check_promotion(world: &World, partial_plan: &PartialPlan, rng: &mut StdRng, 
     coverage.elections += 1;
     let winners = election::run_election(primary, &members, &alive, &eligible, rng);
     for name in &winners {
-        assert!(is_permitted(name), "{name} was promoted in a forbidden region, among {alive:?}");
+        assert!(
+            is_permitted(name),
+            "{name} was promoted in a forbidden region, among {alive:?}"
+        );
     }
     assert_eq!(
         winners.len(),
@@ -527,7 +598,10 @@ fn run_case(scenarios: &[World], seed: u64, trace: bool) -> Coverage {
         coverage.non_trivial += 1;
         return coverage;
     };
-    assert!(Oracle::new(&world).has_policies(), "planned steps without a policy");
+    assert!(
+        Oracle::new(&world).has_policies(),
+        "planned steps without a policy"
+    );
     if trace {
         println!(
             "{:#?}\n{:#?}\n{:?}",
@@ -539,7 +613,9 @@ fn run_case(scenarios: &[World], seed: u64, trace: bool) -> Coverage {
     check_placement(&world, &partial_plan, &mut coverage);
     check_promotion(&world, &partial_plan, &mut rng, &mut coverage);
     check_enforcement(&mut world, &partial_plan, &mut coverage);
-    coverage.non_trivial += u64::from(coverage.created + coverage.withheld + coverage.violating + coverage.elections > 0);
+    coverage.non_trivial += u64::from(
+        coverage.created + coverage.withheld + coverage.violating + coverage.elections > 0,
+    );
     coverage
 }
 
@@ -554,7 +630,10 @@ fn residency_invariants_hold_in_random_states() {
         println!("{:?}", run_case(&scenarios, seed, true));
         return;
     }
-    run_cases(env_number("DOMICILE_CASES").unwrap_or(DEFAULT_STATES), &scenarios);
+    run_cases(
+        env_number("DOMICILE_CASES").unwrap_or(DEFAULT_STATES),
+        &scenarios,
+    );
 }
 
 #[test]

@@ -27,7 +27,13 @@ fn current_objects() -> Vec<Value> {
     let settings = settings();
     let pods = placements.iter().flat_map(|placement| {
         [
-            build::pod(&store, placement, &settings, false, &NodeRequirements::default()),
+            build::pod(
+                &store,
+                placement,
+                &settings,
+                false,
+                &NodeRequirements::default(),
+            ),
             build::pvc(&store, placement, None),
         ]
     });
@@ -76,7 +82,10 @@ fn objects_of_released_versions_are_preserved() {
         r#"volumes/bin/emptyDir/sizeLimit: "128Mi" is "512Mi""#,
     ];
     for (text, expected) in [
-        (include_str!("released/1344a96.json"), &intentional_changes[..]),
+        (
+            include_str!("released/1344a96.json"),
+            &intentional_changes[..],
+        ),
         (include_str!("released/79ec0e4.json"), &[]),
         (include_str!("released/19dc5ed.json"), &[]),
     ] {

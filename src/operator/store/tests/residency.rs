@@ -89,7 +89,10 @@ fn later_namespace_policy_prevents_recreating_forbidden_pods() {
         message.contains("not permitted for Standby by ResidencyPolicy west-only"),
         "{message}"
     );
-    world.observed.pods.retain(|p| p.name_any() != "consumers-3");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-3");
     world.settle();
     assert!(
         world

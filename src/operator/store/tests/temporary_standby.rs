@@ -34,7 +34,11 @@ fn pvc_names(world: &World) -> Vec<String> {
 }
 
 fn node_of(world: &World, instance: &str) -> String {
-    let pod = world.observed.pods.iter().find(|p| p.name_any() == instance);
+    let pod = world
+        .observed
+        .pods
+        .iter()
+        .find(|p| p.name_any() == instance);
     pod.unwrap().spec.clone().unwrap().node_name.unwrap()
 }
 

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 
-use super::super::residency_violations::FENCE_GRACE_PERIOD;
 use super::super::plan::StopMode;
-use super::drift::{pod_names, event_notes, node_of, reconcile, primary_name, relabel, name_set, spread_world, sync_region_labels, advance_time};
+use super::super::residency_violations::FENCE_GRACE_PERIOD;
+use super::drift::{
+    advance_time, event_notes, name_set, node_of, pod_names, primary_name, reconcile, relabel,
+    spread_world, sync_region_labels,
+};
 use super::world::{World, policy, store};
 use crate::common::settings::EnforcementLimits;
 use domicile_api::conditions::{self, reasons};
@@ -20,7 +23,10 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
     let wide = world.observed.policy.clone();
     world.observed.policy = Some(policy(&["us-west"], &["us-west"]));
     reconcile(&mut world);
-    advance_time(&mut world, EnforcementLimits::default().grace - FENCE_GRACE_PERIOD);
+    advance_time(
+        &mut world,
+        EnforcementLimits::default().grace - FENCE_GRACE_PERIOD,
+    );
     world.settle();
     assert_eq!(pod_names(&world).len(), 3);
     let (status, reason, message) = world.condition(conditions::RESIDENT);
@@ -64,7 +70,14 @@ fn narrowed_policy_stops_forbidden_instance_after_grace_period() {
     world.settle();
     assert_eq!(world.condition(conditions::RESIDENT).1, reasons::FENCED);
     assert_eq!(
-        world.observed.store.status.as_ref().unwrap().summary.as_deref(),
+        world
+            .observed
+            .store
+            .status
+            .as_ref()
+            .unwrap()
+            .summary
+            .as_deref(),
         Some("2/2")
     );
 }
@@ -119,7 +132,10 @@ fn rolling_update_skips_pods_that_could_not_be_recreated() {
             world.observed.pods.iter().map(ResourceExt::uid).collect()
         };
         let before = uids(&world);
-        let (policy, regions) = (world.observed.policy.clone(), world.observed.regions.clone());
+        let (policy, regions) = (
+            world.observed.policy.clone(),
+            world.observed.regions.clone(),
+        );
         mistake(&mut world);
         sync_region_labels(&mut world);
         world.update_store(|s| s.spec.postgres.image = "postgres:18".into());
@@ -160,7 +176,10 @@ fn typo_in_region_stops_nothing_and_store_recovers_after_fix() {
     );
     // The primary dies in the meantime. A standby takes over, and the old primary's pod matches no
     // node.
-    world.observed.pods.retain(|p| p.name_any() != "consumers-1");
+    world
+        .observed
+        .pods
+        .retain(|p| p.name_any() != "consumers-1");
     world.settle();
     assert_eq!(primary_name(&world), "consumers-2");
     assert_eq!(node_of(&world, "consumers-1"), None);

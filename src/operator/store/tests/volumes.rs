@@ -100,7 +100,9 @@ fn unbound_pvc_follows_its_instance_to_another_zone() {
 #[test]
 fn store_deletion_keeps_user_created_pvc() {
     let mut world = sample_world();
-    world.update_store(|s| s.spec.deletion_policy = serde_json::from_value(json!("Delete")).unwrap());
+    world.update_store(|s| {
+        s.spec.deletion_policy = serde_json::from_value(json!("Delete")).unwrap()
+    });
     world.settle();
     let mut user_pvc = world.observed.pvcs[0].clone();
     user_pvc.metadata.name = Some("restored".into());
@@ -122,7 +124,9 @@ fn store_deletion_keeps_user_created_pvc() {
 fn store_deletion_follows_deletion_policy() {
     for (policy, remaining) in [("Retain", 3), ("Delete", 0)] {
         let mut world = sample_world();
-        world.update_store(|s| s.spec.deletion_policy = serde_json::from_value(json!(policy)).unwrap());
+        world.update_store(|s| {
+            s.spec.deletion_policy = serde_json::from_value(json!(policy)).unwrap()
+        });
         world.settle();
         world.update_store(|s| s.metadata.deletion_timestamp = Some(Time(NOW)));
         for step in world.plan().steps {
@@ -174,7 +178,11 @@ fn recreate_store(before: &World, placement: &[(&str, i32)], last_primary: &str)
     let mut recreated = World::new(placement);
     recreated.observed.pvcs.clone_from(&before.observed.pvcs);
     for pvc in &mut recreated.observed.pvcs {
-        let term = if pvc.name_any() == last_primary { "4" } else { "1" };
+        let term = if pvc.name_any() == last_primary {
+            "4"
+        } else {
+            "1"
+        };
         let annotation = (labels::PRIMARY_TERM.to_owned(), term.to_owned());
         pvc.annotations_mut().extend([annotation]);
     }
@@ -187,7 +195,12 @@ fn smaller_recreated_store_starts_from_last_primary_in_any_slot() {
     world.settle();
     let mut recreated = recreate_store(&world, &[("us-west", 1)], "consumers-2");
     recreated.settle();
-    let pods: Vec<String> = recreated.observed.pods.iter().map(ResourceExt::name_any).collect();
+    let pods: Vec<String> = recreated
+        .observed
+        .pods
+        .iter()
+        .map(ResourceExt::name_any)
+        .collect();
     assert_eq!(pods, ["consumers-2"]);
     assert_eq!(recreated.condition(conditions::READY).0, "True");
     assert_eq!(recreated.observed.pvcs.len(), 2, "no PVC is deleted");
@@ -281,7 +294,10 @@ fn recreated_store_waits_for_predecessor_cleanup_and_starts_fresh() {
     new.observed.pvcs.clear();
     let steps = new.plan().steps;
     let removes_status = |s: &Step| matches!(s, Step::RemoveInstanceStatus { .. });
-    assert!(steps.len() == 3 && steps.iter().all(removes_status), "{steps:?}");
+    assert!(
+        steps.len() == 3 && steps.iter().all(removes_status),
+        "{steps:?}"
+    );
     new.settle();
     assert_eq!(new.condition(conditions::READY).0, "True");
     let term = new.observed.store.status.clone().unwrap().term;

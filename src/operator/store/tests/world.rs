@@ -9,17 +9,17 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::remote_clusters;
 use super::super::instances::is_bound;
 use super::super::lost_volumes::VolumeInfo;
 use super::super::observe::ObservedState;
 use super::super::plan::{Plan, plan};
 use super::super::primary::{self, Leader};
+use super::super::remote_clusters;
 use super::super::report;
 use super::super::role_secrets::RoleSecrets;
 use super::super::step::{ObjectKind, Step};
 use super::super::tolerated_violations::ViolationMark;
-use crate::common::certificates::{CaSet, CertificateInfo, CaInfo};
+use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
 use crate::common::pods::is_pod_ready;
 use crate::common::selectors;
 use crate::common::settings::{EnforcementLimits, Settings};
@@ -220,8 +220,14 @@ impl World {
                 previous: instead_of,
             } => self.update_store(|s| {
                 let status = s.status.get_or_insert_default();
-                assert_eq!(status.primary, instead_of, "the recorded primary changed since planning");
-                assert!(status.term.is_none_or(|t| t < term), "the term must increase");
+                assert_eq!(
+                    status.primary, instead_of,
+                    "the recorded primary changed since planning"
+                );
+                assert!(
+                    status.term.is_none_or(|t| t < term),
+                    "the term must increase"
+                );
                 status.primary = Some(name);
                 status.term = Some(term);
             }),
@@ -256,8 +262,18 @@ impl World {
                 self.set_cas(cas.active, cas.next, vec![]);
             }
             Step::UpdateCaBundle { instance } => {
-                let bundle = self.observed.cas.as_ref().unwrap().bundle_fingerprint.clone();
-                self.observed.certificates.get_mut(&instance).unwrap().bundle_fingerprint = bundle;
+                let bundle = self
+                    .observed
+                    .cas
+                    .as_ref()
+                    .unwrap()
+                    .bundle_fingerprint
+                    .clone();
+                self.observed
+                    .certificates
+                    .get_mut(&instance)
+                    .unwrap()
+                    .bundle_fingerprint = bundle;
             }
             Step::IssueCertificate { instance, names } => {
                 let cas = self.observed.cas.as_ref();
@@ -265,8 +281,12 @@ impl World {
                 let mut certificate = certificate_info(cas, &names);
                 certificate.not_before = self.now;
                 certificate.not_after = self.now + SignedDuration::from_hours(24 * 90);
-                self.observed.certificates.insert(instance.clone(), certificate);
-                self.observed.secret_uids.insert(names::tls_secret(&instance), uid);
+                self.observed
+                    .certificates
+                    .insert(instance.clone(), certificate);
+                self.observed
+                    .secret_uids
+                    .insert(names::tls_secret(&instance), uid);
             }
             Step::WriteAppSecret(secret) => {
                 let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
@@ -278,7 +298,9 @@ impl World {
             Step::WriteVariantSecret(secret) => {
                 let bundle = &self.observed.cas.as_ref().unwrap().bundle_fingerprint;
                 let hash = secret.hash(bundle);
-                self.observed.variant_secret_hashes.insert(secret.variant, hash);
+                self.observed
+                    .variant_secret_hashes
+                    .insert(secret.variant, hash);
                 let name = secret.variant.secret_name(&self.observed.store.name_any());
                 self.observed.secret_uids.insert(name, uid);
             }
@@ -308,8 +330,7 @@ impl World {
                     .iter_mut()
                     .find(|c| c.name_any() == name)
                     .unwrap();
-                pvc
-                    .annotations_mut()
+                pvc.annotations_mut()
                     .insert(labels::PRIMARY_TERM.into(), term.to_string());
             }
             Step::AnnotateViolation { name, mark, .. } => {
@@ -377,7 +398,13 @@ impl World {
             ObjectKind::Pod => {
                 let pod: Pod = serde_json::from_value(value).unwrap();
                 assert!(
-                    self.observed.store.status.as_ref().unwrap().primary.is_some(),
+                    self.observed
+                        .store
+                        .status
+                        .as_ref()
+                        .unwrap()
+                        .primary
+                        .is_some(),
                     "the primary must be recorded before a pod is created"
                 );
                 assert!(
@@ -412,7 +439,9 @@ impl World {
             ObjectKind::Secret => unreachable!("Secrets have steps of their own"),
             ObjectKind::Child(kind) => {
                 let object: kube::api::DynamicObject = serde_json::from_value(value).unwrap();
-                self.observed.children.insert((kind, object.name_any()), object);
+                self.observed
+                    .children
+                    .insert((kind, object.name_any()), object);
             }
         }
     }
@@ -458,7 +487,11 @@ impl World {
             }
             let affinity = volumes.get(&name).and_then(|v| v.affinity.as_ref());
             let reaches_volume = |n: &NodeFacts| {
-                affinity.is_none_or(|a| !matching_nodes(a, std::slice::from_ref(n)).unwrap().is_empty())
+                affinity.is_none_or(|a| {
+                    !matching_nodes(a, std::slice::from_ref(n))
+                        .unwrap()
+                        .is_empty()
+                })
             };
             let Some(node) = nodes
                 .iter()
@@ -529,7 +562,11 @@ impl World {
                 .map(|i| i.name.clone())
                 .collect();
             if has_remote_primary {
-                for entry in status.instances.iter_mut().filter(|i| ready_pods.contains(&i.name)) {
+                for entry in status
+                    .instances
+                    .iter_mut()
+                    .filter(|i| ready_pods.contains(&i.name))
+                {
                     let primary_ready = status
                         .elsewhere
                         .iter()
@@ -552,7 +589,11 @@ impl World {
                 _ if ready_pods.contains(&old) => (old, term),
                 _ => return,
             };
-            for entry in status.instances.iter_mut().filter(|i| ready_pods.contains(&i.name)) {
+            for entry in status
+                .instances
+                .iter_mut()
+                .filter(|i| ready_pods.contains(&i.name))
+            {
                 let is_primary = entry.name == primary;
                 entry.role = Some(if is_primary {
                     InstanceRole::Primary
@@ -563,7 +604,11 @@ impl World {
                 if let Some(certificate) = certificates.get(&entry.name)
                     && !stale_tls.contains(&entry.name)
                 {
-                    entry.trusts = certificate.bundle_fingerprint.split('+').map(str::to_owned).collect();
+                    entry.trusts = certificate
+                        .bundle_fingerprint
+                        .split('+')
+                        .map(str::to_owned)
+                        .collect();
                     entry.signed_by.clone_from(&certificate.signer);
                 }
                 entry.term = Some(term);
@@ -641,8 +686,12 @@ impl World {
             let is_reported_only = |i: &&InstanceStatus| {
                 i.role.is_some() && merged.instances.iter().all(|m| m.name != i.name)
             };
-            let others: Vec<InstanceStatus> =
-                old.instances.iter().filter(is_reported_only).cloned().collect();
+            let others: Vec<InstanceStatus> = old
+                .instances
+                .iter()
+                .filter(is_reported_only)
+                .cloned()
+                .collect();
             merged
                 .instances
                 .extend(others.into_iter().map(|o| InstanceStatus {
@@ -688,7 +737,12 @@ impl World {
             )
         }));
         lines.extend(self.observed.children.keys().map(|k| format!("{k:?}")));
-        lines.extend(self.observed.secret_uids.keys().map(|s| format!("secret {s}")));
+        lines.extend(
+            self.observed
+                .secret_uids
+                .keys()
+                .map(|s| format!("secret {s}")),
+        );
         lines.sort();
         lines
     }

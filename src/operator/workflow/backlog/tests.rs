@@ -16,7 +16,10 @@ fn tolerates_brief_failures_and_reports_outage_once() {
     let at = |seconds| start + Duration::from_secs(seconds);
     let mut entry = PollState::default();
     assert!(entry.is_due(start));
-    assert!(entry.record_result(Ok(summary(3)), start), "the first result is reported");
+    assert!(
+        entry.record_result(Ok(summary(3)), start),
+        "the first result is reported"
+    );
     entry.last_reported = Some((start, backlog_from_summary(&summary(3))));
     for second in 1..u64::from(FAILURE_THRESHOLD) {
         assert!(!entry.record_result(Err("away"), at(second)), "{second}");
@@ -24,7 +27,13 @@ fn tolerates_brief_failures_and_reports_outage_once() {
     }
     assert!(entry.record_result(Err("away"), at(9)));
     let last = Some(summary(3));
-    assert_eq!(entry.state, LedgerState::Failed { cause: "away", last });
+    assert_eq!(
+        entry.state,
+        LedgerState::Failed {
+            cause: "away",
+            last
+        }
+    );
     assert!(!entry.record_result(Err("away"), at(12)));
     assert!(entry.record_result(Err("another reason"), at(15)));
     assert!(entry.record_result(Ok(summary(3)), at(18)));
@@ -72,7 +81,11 @@ fn reports_target_failure_only_after_two_consecutive_reads() {
     };
     let reported_targets = |entry: &PollState| -> Vec<String> {
         let latest = entry.state.summary().unwrap();
-        latest.partially_failing.iter().map(|f| f.target.clone()).collect()
+        latest
+            .partially_failing
+            .iter()
+            .map(|f| f.target.clone())
+            .collect()
     };
     entry.record_result(Ok(with_failures(&["a"])), start);
     assert!(reported_targets(&entry).is_empty());

@@ -10,7 +10,9 @@ use crate::workflow::validate::ValidatedSpec;
 use domicile_api::conditions::reasons;
 
 /// Returns the name and UID of each store whose status has an access request from this workflow.
-pub(super) fn stores_with_access(observed: &ObservedState) -> impl Iterator<Item = (String, String)> {
+pub(super) fn stores_with_access(
+    observed: &ObservedState,
+) -> impl Iterator<Item = (String, String)> {
     let name = observed.workflow.name_any();
     observed.stores.values().filter_map(move |store| {
         let rights = &store.status.as_ref()?.rights;
@@ -20,7 +22,11 @@ pub(super) fn stores_with_access(observed: &ObservedState) -> impl Iterator<Item
 }
 
 /// Requests the required access from each store, and withdraws requests that are no longer needed.
-pub(super) fn ensure_store_access(observed: &ObservedState, validated: &ValidatedSpec<'_>, steps: &mut Vec<Step>) {
+pub(super) fn ensure_store_access(
+    observed: &ObservedState,
+    validated: &ValidatedSpec<'_>,
+    steps: &mut Vec<Step>,
+) {
     let name = observed.workflow.name_any();
     for (store, desired) in &validated.access {
         let Some(existing) = observed.stores.get(store) else {
@@ -38,13 +44,24 @@ pub(super) fn ensure_store_access(observed: &ObservedState, validated: &Validate
             });
         }
     }
-    let obsolete = stores_with_access(observed).filter(|(store, _)| !validated.access.contains_key(store));
+    let obsolete =
+        stores_with_access(observed).filter(|(store, _)| !validated.access.contains_key(store));
     steps.extend(obsolete.map(|(store, uid)| Step::WithdrawAccess { store, uid }));
 }
 
 /// Plans the ClusterRoleBindings of the gateway and the desk.
-pub(super) fn ensure_bindings(observed: &ObservedState, problems: &mut Vec<Problem>, steps: &mut Vec<Step>) {
-    ensure_binding(observed, Frontend::Gateway, &observed.gateway_binding, problems, steps);
+pub(super) fn ensure_bindings(
+    observed: &ObservedState,
+    problems: &mut Vec<Problem>,
+    steps: &mut Vec<Step>,
+) {
+    ensure_binding(
+        observed,
+        Frontend::Gateway,
+        &observed.gateway_binding,
+        problems,
+        steps,
+    );
     if observed.workflow.spec.desk.is_some() {
         ensure_binding(
             observed,
@@ -54,7 +71,10 @@ pub(super) fn ensure_bindings(observed: &ObservedState, problems: &mut Vec<Probl
             steps,
         );
     } else {
-        steps.extend(delete_binding(Frontend::Desk, observed.desk_binding.as_ref()));
+        steps.extend(delete_binding(
+            Frontend::Desk,
+            observed.desk_binding.as_ref(),
+        ));
     }
 }
 
@@ -90,7 +110,10 @@ fn ensure_binding(
 }
 
 /// Returns the step that deletes a binding, if the workflow owns it.
-pub(super) fn delete_binding(component: Frontend, existing: Option<&ObservedBinding>) -> Option<Step> {
+pub(super) fn delete_binding(
+    component: Frontend,
+    existing: Option<&ObservedBinding>,
+) -> Option<Step> {
     let uid = existing.filter(|binding| binding.owned)?.uid.clone();
     Some(Step::DeleteBinding { component, uid })
 }

@@ -11,7 +11,7 @@ use crate::common::certificates::{CertificateUsage, service_dns_names};
 use crate::store::ca_rotation;
 use crate::workflow::desk;
 use crate::workflow::observe::{ObservedState, referenced_stores};
-use crate::workflow::step::{Step, DesiredCertificate};
+use crate::workflow::step::{DesiredCertificate, Step};
 use domicile_api::names::rights::{self as names, Role};
 
 pub(super) fn desired_certificates(observed: &ObservedState) -> Vec<DesiredCertificate> {

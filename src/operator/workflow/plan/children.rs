@@ -12,8 +12,8 @@ use crate::common::manifests;
 use crate::common::settings::Settings;
 use crate::workflow::build::{self, CONFIG_KEY, DESK, GATEWAY, WORKER};
 use crate::workflow::child_kinds::ChildKind;
-use crate::workflow::observe::ObservedState;
 use crate::workflow::deployments;
+use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{ObjectKind, Step};
 use crate::workflow::validate::ValidatedSpec;
 use domicile_api::labels;
@@ -61,8 +61,11 @@ pub(super) fn ensure_children(
     // Keep the existing configuration while the spec cannot be resolved.
     let config = match &validated.config {
         Some(config) => config.to_json().ok(),
-        None => get_child(ChildKind::ConfigMap, names::config(&name))
-            .and_then(|existing| existing.data["data"][CONFIG_KEY].as_str().map(str::to_owned)),
+        None => get_child(ChildKind::ConfigMap, names::config(&name)).and_then(|existing| {
+            existing.data["data"][CONFIG_KEY]
+                .as_str()
+                .map(str::to_owned)
+        }),
     };
     let ledger = observed.stores.get(&workflow.spec.ledger_ref.name);
     let own_pull_secrets = &workflow.spec.image_pull_secrets;
@@ -91,7 +94,10 @@ pub(super) fn ensure_children(
             )),
             None => {}
             Some(existing) if existing.metadata.deletion_timestamp.is_some() => {}
-            Some(existing) if manifests::needs_update(desired, existing) || is_stuck_at_zero(desired, existing) => {
+            Some(existing)
+                if manifests::needs_update(desired, existing)
+                    || is_stuck_at_zero(desired, existing) =>
+            {
                 let mut desired = desired.clone();
                 if is_stuck_at_zero(&desired, existing) {
                     desired.data["spec"]["replicas"] = json!(workflow.spec.gateway.replicas.min);
@@ -139,7 +145,8 @@ fn delete_obsolete(
         .map(|(kind, object)| (*kind, object.name_any()))
         .collect();
     let spared_deployments = owning_deployments(observed, spared_pods);
-    let is_tolerated = |name: &String| !validated.problems.is_empty() && spared_deployments.contains(name);
+    let is_tolerated =
+        |name: &String| !validated.problems.is_empty() && spared_deployments.contains(name);
     for ((kind, name), existing) in &observed.children {
         let removable = matches!(
             kind,
@@ -196,7 +203,10 @@ fn delete_obsolete(
 
 /// Returns the Deployments that own `spared_pods` and are still in the workflow's spec. They keep
 /// running while a deleted Region or a changed policy leaves them no permitted location.
-fn owning_deployments(observed: &ObservedState, spared_pods: &BTreeSet<String>) -> BTreeSet<String> {
+fn owning_deployments(
+    observed: &ObservedState,
+    spared_pods: &BTreeSet<String>,
+) -> BTreeSet<String> {
     let workflow = observed.workflow.name_any();
     let pools = &observed.workflow.spec.workers.pools;
     let pods = observed

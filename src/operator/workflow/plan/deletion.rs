@@ -4,10 +4,10 @@
 
 use kube::ResourceExt;
 
-use super::access::{stores_with_access, delete_binding};
+use super::access::{delete_binding, stores_with_access};
+use crate::workflow::ledger_summary::LedgerState;
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::{Frontend, Step};
-use crate::workflow::ledger_summary::LedgerState;
 use domicile_api::labels;
 
 /// Returns whether requests were open according to the latest available information. Some requests
@@ -46,10 +46,13 @@ pub(super) fn can_finalize(observed: &ObservedState) -> bool {
     let has_frontends = observed.frontend_pod_count() > 0;
     match &observed.ledger {
         // `observe` has read the ledger after the last gateway or desk pod terminated.
-        LedgerState::Known(summary) => summary.open == 0 && (!has_frontends || observed.namespace_terminating),
+        LedgerState::Known(summary) => {
+            summary.open == 0 && (!has_frontends || observed.namespace_terminating)
+        }
         // The ledger's pods are deleted with the namespace, so rely on the last successful read.
         LedgerState::Failed {
-            last: Some(summary), ..
+            last: Some(summary),
+            ..
         } => observed.namespace_terminating && summary.open == 0,
         LedgerState::Failed { last: None, .. } | LedgerState::Unread => {
             let reported = workflow.status.as_ref().and_then(|s| s.backlog.as_ref());
@@ -71,8 +74,14 @@ pub(super) fn finalization_steps(observed: &ObservedState) -> Vec<Step> {
     let mut steps: Vec<Step> = stores_with_access(observed)
         .map(|(store, uid)| Step::WithdrawAccess { store, uid })
         .collect();
-    steps.extend(delete_binding(Frontend::Gateway, observed.gateway_binding.as_ref()));
-    steps.extend(delete_binding(Frontend::Desk, observed.desk_binding.as_ref()));
+    steps.extend(delete_binding(
+        Frontend::Gateway,
+        observed.gateway_binding.as_ref(),
+    ));
+    steps.extend(delete_binding(
+        Frontend::Desk,
+        observed.desk_binding.as_ref(),
+    ));
     steps.push(Step::RemoveFinalizer);
     steps
 }

@@ -15,17 +15,21 @@ use crate::workflow::validate::ValidatedSpec;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 use domicile_api::residency_policy::Data;
-use domicile_rules::residency::violations::{ViolationFinder, Compliance};
+use domicile_rules::residency::violations::{Compliance, ViolationFinder};
 
 /// Returns whether the grace period for correcting a mistaken policy or Region change has expired.
-pub(super) fn is_grace_expired(observed: &ObservedState, settings: &Settings, now: Timestamp) -> bool {
+pub(super) fn is_grace_expired(
+    observed: &ObservedState,
+    settings: &Settings,
+    now: Timestamp,
+) -> bool {
     let conditions = observed.workflow.status.iter().flat_map(|s| &s.conditions);
     // This uses `Respected`, because `Resident` may already have been false for another reason.
     let mut violated =
         conditions.filter(|c| c.type_ == conditions::RESPECTED && c.status == "False");
-    violated
-        .next()
-        .is_some_and(|c| now.duration_since(c.last_transition_time.0) >= settings.enforcement_limits.grace)
+    violated.next().is_some_and(|c| {
+        now.duration_since(c.last_transition_time.0) >= settings.enforcement_limits.grace
+    })
 }
 
 /// Fences pods that violate the residency policy. A pod that is forbidden only by a policy or
@@ -58,7 +62,8 @@ pub(super) fn fence_violating_pods(
         let Some(node) = node.filter(|n| !n.is_empty()) else {
             continue;
         };
-        let node_unchanged = || finder.is_node_unchanged(node, &selectors::required_node_affinity(pod));
+        let node_unchanged =
+            || finder.is_node_unchanged(node, &selectors::required_node_affinity(pod));
         match finder.check_node(node, data) {
             Compliance::Within => {}
             Compliance::Outside(location) if !grace_expired && node_unchanged() => {
@@ -74,7 +79,9 @@ pub(super) fn fence_violating_pods(
                 findings.spared_pods.insert(name);
             }
             Compliance::Outside(location) => {
-                findings.violations.push(format!("pod {name} is on {location}"));
+                findings
+                    .violations
+                    .push(format!("pod {name} is on {location}"));
                 if needs_fencing(pod) {
                     steps.push(Step::EmitEvent {
                         reason: reasons::FENCED,

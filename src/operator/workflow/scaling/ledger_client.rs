@@ -24,7 +24,11 @@ impl LedgerClient {
         store: &PrivacyDataStore,
     ) -> Result<BacklogSample, BacklogError> {
         self.0
-            .read(backlog::connect_to_ledger(controller_state, workflow, store))
+            .read(backlog::connect_to_ledger(
+                controller_state,
+                workflow,
+                store,
+            ))
             .await
     }
 

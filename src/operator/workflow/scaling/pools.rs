@@ -66,12 +66,20 @@ pub fn observe_pools(
 /// if no step is due. It runs in each of `omission_regions`, or in the first pool if none of these
 /// regions has a pool. `None` means that no request is blocked.
 #[must_use]
-pub fn with_omission_watchers(observed: &[ObservedPool], omission_regions: Option<&BTreeSet<String>>) -> Vec<PoolState> {
-    let mut pools: Vec<PoolState> = observed.iter().map(|observed| observed.pool.clone()).collect();
+pub fn with_omission_watchers(
+    observed: &[ObservedPool],
+    omission_regions: Option<&BTreeSet<String>>,
+) -> Vec<PoolState> {
+    let mut pools: Vec<PoolState> = observed
+        .iter()
+        .map(|observed| observed.pool.clone())
+        .collect();
     let Some(omission_regions) = omission_regions else {
         return pools;
     };
-    let no_matching_pool = pools.iter().all(|pool| !omission_regions.contains(&pool.region));
+    let no_matching_pool = pools
+        .iter()
+        .all(|pool| !omission_regions.contains(&pool.region));
     for (index, pool) in pools.iter_mut().enumerate() {
         if omission_regions.contains(&pool.region) || no_matching_pool && index == 0 {
             pool.min = pool.min.max(1);
@@ -124,13 +132,18 @@ pub fn external_manager(deployment: &Deployment) -> Option<String> {
     }
     // Kubernetes 1.37 records no manager when replicas are set to 0 through `/scale`. The operator
     // is always recorded, because it uses server-side apply.
-    Some(setters.into_iter().next().unwrap_or(UNKNOWN_MANAGER.to_owned()))
+    Some(
+        setters
+            .into_iter()
+            .next()
+            .unwrap_or(UNKNOWN_MANAGER.to_owned()),
+    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_rules::scaling::{BacklogSample, Autoscaler, ScalingSettings};
+    use domicile_rules::scaling::{Autoscaler, BacklogSample, ScalingSettings};
 
     #[test]
     fn keeps_one_worker_while_omissions_block_requests() {
@@ -149,11 +162,16 @@ mod tests {
             connections_per_worker: 1,
         };
         let workers = |omission_regions: Option<&[&str]>| -> Vec<u32> {
-            let omission_regions = omission_regions.map(|regions| regions.iter().map(|r| (*r).to_owned()).collect());
+            let omission_regions =
+                omission_regions.map(|regions| regions.iter().map(|r| (*r).to_owned()).collect());
             let pools = with_omission_watchers(&observed, omission_regions.as_ref());
             let decision =
                 Autoscaler::default().decide(1.0, Ok(BacklogSample::default()), &pools, settings);
-            decision.desired.iter().map(|desired| desired.workers).collect()
+            decision
+                .desired
+                .iter()
+                .map(|desired| desired.workers)
+                .collect()
         };
         assert_eq!(workers(None), [0, 0]);
         assert_eq!(workers(Some(&["west"])), [0, 1]);

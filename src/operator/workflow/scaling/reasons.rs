@@ -5,7 +5,7 @@
 
 use jiff::Timestamp;
 
-use domicile_rules::scaling::{ScalingDriver, ScalingReason, LedgerTime};
+use domicile_rules::scaling::{LedgerTime, ScalingDriver, ScalingReason};
 
 /// Formats a time in UTC, with minute precision.
 #[must_use]
@@ -44,7 +44,11 @@ fn describe_driver(driver: &ScalingDriver) -> String {
         ScalingDriver::Idle => "there is no pending work".to_owned(),
         ScalingDriver::Unknown => "the backlog is unknown".to_owned(),
         ScalingDriver::LightLoad { target } => format!("target {target} has pending work"),
-        ScalingDriver::Deadline { target, deadline: by, steps } => {
+        ScalingDriver::Deadline {
+            target,
+            deadline: by,
+            steps,
+        } => {
             format!(
                 "{steps} steps for target {target} are due by {}",
                 format_time(*by)

@@ -56,7 +56,11 @@ pub struct ScaleRequest<'a> {
 }
 
 /// Writes the replica count and records an event, retrying on conflicts.
-pub async fn scale(client: &Client, recorder: &Recorder, request: &ScaleRequest<'_>) -> ScaleOutcome {
+pub async fn scale(
+    client: &Client,
+    recorder: &Recorder,
+    request: &ScaleRequest<'_>,
+) -> ScaleOutcome {
     for _ in 0..MAX_ATTEMPTS {
         match try_scale(client, recorder, request).await {
             // The Deployment changed concurrently. Its status also changes with every pod update.
@@ -101,7 +105,9 @@ async fn try_scale(
             return Ok(ScaleOutcome::Applied);
         }
         // Busy workers beyond the pool's maximum are removed anyway, and release their steps.
-        let busy = update_deletion_costs(client, request, &namespace).await?.min(max_workers);
+        let busy = update_deletion_costs(client, request, &namespace)
+            .await?
+            .min(max_workers);
         workers = workers.max(busy).min(before);
     }
     if workers == before && !request.take_over {
@@ -125,7 +131,10 @@ async fn try_scale(
 
 /// Logs the change and records an event in the background, so that the next burst is not delayed.
 fn record_scale_event(recorder: &Recorder, request: &ScaleRequest<'_>, before: u32, workers: u32) {
-    let (region, explanation) = (&request.observed.pool.region, reasons::explain(&request.desired.reason));
+    let (region, explanation) = (
+        &request.observed.pool.region,
+        reasons::explain(&request.desired.reason),
+    );
     let note = format!("scaled workers in {region} from {before} to {workers}, {explanation}");
     let workflow = request.workflow.name_any();
     let namespace = request.workflow.namespace().unwrap_or_default();
@@ -149,7 +158,11 @@ fn record_scale_event(recorder: &Recorder, request: &ScaleRequest<'_>, before: u
 
 /// Sets the deletion cost on busy pods and removes it from idle ones. Returns the number of busy
 /// pods.
-async fn update_deletion_costs(client: &Client, request: &ScaleRequest<'_>, namespace: &str) -> anyhow::Result<u32> {
+async fn update_deletion_costs(
+    client: &Client,
+    request: &ScaleRequest<'_>,
+    namespace: &str,
+) -> anyhow::Result<u32> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let labels = format!(
         "{}={},{}={WORKER},{}={}",
@@ -170,10 +183,16 @@ async fn update_deletion_costs(client: &Client, request: &ScaleRequest<'_>, name
         let is_busy = request.busy.contains(&name) && pod.metadata.deletion_timestamp.is_none();
         busy += u32::from(is_busy);
         let desired_cost = is_busy.then_some(BUSY_DELETION_COST);
-        if pod.annotations().get(DELETION_COST_ANNOTATION).map(String::as_str) == desired_cost {
+        if pod
+            .annotations()
+            .get(DELETION_COST_ANNOTATION)
+            .map(String::as_str)
+            == desired_cost
+        {
             continue;
         }
-        let patch = json!({ "metadata": { "annotations": { DELETION_COST_ANNOTATION: desired_cost } } });
+        let patch =
+            json!({ "metadata": { "annotations": { DELETION_COST_ANNOTATION: desired_cost } } });
         let result = call_api(
             "set the deletion cost of a worker pod",
             pods.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(patch)),

@@ -13,7 +13,9 @@ use kube::ResourceExt;
 use super::reasons;
 use super::scale::ScaleOutcome;
 use domicile_api::RightsWorkflow;
-use domicile_rules::scaling::{BacklogError, DeadlineForecast, PoolState, ScalingReason, DesiredWorkers};
+use domicile_rules::scaling::{
+    BacklogError, DeadlineForecast, DesiredWorkers, PoolState, ScalingReason,
+};
 
 /// The number of consecutive failed reads after which the backlog counts as unknown. Fewer are
 /// tolerated because a failover takes about a second.
@@ -81,7 +83,12 @@ impl ScalingCache {
     }
 
     /// Stores a decision, and returns whether the status must be updated.
-    pub fn update(&self, uid: &str, workflow: &RightsWorkflow, state: WorkflowScalingState) -> bool {
+    pub fn update(
+        &self,
+        uid: &str,
+        workflow: &RightsWorkflow,
+        state: WorkflowScalingState,
+    ) -> bool {
         let mut entries = self.entries();
         let entry = entries.entry(uid.to_owned()).or_default();
         entry.workflow = (
@@ -112,7 +119,8 @@ impl ScalingCache {
     pub fn snapshot(&self) -> Vec<((String, String), WorkflowScalingState)> {
         let entries = self.entries();
         let real_workflows = entries.values().filter(|e| !e.is_shadow);
-        real_workflows.map(|e| (e.workflow.clone(), e.state.clone()))
+        real_workflows
+            .map(|e| (e.workflow.clone(), e.state.clone()))
             .collect()
     }
 
@@ -129,17 +137,21 @@ impl CacheEntry {
         } else {
             0
         };
-        let is_transient_failure = self.consecutive_failures > 0 && self.consecutive_failures < FAILURE_THRESHOLD;
+        let is_transient_failure =
+            self.consecutive_failures > 0 && self.consecutive_failures < FAILURE_THRESHOLD;
         if is_transient_failure {
             // Keep the previous values during a brief outage.
             state.backlog_error = self.state.backlog_error;
             state.forecast.clone_from(&self.state.forecast);
         }
         match &state.forecast {
-            Some(forecast) if forecast.late.projected > 0 => self.last_late_forecast = Some((now, forecast.clone())),
+            Some(forecast) if forecast.late.projected > 0 => {
+                self.last_late_forecast = Some((now, forecast.clone()))
+            }
             Some(_) => {
                 let late = self.last_late_forecast.take();
-                self.last_late_forecast = late.filter(|(at, _)| now.saturating_duration_since(*at) < STABILIZATION_WINDOW);
+                self.last_late_forecast = late
+                    .filter(|(at, _)| now.saturating_duration_since(*at) < STABILIZATION_WINDOW);
                 if let Some((_, late)) = &self.last_late_forecast {
                     state.forecast = Some(late.clone());
                 }
@@ -150,8 +162,10 @@ impl CacheEntry {
             let (workers, kind) = (pool.desired.workers, discriminant(&pool.desired.reason));
             let previous = self.reasons.get(&pool.desired.region);
             let up_to_date = previous.is_some_and(|previous| {
-                let recent = now.saturating_duration_since(previous.updated_at) < STABILIZATION_WINDOW;
-                previous.workers == workers && (previous.kind == kind || recent || is_transient_failure)
+                let recent =
+                    now.saturating_duration_since(previous.updated_at) < STABILIZATION_WINDOW;
+                previous.workers == workers
+                    && (previous.kind == kind || recent || is_transient_failure)
             });
             if !up_to_date {
                 let explanation = Explanation {
@@ -160,7 +174,8 @@ impl CacheEntry {
                     updated_at: now,
                     message: reasons::explain(&pool.desired.reason),
                 };
-                self.reasons.insert(pool.desired.region.clone(), explanation);
+                self.reasons
+                    .insert(pool.desired.region.clone(), explanation);
             }
         }
         let before = std::mem::replace(&mut self.state, state);
@@ -174,7 +189,13 @@ fn significant_fields(state: &WorkflowScalingState) -> impl PartialEq + use<> {
     let pools: Vec<_> = state
         .pools
         .iter()
-        .map(|p| (p.desired.region.clone(), p.desired.workers, p.outcome.clone()))
+        .map(|p| {
+            (
+                p.desired.region.clone(),
+                p.desired.workers,
+                p.outcome.clone(),
+            )
+        })
         .collect();
     let late = state.forecast.as_ref().map(|o| o.late.projected > 0);
     (pools, late, state.backlog_error)

@@ -4,8 +4,8 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::json;
 
+use super::super::ledger_summary::{LedgerSummary, TargetFailure};
 use super::super::report::warning_events;
-use super::super::ledger_summary::{TargetFailure, LedgerSummary};
 use super::cluster_with_requests;
 use super::fake_cluster::FakeCluster;
 use domicile_api::conditions::{READY, REVIEWED, RULES_COMPLETE, STALLED, TARGETS_READY, reasons};
@@ -33,14 +33,23 @@ const NOT_NULL_FINDING: &str = "invoice.name is NOT NULL: give it a value in cle
 fn reports_broken_rules_before_first_request_until_fixed() {
     let mut cluster = cluster_with_requests(0);
     assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
-    add_finding(&mut cluster, "accounts", Severity::Blocking, NOT_NULL_FINDING);
+    add_finding(
+        &mut cluster,
+        "accounts",
+        Severity::Blocking,
+        NOT_NULL_FINDING,
+    );
     let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
     assert_eq!(
         (status.as_str(), reason.as_str()),
         ("False", reasons::TARGET_NOT_READY)
     );
     assert_eq!(message, format!("target accounts: {NOT_NULL_FINDING}"));
-    assert_eq!(cluster.condition(READY).0, "True", "the other targets are still processed");
+    assert_eq!(
+        cluster.condition(READY).0,
+        "True",
+        "the other targets are still processed"
+    );
     assert_eq!(cluster.condition(STALLED).0, "False");
     // When requests fail for the same cause, it is not reported twice.
     cluster.ledger.partially_failing = vec![TargetFailure {
@@ -58,8 +67,16 @@ fn reports_broken_rules_before_first_request_until_fixed() {
     cluster.ledger.findings.clear();
     assert_eq!(settled_condition(&mut cluster, TARGETS_READY).0, "True");
     // Without credentials, the workers' finding would only repeat that they are missing.
-    add_finding(&mut cluster, "sessions", Severity::Blocking, "no credentials");
-    cluster.observed.referenced_secrets.insert("sessions".into(), None);
+    add_finding(
+        &mut cluster,
+        "sessions",
+        Severity::Blocking,
+        "no credentials",
+    );
+    cluster
+        .observed
+        .referenced_secrets
+        .insert("sessions".into(), None);
     let message = settled_condition(&mut cluster, TARGETS_READY).2;
     assert!(!message.contains("no credentials"), "{message}");
 }
@@ -98,7 +115,11 @@ fn omissions_make_rules_incomplete_but_advice_does_not() {
         ),
         "{message}"
     );
-    assert_eq!(cluster.condition(TARGETS_READY).0, "True", "an omission is not a target issue");
+    assert_eq!(
+        cluster.condition(TARGETS_READY).0,
+        "True",
+        "an omission is not a target issue"
+    );
     for n in 0..20 {
         add_finding(
             &mut cluster,
@@ -175,7 +196,12 @@ fn honors_accepted_omissions_and_reports_unmatched_ones() {
         );
     }
     // An acceptance does not apply to other targets.
-    add_finding(&mut cluster, "sessions", Severity::Omission, &history.detail);
+    add_finding(
+        &mut cluster,
+        "sessions",
+        Severity::Omission,
+        &history.detail,
+    );
     assert_eq!(settled_condition(&mut cluster, RULES_COMPLETE).0, "False");
 }
 
@@ -259,8 +285,16 @@ fn emits_warning_event_only_when_reason_first_appears() {
     let mut cluster = cluster_with_requests(0);
     settled_condition(&mut cluster, READY);
     let before = conditions(&cluster);
-    assert!(warning_events(&[], &before).is_empty(), "a healthy workflow emits no warning");
-    add_finding(&mut cluster, "accounts", Severity::Blocking, NOT_NULL_FINDING);
+    assert!(
+        warning_events(&[], &before).is_empty(),
+        "a healthy workflow emits no warning"
+    );
+    add_finding(
+        &mut cluster,
+        "accounts",
+        Severity::Blocking,
+        NOT_NULL_FINDING,
+    );
     settled_condition(&mut cluster, READY);
     let after = conditions(&cluster);
     let events = warning_events(&before, &after);
@@ -270,7 +304,10 @@ fn emits_warning_event_only_when_reason_first_appears() {
     assert!(warning_events(&after, &after).is_empty());
     assert!(warning_events(&after, &before).is_empty());
     // A message that `Ready` reports already has its own event.
-    cluster.observed.referenced_secrets.insert("sessions".into(), None);
+    cluster
+        .observed
+        .referenced_secrets
+        .insert("sessions".into(), None);
     cluster.ledger.findings.clear();
     settled_condition(&mut cluster, READY);
     assert!(warning_events(&after, &conditions(&cluster)).is_empty());

@@ -6,7 +6,7 @@ use kube::ResourceExt;
 use super::super::build::GATEWAY;
 use super::super::step::Step;
 use super::fake_cluster::FakeCluster;
-use super::{sample_cluster, cluster_with_requests};
+use super::{cluster_with_requests, sample_cluster};
 use domicile_api::conditions::{self, reasons};
 use domicile_api::labels;
 
@@ -62,7 +62,10 @@ fn deletion_waits_for_open_requests_and_rejects_new_ones() {
     cluster.ledger_reachable = true;
     cluster.tick();
     cluster.settle();
-    assert!(!cluster.has_frontends(), "gateways stop before the finalizer is removed");
+    assert!(
+        !cluster.has_frontends(),
+        "gateways stop before the finalizer is removed"
+    );
     cluster.tick();
     cluster.settle();
     assert!(cluster.observed.workflow.finalizers().is_empty());
@@ -75,7 +78,10 @@ fn deletion_waits_for_open_requests_and_rejects_new_ones() {
             .rights
             .is_empty()
     );
-    assert!(cluster.observed.keys.is_some(), "the keys stay with the ledger");
+    assert!(
+        cluster.observed.keys.is_some(),
+        "the keys stay with the ledger"
+    );
 }
 
 #[test]
@@ -89,7 +95,8 @@ fn abandon_annotation_allows_deletion_with_open_requests() {
     let steps = cluster.plan().steps;
     assert!(matches!(steps.last(), Some(Step::RemoveFinalizer)));
     assert!(
-        steps.iter()
+        steps
+            .iter()
             .any(|s| matches!(s, Step::WithdrawAccess { .. }))
     );
 }
@@ -119,7 +126,11 @@ fn namespace_deletion_relies_on_last_known_backlog() {
         cluster.ledger_reachable = false;
         cluster.tick();
         cluster.settle();
-        assert_eq!(cluster.observed.workflow.finalizers().is_empty(), finalized, "{open}");
+        assert_eq!(
+            cluster.observed.workflow.finalizers().is_empty(),
+            finalized,
+            "{open}"
+        );
         if !finalized {
             let (status, reason, _) = cluster.condition(conditions::STALLED);
             assert_eq!(

@@ -21,7 +21,10 @@ fn cluster_with_desk(spec: &Value) -> FakeCluster {
         ("privacy-tls", &["tls.crt", "tls.key"]),
     ] {
         let keys = keys.iter().map(|k| (*k).to_owned()).collect();
-        cluster.observed.referenced_secrets.insert(name.into(), Some(keys));
+        cluster
+            .observed
+            .referenced_secrets
+            .insert(name.into(), Some(keys));
     }
     cluster.update_workflow(|w| w.spec.desk = Some(serde_json::from_value(spec.clone()).unwrap()));
     cluster.settle();
@@ -45,9 +48,9 @@ fn creates_and_removes_desk_with_spec() {
     let (status, _, message) = cluster.condition(conditions::READY);
     assert_eq!(status, "True", "{message}");
     assert!(message.ends_with("; 2/2 desk replicas ready"), "{message}");
-    let pod =
-        child(&cluster, ChildKind::Deployment, names::desk("consumers"))["spec"]["template"]["spec"]
-            .clone();
+    let pod = child(&cluster, ChildKind::Deployment, names::desk("consumers"))["spec"]["template"]
+        ["spec"]
+        .clone();
     let volumes = pod["volumes"].to_string();
     for expected in [
         "consumers-rights-desk-tls",
@@ -65,7 +68,8 @@ fn creates_and_removes_desk_with_spec() {
         json!(["/domicile", "desk"])
     );
     let desk_config = child(&cluster, ChildKind::ConfigMap, names::desk("consumers"));
-    let desk_config: Value = serde_json::from_str(desk_config["data"]["desk.json"].as_str().unwrap()).unwrap();
+    let desk_config: Value =
+        serde_json::from_str(desk_config["data"]["desk.json"].as_str().unwrap()).unwrap();
     assert_eq!(desk_config["signIn"]["clientId"], "desk");
     assert_eq!(
         desk_config["replicas"],
@@ -117,12 +121,15 @@ fn identifier_labels_reach_only_the_desk() {
             .to_owned()
     };
     let desk_file = |cluster: &FakeCluster| file(cluster, names::desk("consumers"), "desk.json");
-    let workflow_file = |cluster: &FakeCluster| file(cluster, names::config("consumers"), "workflow.json");
+    let workflow_file =
+        |cluster: &FakeCluster| file(cluster, names::config("consumers"), "workflow.json");
     assert!(!desk_file(&cluster).contains("identifierLabels"));
     let targets = workflow_config(&cluster).targets;
 
     let labels = [("customerId".to_owned(), "Customer number".to_owned())];
-    cluster.update_workflow(|w| w.spec.desk.as_mut().unwrap().identifier_labels = labels.clone().into());
+    cluster.update_workflow(|w| {
+        w.spec.desk.as_mut().unwrap().identifier_labels = labels.clone().into()
+    });
     cluster.settle();
     assert!(desk_file(&cluster).contains(r#""identifierLabels":{"customerId":"Customer number"}"#));
     assert!(!workflow_file(&cluster).contains("Customer number"));
@@ -146,7 +153,10 @@ fn gateways_receive_the_two_person_rule() {
 #[test]
 fn reports_missing_desk_secret() {
     let mut cluster = cluster_with_desk(&desk_spec());
-    cluster.observed.referenced_secrets.insert("login".into(), None);
+    cluster
+        .observed
+        .referenced_secrets
+        .insert("login".into(), None);
     let plan = cluster.plan();
     cluster.write_status(&plan);
     let (status, reason, message) = cluster.condition(conditions::READY);
@@ -194,7 +204,10 @@ fn desk_ingress_rule_depends_on_external_url() {
         Value::Null,
         "an Ingress may be anywhere"
     );
-    assert_eq!(https_rule(&json!({}))["from"], json!([{ "podSelector": {} }]));
+    assert_eq!(
+        https_rule(&json!({}))["from"],
+        json!([{ "podSelector": {} }])
+    );
 }
 
 #[test]

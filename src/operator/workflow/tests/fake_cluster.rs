@@ -10,12 +10,12 @@ use std::sync::Arc;
 
 use super::super::build::{DESK, GATEWAY};
 use super::super::child_kinds::ChildKind;
+use super::super::ledger_summary::{LedgerState, LedgerSummary};
 use super::super::observe::{ObservedBinding, ObservedState, StoreCa};
 use super::super::plan::{Plan, plan};
 use super::super::step::{Frontend, ObjectKind, Step};
-use super::super::ledger_summary::{LedgerSummary, LedgerState};
 use super::super::{keys, report};
-use crate::common::certificates::{CaSet, CertificateInfo, CaInfo};
+use crate::common::certificates::{CaInfo, CaSet, CertificateInfo};
 use crate::common::selectors;
 use crate::common::settings::Settings;
 use domicile_api::names::rights as names;
@@ -217,7 +217,9 @@ impl FakeCluster {
     fn update_store(&mut self, name: &str, change: impl FnOnce(&mut PrivacyDataStore)) {
         let mut store = (*self.observed.stores[name]).clone();
         change(&mut store);
-        self.observed.stores.insert(name.to_owned(), Arc::new(store));
+        self.observed
+            .stores
+            .insert(name.to_owned(), Arc::new(store));
     }
 
     pub(super) fn apply_step(&mut self, step: &Step) {
@@ -239,10 +241,16 @@ impl FakeCluster {
                 rights.retain(|r| r.workflow != name);
             }),
             Step::CreateKeys { epochs, accepted } => {
-                assert!(self.observed.keys.is_none(), "existing keys must not be replaced");
+                assert!(
+                    self.observed.keys.is_none(),
+                    "existing keys must not be replaced"
+                );
                 match &accepted {
                     None => assert!(self.ledger.empty, "requests were encrypted with other keys"),
-                    Some(_) => assert!(!self.has_frontends(), "running gateways encrypt with the old keys"),
+                    Some(_) => assert!(
+                        !self.has_frontends(),
+                        "running gateways encrypt with the old keys"
+                    ),
                 }
                 self.observed.keys = Some(keys::KeyInventory {
                     has_hash_key: true,
@@ -261,7 +269,10 @@ impl FakeCluster {
                 accepted,
                 version,
             } => {
-                assert!(!self.has_frontends(), "running gateways encrypt with the old keys");
+                assert!(
+                    !self.has_frontends(),
+                    "running gateways encrypt with the old keys"
+                );
                 let keys = self.observed.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
                 keys.damaged.retain(|name| !damaged.contains(name));
@@ -278,7 +289,10 @@ impl FakeCluster {
             Step::AddDailyKeys { epochs, version } => {
                 let keys = self.observed.keys.as_mut().unwrap();
                 assert_eq!(keys.version, version);
-                assert!(epochs.is_disjoint(&keys.epochs), "existing keys must not be overwritten");
+                assert!(
+                    epochs.is_disjoint(&keys.epochs),
+                    "existing keys must not be overwritten"
+                );
                 keys.epochs.extend(epochs);
                 keys.version = uid;
             }
@@ -310,11 +324,16 @@ impl FakeCluster {
                     signer: Some(ca.active.id.clone()),
                     dns_names: desired.dns_names.clone(),
                 };
-                self.observed.certificates.insert(desired.secret.clone(), facts);
+                self.observed
+                    .certificates
+                    .insert(desired.secret.clone(), facts);
                 self.observed.secrets.insert(desired.secret, uid);
             }
             Step::UpdateCaBundle(desired) => {
-                let bundle = self.observed.store_cas[&desired.store].info.bundle_fingerprint.clone();
+                let bundle = self.observed.store_cas[&desired.store]
+                    .info
+                    .bundle_fingerprint
+                    .clone();
                 self.observed
                     .certificates
                     .get_mut(&desired.secret)
@@ -407,7 +426,10 @@ impl FakeCluster {
         }
         let account = pod["serviceAccountName"].as_str().unwrap().to_owned();
         let key = (ChildKind::ServiceAccount, account);
-        assert!(self.observed.children.contains_key(&key), "account before pods");
+        assert!(
+            self.observed.children.contains_key(&key),
+            "account before pods"
+        );
     }
 
     /// Simulates the Deployment controller, the scheduler and a ledger poll. Pods are scheduled on
@@ -441,7 +463,12 @@ impl FakeCluster {
                 continue;
             }
             pod.metadata.uid = Some(self.next_uid());
-            if let Some(node) = self.observed.nodes.iter().find(|n| matches_affinity(&pod, n)) {
+            if let Some(node) = self
+                .observed
+                .nodes
+                .iter()
+                .find(|n| matches_affinity(&pod, n))
+            {
                 pod.spec.as_mut().unwrap().node_name = Some(node.name.clone());
                 pod.status = Some(PodStatus {
                     conditions: Some(vec![PodCondition {
@@ -463,7 +490,10 @@ impl FakeCluster {
         self.observed.ledger = if self.ledger_reachable && ledger_exists {
             LedgerState::Known(self.ledger.clone())
         } else if last.is_some() {
-            LedgerState::Failed { cause: "away", last }
+            LedgerState::Failed {
+                cause: "away",
+                last,
+            }
         } else {
             LedgerState::Unread
         };
@@ -508,11 +538,18 @@ impl FakeCluster {
         let observed = &self.observed;
         let mut lines: Vec<String> = observed.children.keys().map(|k| format!("{k:?}")).collect();
         lines.extend(observed.secrets.keys().map(|s| format!("secret {s}")));
-        lines.extend(observed.pods.iter().map(|p| format!("pod {}", p.name_any())));
+        lines.extend(
+            observed
+                .pods
+                .iter()
+                .map(|p| format!("pod {}", p.name_any())),
+        );
         let stores = observed.stores.values().filter_map(|s| s.status.as_ref());
         lines.extend(stores.map(|s| format!("{:?}", s.rights)));
         lines.extend(observed.keys.iter().map(|k| format!("{:?}", k.epochs)));
-        let bindings = [&observed.gateway_binding, &observed.desk_binding].into_iter().flatten();
+        let bindings = [&observed.gateway_binding, &observed.desk_binding]
+            .into_iter()
+            .flatten();
         lines.extend(bindings.map(|b| format!("bound {}", b.up_to_date)));
         lines.sort();
         lines
@@ -545,6 +582,9 @@ impl FakeCluster {
 
 /// Returns whether a node satisfies the pod's required node affinity.
 fn matches_affinity(pod: &Pod, node: &NodeFacts) -> bool {
-    let matching = matching_nodes(&selectors::required_node_affinity(pod), std::slice::from_ref(node));
+    let matching = matching_nodes(
+        &selectors::required_node_affinity(pod),
+        std::slice::from_ref(node),
+    );
     !matching.unwrap().is_empty()
 }

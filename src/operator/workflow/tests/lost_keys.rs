@@ -6,7 +6,7 @@ use kube::ResourceExt;
 
 use super::super::lost_keys::current_confirmation_code;
 use super::fake_cluster::FakeCluster;
-use super::{workflow_config, cluster_with_requests};
+use super::{cluster_with_requests, workflow_config};
 use domicile_api::conditions::{KEYS_PRESENT, READY, RECONCILING, STALLED, reasons};
 use domicile_api::labels;
 
@@ -206,7 +206,10 @@ fn reports_missing_daily_key_while_workflow_stays_ready() {
     cluster.now += SignedDuration::from_mins(5);
     let plan = cluster.plan();
     cluster.write_status(&plan);
-    assert_eq!(current_confirmation_code(&cluster.observed.workflow), Some(code.clone()));
+    assert_eq!(
+        current_confirmation_code(&cluster.observed.workflow),
+        Some(code.clone())
+    );
     cluster.observed.ledger = ledger_state;
 
     accept_loss(&mut cluster, &code);

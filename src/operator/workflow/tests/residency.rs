@@ -47,7 +47,11 @@ fn policy_change_fences_only_violating_pods_after_grace_period() {
             .any(|s| s.starts_with("fence pod consumers-rights-worker-us-east"))
     );
     cluster.settle();
-    let workers: Vec<String> = cluster.pod_placements().into_iter().map(|(name, _)| name).collect();
+    let workers: Vec<String> = cluster
+        .pod_placements()
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     assert!(
         !workers.iter().any(|n| n.contains("us-east")),
         "{workers:?}"
@@ -58,7 +62,11 @@ fn policy_change_fences_only_violating_pods_after_grace_period() {
             .iter()
             .all(|(_, node)| node.as_deref() == Some("w1"))
     );
-    assert_eq!(cluster.observed.pods.len(), 4, "two gateways and two workers");
+    assert_eq!(
+        cluster.observed.pods.len(),
+        4,
+        "two gateways and two workers"
+    );
     assert_eq!(
         cluster.condition(conditions::STALLED).1,
         reasons::REGION_NOT_PERMITTED
@@ -86,7 +94,12 @@ fn fences_pods_on_node_that_changes_region() {
         "{message}"
     );
     cluster.settle();
-    assert!(cluster.pod_placements().iter().all(|(_, n)| n.as_deref() != Some("w1")));
+    assert!(
+        cluster
+            .pod_placements()
+            .iter()
+            .all(|(_, n)| n.as_deref() != Some("w1"))
+    );
     assert!(!cluster.events.is_empty());
     assert_eq!(cluster.condition(conditions::RESIDENT).0, "True");
 }
@@ -158,7 +171,12 @@ fn check_residency(cluster: &FakeCluster) -> Result<(), TestCaseError> {
         let Some(node_name) = pod.spec.as_ref().and_then(|s| s.node_name.clone()) else {
             continue;
         };
-        let node = cluster.observed.nodes.iter().find(|n| n.name == node_name).unwrap();
+        let node = cluster
+            .observed
+            .nodes
+            .iter()
+            .find(|n| n.name == node_name)
+            .unwrap();
         let regions = cluster.observed.regions.iter().map(AsRef::as_ref);
         let RegionMatch::Unique(region) = locate_node(node, regions) else {
             return Err(TestCaseError::fail("the node is in no region"));

@@ -26,7 +26,10 @@ fn creates_keys_and_pods_only_for_reachable_empty_ledger() {
     cluster.ledger.empty = false;
     cluster.tick();
     cluster.settle();
-    assert!(cluster.observed.keys.is_none(), "existing requests were encrypted with other keys");
+    assert!(
+        cluster.observed.keys.is_none(),
+        "existing requests were encrypted with other keys"
+    );
     assert_eq!(cluster.condition(conditions::STALLED).1, reasons::KEYS_LOST);
     cluster.ledger.empty = true;
     cluster.tick();
@@ -66,7 +69,10 @@ fn adds_daily_keys_and_destroys_unused_ones() {
     cluster.ledger_reachable = true;
     cluster.tick();
     cluster.settle();
-    assert_eq!(key_days(&cluster), ["2026-12-09", "2026-12-10", "2026-12-11"]);
+    assert_eq!(
+        key_days(&cluster),
+        ["2026-12-09", "2026-12-10", "2026-12-11"]
+    );
 }
 
 #[test]
@@ -131,7 +137,13 @@ fn paused_workflow_renews_keys_and_certificates_but_destroys_none() {
         ]
     );
     assert_eq!(cluster.condition(conditions::READY).1, reasons::PAUSED);
-    cluster.observed.store_cas.get_mut("main").unwrap().info.bundle_fingerprint = "b-2".into();
+    cluster
+        .observed
+        .store_cas
+        .get_mut("main")
+        .unwrap()
+        .info
+        .bundle_fingerprint = "b-2".into();
     let steps = cluster.planned_steps();
     assert!(
         !steps.is_empty() && steps.iter().all(|s| s.starts_with("update the CA bundle")),
@@ -143,7 +155,10 @@ fn paused_workflow_renews_keys_and_certificates_but_destroys_none() {
         w.annotations_mut().remove(labels::PAUSE);
     });
     cluster.settle();
-    assert_eq!(key_days(&cluster), ["2026-12-07", "2026-12-08", "2026-12-09"]);
+    assert_eq!(
+        key_days(&cluster),
+        ["2026-12-07", "2026-12-08", "2026-12-09"]
+    );
 }
 
 #[test]
@@ -165,7 +180,10 @@ fn distributes_new_ca_before_reissuing_certificates() {
     for instance in &mut store.status.as_mut().unwrap().instances {
         instance.trusts = vec!["ca-1".into(), "ca-2".into()];
     }
-    cluster.observed.stores.insert("main".into(), Arc::new(store));
+    cluster
+        .observed
+        .stores
+        .insert("main".into(), Arc::new(store));
     let steps = cluster.planned_steps();
     assert_eq!(steps.len(), 3);
     assert!(

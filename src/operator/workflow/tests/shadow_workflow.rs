@@ -48,7 +48,11 @@ fn uses_only_the_drill_database() {
         panic!("{target:?}")
     };
     assert_eq!(store.as_ref().unwrap().name, RUN_NAME);
-    let rights = &cluster.observed.stores["main"].status.as_ref().unwrap().rights;
+    let rights = &cluster.observed.stores["main"]
+        .status
+        .as_ref()
+        .unwrap()
+        .rights;
     let access: Value = json!(rights);
     assert_eq!(
         access,

@@ -4,14 +4,17 @@
 use std::sync::Arc;
 
 use super::super::ledger_summary::TargetFailure;
-use super::settled_cluster;
 use super::fake_cluster::FakeCluster;
+use super::settled_cluster;
 use domicile_api::conditions::{READY, STALLED, TARGETS_READY, reasons};
 use domicile_api::privacy_data_store::{InstanceRole, RightsTrouble};
 
 fn set_secret_keys(cluster: &mut FakeCluster, keys: Option<&[&str]>) {
     let keys = keys.map(|names| names.iter().map(|k| (*k).to_owned()).collect());
-    cluster.observed.referenced_secrets.insert("sessions".into(), keys);
+    cluster
+        .observed
+        .referenced_secrets
+        .insert("sessions".into(), keys);
 }
 
 fn settled_condition(cluster: &mut FakeCluster, kind: &str) -> (String, String, String) {
@@ -52,7 +55,11 @@ fn reports_missing_secret_key_with_available_keys() {
             "another tool may still create the Secret"
         );
     }
-    assert_eq!(cluster.pod_placements(), pods, "the other targets are still processed");
+    assert_eq!(
+        cluster.pod_placements(),
+        pods,
+        "the other targets are still processed"
+    );
     set_secret_keys(&mut cluster, Some(&["address"]));
     assert_eq!(settled_condition(&mut cluster, READY).0, "True");
     // A Secret that the operator may not read is not reported as missing.
@@ -65,7 +72,10 @@ fn reports_retained_volumes_and_passes_them_to_workers() {
     let mut cluster = settled_cluster();
     let mut store = (*cluster.observed.stores["main"]).clone();
     store.status.as_mut().unwrap().kept_volumes = vec!["main-3".into()];
-    cluster.observed.stores.insert("main".into(), Arc::new(store));
+    cluster
+        .observed
+        .stores
+        .insert("main".into(), Arc::new(store));
     let (status, reason, message) = settled_condition(&mut cluster, TARGETS_READY);
     assert_eq!(
         (status.as_str(), reason.as_str(), message.as_str()),
@@ -76,7 +86,11 @@ fn reports_retained_volumes_and_passes_them_to_workers() {
              Delete their PVCs, as described in the store's Provisioned condition"
         )
     );
-    assert_eq!(settled_condition(&mut cluster, READY).0, "True", "erasures still run");
+    assert_eq!(
+        settled_condition(&mut cluster, READY).0,
+        "True",
+        "erasures still run"
+    );
     let mut files = cluster.observed.children.values();
     let file = files.find_map(|o| o.data["data"]["workflow.json"].as_str());
     let file: serde_json::Value = serde_json::from_str(file.unwrap()).unwrap();
@@ -99,7 +113,10 @@ fn set_store_error(cluster: &mut FakeCluster, blocks: bool, message: &str) {
     status.instances[0].rights_troubles = vec![error_for("consumers"), error_for("another")];
     // A stale report from a former primary.
     status.instances[1].rights_troubles = vec![error_for("consumers")];
-    cluster.observed.stores.insert("main".into(), Arc::new(store));
+    cluster
+        .observed
+        .stores
+        .insert("main".into(), Arc::new(store));
 }
 
 #[test]
@@ -110,7 +127,11 @@ fn reports_errors_from_store_primary() {
         false,
         "cannot erase from all listed tables of database app",
     );
-    assert_eq!(settled_condition(&mut cluster, READY).0, "True", "the table may still be created");
+    assert_eq!(
+        settled_condition(&mut cluster, READY).0,
+        "True",
+        "the table may still be created"
+    );
     let (status, _, message) = cluster.condition(TARGETS_READY);
     assert_eq!(
         (status.as_str(), message.as_str()),

@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 
 use super::*;
-use crate::workflow::scaling::state::{
-    ScalingReport, PoolScalingState, WorkflowScalingState,
-};
 use crate::workflow::scaling::scale::ScaleOutcome;
-use domicile_rules::scaling::{ScalingDriver, BacklogError, LateSteps, DeadlineForecast, PoolState, ScalingReason, DesiredWorkers};
+use crate::workflow::scaling::state::{PoolScalingState, ScalingReport, WorkflowScalingState};
+use domicile_rules::scaling::{
+    BacklogError, DeadlineForecast, DesiredWorkers, LateSteps, PoolState, ScalingDriver,
+    ScalingReason,
+};
 
 fn scaling_report(workers: u32, outcome: ScaleOutcome) -> ScalingReport {
     let pool = PoolScalingState {
@@ -43,7 +44,10 @@ fn set_scaling_report(cluster: &mut FakeCluster, change: impl FnOnce(&mut Scalin
 /// Returns `spec.replicas` of the us-west worker Deployment.
 fn west_replicas(cluster: &mut FakeCluster) -> &mut Value {
     let name = names::worker("consumers", "us-west");
-    let deployment = cluster.observed.children.get_mut(&(ChildKind::Deployment, name));
+    let deployment = cluster
+        .observed
+        .children
+        .get_mut(&(ChildKind::Deployment, name));
     &mut deployment.unwrap().data["spec"]["replicas"]
 }
 
@@ -160,7 +164,9 @@ fn takes_over_one_region_while_another_stays_external() {
         let annotations = w.observed.workflow.annotations();
         annotations.contains_key(labels::TAKE_REPLICAS)
     };
-    set_scaling_report(&mut cluster, |t| *t = two_pools(ScaleOutcome::RecommendOnly));
+    set_scaling_report(&mut cluster, |t| {
+        *t = two_pools(ScaleOutcome::RecommendOnly)
+    });
     assert!(has_annotation(&cluster), "the takeover was not applied");
     set_scaling_report(&mut cluster, |t| *t = two_pools(ScaleOutcome::Applied));
     assert!(!has_annotation(&cluster));
@@ -197,5 +203,8 @@ fn reports_unknown_demand_although_ledger_is_reachable() {
     });
     let (status, reason, _) = cluster.condition(conditions::BACKLOG_KNOWN);
     assert_eq!((&*status, &*reason), ("False", reasons::DEMAND_UNKNOWN));
-    assert_eq!(cluster.condition(conditions::DEADLINES_FEASIBLE).0, "Unknown");
+    assert_eq!(
+        cluster.condition(conditions::DEADLINES_FEASIBLE).0,
+        "Unknown"
+    );
 }

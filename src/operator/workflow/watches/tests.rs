@@ -50,7 +50,10 @@ fn reports_edits_and_deletions_but_not_status_updates() {
     assert_eq!(tracker.fingerprints.len(), 1);
     tracker.affected_workflow(Event::Init);
     tracker.affected_workflow(Event::InitDone);
-    assert!(tracker.fingerprints.is_empty(), "the object was deleted while the watch was down");
+    assert!(
+        tracker.fingerprints.is_empty(),
+        "the object was deleted while the watch was down"
+    );
 }
 
 #[test]
@@ -124,6 +127,9 @@ async fn deleting_any_child_kind_triggers_reconcile() {
     }
     let watched_paths = watched_paths.lock().unwrap();
     for kind in kinds {
-        assert!(watched_paths.iter().any(|path| path.ends_with(kind)), "{kind}");
+        assert!(
+            watched_paths.iter().any(|path| path.ends_with(kind)),
+            "{kind}"
+        );
     }
 }

@@ -7,12 +7,12 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use jiff::Timestamp;
 use uuid::Uuid;
 
-use super::{SharedGateway, apply_action, parse_request_id, with_ledger, request_not_found};
+use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
 use crate::gateway::api_types::{
     self, CONCLUSION_FIELDS, CONCLUSION_OUTCOMES, EXTENSION_FIELDS, EXTENSION_REASONS,
 };
 use crate::gateway::auth::{Caller, Verb};
-use crate::gateway::limits::{RequestLimiter, MAX_BODY_BYTES};
+use crate::gateway::limits::{MAX_BODY_BYTES, RequestLimiter};
 use crate::gateway::problem::{Problem, ProblemKind};
 use crate::gateway::strict_json::FieldReader;
 use crate::gateway::validate::MAX_CLOCK_SKEW;
@@ -20,7 +20,7 @@ use crate::log_fields::record_request_id;
 use domicile_ledger::actions::Letter;
 use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::model::RequestState as Stand;
-use domicile_ledger::{RequestAction, ActionOutcome, RequestView};
+use domicile_ledger::{ActionOutcome, RequestAction, RequestView};
 
 type ActionResponse = Result<Json<api_types::Request>, Problem>;
 
@@ -38,10 +38,9 @@ async fn admit_action(
 }
 
 async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<RequestView, Problem> {
-    let view = with_ledger(
-        &gateway.settings,
-        |ledger| async move { ledger.get_request(id).await },
-    );
+    let view = with_ledger(&gateway.settings, |ledger| async move {
+        ledger.get_request(id).await
+    });
     view.await?.ok_or_else(request_not_found)
 }
 
@@ -203,7 +202,8 @@ pub async fn close(
         caller.authorize_delivery()?;
     }
     let outcome = outcome.map(str::to_owned);
-    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
+    let action_outcome =
+        apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
     let blocker = api_types::omission_blocker(&view).filter(|_| view.state == Stand::InReview);
     let conflict_detail = match &blocker {
         Some(reason) => &reason.detail,
@@ -331,7 +331,8 @@ pub async fn extend(
         None => compute_extension(&view, notice_sent_at, Timestamp::now())?,
     };
     let reason = reason.to_owned();
-    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
+    let action_outcome =
+        apply_action(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
     action_response(&gateway, id, action_outcome, conflict_detail).await
 }
 
@@ -372,7 +373,11 @@ fn parse_extension(body: serde_json::Value) -> Result<(Timestamp, &'static str),
 }
 
 /// Returns the extended deadline that the request's regimes permit.
-fn compute_extension(view: &RequestView, notice_sent_at: Timestamp, now: Timestamp) -> Result<Timestamp, Problem> {
+fn compute_extension(
+    view: &RequestView,
+    notice_sent_at: Timestamp,
+    now: Timestamp,
+) -> Result<Timestamp, Problem> {
     // Tolerate a client clock that is slightly ahead.
     let skew = notice_sent_at.duration_since(now);
     let notified_at = if skew.is_positive() && skew.unsigned_abs() <= MAX_CLOCK_SKEW {
@@ -380,12 +385,18 @@ fn compute_extension(view: &RequestView, notice_sent_at: Timestamp, now: Timesta
     } else {
         notice_sent_at
     };
-    extended_deadline(view, notified_at, now).map_err(|reason| Problem::new(ProblemKind::ExtensionNotAllowed, reason))
+    extended_deadline(view, notified_at, now)
+        .map_err(|reason| Problem::new(ProblemKind::ExtensionNotAllowed, reason))
 }
 
 /// Converts the outcome of an action to a response: the current request on success, and a problem
 /// otherwise. `conflict_detail` explains why the request's state does not allow the action.
-pub(super) async fn action_response(gateway: &SharedGateway, id: Uuid, action_outcome: ActionOutcome, conflict_detail: &str) -> ActionResponse {
+pub(super) async fn action_response(
+    gateway: &SharedGateway,
+    id: Uuid,
+    action_outcome: ActionOutcome,
+    conflict_detail: &str,
+) -> ActionResponse {
     if action_outcome != ActionOutcome::NotFound {
         record_request_id(id);
     }
@@ -399,6 +410,8 @@ pub(super) async fn action_response(gateway: &SharedGateway, id: Uuid, action_ou
             ProblemKind::WrongState,
             format!("the request was not changed: {conflict_detail}"),
         )),
-        ActionOutcome::Applied | ActionOutcome::AlreadyApplied => Ok(Json(get_request(gateway, id).await?.into())),
+        ActionOutcome::Applied | ActionOutcome::AlreadyApplied => {
+            Ok(Json(get_request(gateway, id).await?.into()))
+        }
     }
 }

@@ -11,12 +11,12 @@ use futures::FutureExt as _;
 use tracing::Instrument as _;
 use uuid::Uuid;
 
-use super::{SharedGateway, apply_action, parse_request_id, with_ledger, request_not_found};
+use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
 use crate::gateway::archive::ArchiveContents;
+use crate::gateway::archive_stream::stream_archive;
 use crate::gateway::auth::{Caller, Verb};
 use crate::gateway::limits::RequestLimiter;
 use crate::gateway::problem::{Problem, ProblemKind};
-use crate::gateway::archive_stream::stream_archive;
 use crate::log_fields::record_request_id;
 use domicile_ledger::RequestAction;
 use domicile_ledger::model::{PrivacyRequestKind as Asked, RequestState as Stand};
@@ -56,10 +56,9 @@ pub async fn fetch(
         .await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
-    let view = with_ledger(
-        &gateway.settings,
-        |ledger| async move { ledger.get_request(id).await },
-    )
+    let view = with_ledger(&gateway.settings, |ledger| async move {
+        ledger.get_request(id).await
+    })
     .await?
     .ok_or_else(request_not_found)?;
     record_request_id(id);

@@ -5,10 +5,10 @@ use axum::response::Response;
 use futures::FutureExt as _;
 
 use super::{SharedGateway, with_ledger};
+use crate::gateway::audit_log_stream::stream_audit_log;
 use crate::gateway::auth::Verb;
 use crate::gateway::limits::RequestLimiter;
 use crate::gateway::problem::Problem;
-use crate::gateway::audit_log_stream::stream_audit_log;
 
 /// Download the audit log.
 ///
@@ -37,10 +37,9 @@ pub async fn fetch(
     let fetch = move |after| {
         let settings = settings.clone();
         async move {
-            let entries = with_ledger(
-                &settings,
-                |ledger| async move { ledger.read_audit_log(after).await },
-            );
+            let entries = with_ledger(&settings, |ledger| async move {
+                ledger.read_audit_log(after).await
+            });
             entries.await
         }
         .boxed()

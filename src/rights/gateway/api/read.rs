@@ -12,7 +12,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
-use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, with_ledger, request_not_found};
+use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, request_not_found, with_ledger};
 use crate::gateway::api_types::{self, Entry, Page, Tally};
 use crate::gateway::auth::Verb;
 use crate::gateway::backlog;
@@ -54,10 +54,9 @@ pub async fn one(
         .await?;
     RequestLimiter::reject_large_body(&request)?;
     let id = parse_request_id(&id)?;
-    let view = with_ledger(
-        &gateway.settings,
-        |ledger| async move { ledger.get_request(id).await },
-    )
+    let view = with_ledger(&gateway.settings, |ledger| async move {
+        ledger.get_request(id).await
+    })
     .await?;
     let view = view.ok_or_else(request_not_found)?;
     record_request_id(id);
@@ -108,7 +107,10 @@ pub async fn list(
     })
     .await?;
     let is_full_page = summaries.len() >= params.limit as usize;
-    let next = summaries.last().filter(|_| is_full_page).map(|l| encode_cursor(l.cursor()));
+    let next = summaries
+        .last()
+        .filter(|_| is_full_page)
+        .map(|l| encode_cursor(l.cursor()));
     Ok(Json(Page {
         items: summaries.into_iter().map(Entry::from).collect(),
         next,
@@ -212,7 +214,9 @@ fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem
             }
         }
         if !seen_names.insert(name) {
-            return Err(malformed_request("a query parameter appears more than once"));
+            return Err(malformed_request(
+                "a query parameter appears more than once",
+            ));
         }
     }
     let is_terminal = params.filter.state.is_some_and(Stand::is_terminal);

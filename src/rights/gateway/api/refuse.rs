@@ -103,9 +103,15 @@ mod tests {
     #[test]
     fn section_is_required_for_exemption_and_rejected_otherwise() {
         let valid = json!({"reason": "exempt", "section": "Art. 17(3)(b)"});
-        assert_eq!(parse_refusal(valid).unwrap().section.unwrap(), "Art. 17(3)(b)");
+        assert_eq!(
+            parse_refusal(valid).unwrap().section.unwrap(),
+            "Art. 17(3)(b)"
+        );
         let valid = json!({"reason": "not-verifiable"});
-        assert_eq!(parse_refusal(valid).unwrap().reason, RefusalReason::NotVerifiable);
+        assert_eq!(
+            parse_refusal(valid).unwrap().reason,
+            RefusalReason::NotVerifiable
+        );
         for invalid in [
             json!({"reason": "exempt"}),
             json!({"reason": "exempt", "section": "she is a friend"}),

@@ -12,8 +12,8 @@ use super::{LEDGER_TIMEOUT, SharedGateway, single_header, with_ledger};
 use crate::gateway::api_types::{self, BULK_ITEM_FIELDS, BulkResult, ItemResult};
 use crate::gateway::auth::Caller;
 use crate::gateway::group_commit::log_accepted;
-use crate::gateway::limits::{MAX_BULK_BODY_BYTES, MAX_BODY_BYTES};
-use crate::gateway::metrics::{SubmissionOutcome, SubmissionLabels};
+use crate::gateway::limits::{MAX_BODY_BYTES, MAX_BULK_BODY_BYTES};
+use crate::gateway::metrics::{SubmissionLabels, SubmissionOutcome};
 use crate::gateway::preparation::{self, PreparedSubmission, scoped_idempotency_key};
 use crate::gateway::problem::{Fault, Problem, ProblemKind};
 use crate::gateway::strict_json::FieldReader;
@@ -21,7 +21,7 @@ use crate::gateway::validate::{self, SubmissionMode};
 use crate::log_fields::record_request_id;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_ledger::{SubmitResult, EncryptedSubmission};
+use domicile_ledger::{EncryptedSubmission, SubmitResult};
 
 /// Maximum number of requests in a bulk submission.
 pub const MAX_BULK_REQUESTS: usize = 1000;
@@ -46,7 +46,8 @@ fn prepare_for_caller(
     let key = key.map(|key| scoped_idempotency_key(&caller.name, key));
     let mut prepared = preparation::prepare_submission(body, mode, key, workflow, keyring)?;
     let two_person_rule = caller.staff.is_some()
-        && workflow.requires_two_person_approval(prepared.submission.kind, &prepared.submission.regimes);
+        && workflow
+            .requires_two_person_approval(prepared.submission.kind, &prepared.submission.regimes);
     let self_approvable = prepared.submission.needs_approval && !two_person_rule;
     // Set after the content hash is computed: a retry must still match if the rule or the caller's role changed in between.
     prepared.submission.needs_approval |= two_person_rule;
@@ -66,10 +67,16 @@ async fn submit_all(
     caller: &Caller,
     requests: &[&PendingSubmission],
 ) -> Result<Vec<SubmitResult>, Problem> {
-    let encrypted: Vec<EncryptedSubmission> = requests.iter().map(|r| r.prepared.encrypted.clone()).collect();
+    let encrypted: Vec<EncryptedSubmission> = requests
+        .iter()
+        .map(|r| r.prepared.encrypted.clone())
+        .collect();
     if caller.staff.is_none() {
         let deadline = Instant::now() + LEDGER_TIMEOUT;
-        return Ok(gateway.group_commit.submit_batch(encrypted, deadline).await?);
+        return Ok(gateway
+            .group_commit
+            .submit_batch(encrypted, deadline)
+            .await?);
     }
     let self_approvable = requests.iter().filter(|r| r.self_approvable);
     let self_approvable: Vec<_> = self_approvable.map(|r| r.prepared.submission.id).collect();
@@ -118,7 +125,10 @@ fn key_reused_problem() -> Problem {
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub async fn one(State(gateway): State<SharedGateway>, request: HttpRequest) -> Result<Response, Problem> {
+pub async fn one(
+    State(gateway): State<SharedGateway>,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
     let started_at = Instant::now();
     let caller = gateway
         .admit_submission(request.headers(), request.extensions().get())
@@ -147,9 +157,14 @@ pub async fn one(State(gateway): State<SharedGateway>, request: HttpRequest) -> 
             .submit(pending.prepared.encrypted, Instant::now() + LEDGER_TIMEOUT);
         result.await.map_err(Problem::from)
     };
-    let PreparedSubmission { submission, deadlines, .. } = pending.prepared;
+    let PreparedSubmission {
+        submission,
+        deadlines,
+        ..
+    } = pending.prepared;
     let (metrics, labels, id) = (&gateway.metrics, &pending.labels, submission.id);
-    let result = result.inspect_err(|_| metrics.record_submission(labels, SubmissionOutcome::Unavailable))?;
+    let result = result
+        .inspect_err(|_| metrics.record_submission(labels, SubmissionOutcome::Unavailable))?;
     match result {
         SubmitResult::Conflict(_) => {
             metrics.record_submission(labels, SubmissionOutcome::Conflict);
@@ -215,7 +230,10 @@ pub async fn bulk(
     let caller = gateway
         .admit_submission(request.headers(), request.extensions().get())
         .await?;
-    let (body, body_permit) = gateway.limiter.read_json(request, MAX_BULK_BODY_BYTES).await?;
+    let (body, body_permit) = gateway
+        .limiter
+        .read_json(request, MAX_BULK_BODY_BYTES)
+        .await?;
     let items = parse_bulk_items(body)?;
     let extra_requests = u32::try_from(items.len().saturating_sub(1)).unwrap_or(u32::MAX);
     if let Some(extra_requests) = NonZeroU32::new(extra_requests) {
@@ -252,7 +270,9 @@ pub async fn bulk(
             .await
             .inspect_err(|_| {
                 for p in &valid {
-                    gateway.metrics.record_submission(&p.labels, SubmissionOutcome::Unavailable);
+                    gateway
+                        .metrics
+                        .record_submission(&p.labels, SubmissionOutcome::Unavailable);
                 }
             })?
     };
@@ -354,9 +374,13 @@ fn build_bulk_result(
                 reject(problem)
             }
             Ok(pending) => match submit_results.next() {
-                Some(SubmitResult::Duplicate(original_id)) if original_id != pending.prepared.submission.id => {
+                Some(SubmitResult::Duplicate(original_id))
+                    if original_id != pending.prepared.submission.id =>
+                {
                     response.repeated += 1;
-                    gateway.metrics.record_submission(&pending.labels, SubmissionOutcome::Repeated);
+                    gateway
+                        .metrics
+                        .record_submission(&pending.labels, SubmissionOutcome::Repeated);
                     ItemResult {
                         status: 200,
                         id: Some(original_id),
@@ -367,7 +391,9 @@ fn build_bulk_result(
                 }
                 Some(SubmitResult::Created | SubmitResult::Duplicate(_)) => {
                     response.accepted += 1;
-                    gateway.metrics.record_submission(&pending.labels, SubmissionOutcome::Accepted);
+                    gateway
+                        .metrics
+                        .record_submission(&pending.labels, SubmissionOutcome::Accepted);
                     gateway.metrics.observe_accept_duration(elapsed);
                     ItemResult {
                         status: 201,
@@ -379,7 +405,9 @@ fn build_bulk_result(
                 }
                 Some(SubmitResult::Conflict(_)) => {
                     response.refused += 1;
-                    gateway.metrics.record_submission(&pending.labels, SubmissionOutcome::Conflict);
+                    gateway
+                        .metrics
+                        .record_submission(&pending.labels, SubmissionOutcome::Conflict);
                     reject(key_reused_problem())
                 }
                 // Unreachable: the ledger returns one result per submission.

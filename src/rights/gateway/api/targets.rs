@@ -136,7 +136,10 @@ mod tests {
 
     #[test]
     fn accepts_only_known_retirement_reasons() {
-        assert_eq!(parse_retirement_reason(json!({"reason": "renamed"})), Ok("renamed"));
+        assert_eq!(
+            parse_retirement_reason(json!({"reason": "renamed"})),
+            Ok("renamed")
+        );
         for (body, kind) in [
             (json!({"reason": "because of Ann"}), ProblemKind::Invalid),
             (json!({"reason": 1}), ProblemKind::WrongType),

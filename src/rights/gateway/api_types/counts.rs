@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use super::{Acceptance, HeldUp};
 use crate::gateway::validate::wire_name;
 use domicile_ledger::model::Severity;
-use domicile_ledger::{LedgerCounts, ClosedCount, KindCount, RequestCount, RuleFinding, StepCount};
+use domicile_ledger::{ClosedCount, KindCount, LedgerCounts, RequestCount, RuleFinding, StepCount};
 
 /// Statistics on the workflow's requests.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -224,8 +224,16 @@ impl From<LedgerCounts> for Tally {
             open: counts.open(),
             nearest_deadline: counts.nearest_deadline(),
             requests: counts.requests.into_iter().map(StateTally::from).collect(),
-            others: counts.non_erasures.into_iter().map(KindTally::from).collect(),
-            ended: counts.recently_closed.into_iter().map(EndedTally::from).collect(),
+            others: counts
+                .non_erasures
+                .into_iter()
+                .map(KindTally::from)
+                .collect(),
+            ended: counts
+                .recently_closed
+                .into_iter()
+                .map(EndedTally::from)
+                .collect(),
             targets: counts.steps.into_iter().map(TargetTally::from).collect(),
             held: counts.held,
             findings: counts.findings.into_iter().map(RuleTally::from).collect(),
@@ -272,7 +280,8 @@ impl From<RuleFinding> for RuleTally {
             target: rule_finding.target,
             region: rule_finding.region,
             weight: wire_name(rule_finding.finding.severity),
-            about: (rule_finding.finding.severity == Severity::Omission).then(|| rule_finding.finding.name().to_owned()),
+            about: (rule_finding.finding.severity == Severity::Omission)
+                .then(|| rule_finding.finding.name().to_owned()),
             detail: rule_finding.finding.detail,
             accepted: rule_finding.accepted.map(Acceptance::from),
         }

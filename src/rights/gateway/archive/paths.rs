@@ -29,7 +29,9 @@ impl PathAllocator {
     pub fn allocate(&mut self, dir: &str, requested: &str, extension: &str) -> String {
         let name = sanitize_name(requested);
         let (stem, ext) = match name.rsplit_once('.') {
-            Some((stem, ext)) if extension.is_empty() && !stem.is_empty() && ext.len() < MAX_EXTENSION_BYTES => {
+            Some((stem, ext))
+                if extension.is_empty() && !stem.is_empty() && ext.len() < MAX_EXTENSION_BYTES =>
+            {
                 (stem, format!(".{ext}"))
             }
             _ => (&*name, extension.to_owned()),
@@ -90,7 +92,10 @@ fn sanitize_name(name: &str) -> String {
     };
     if sanitized.is_empty() {
         "unnamed".to_owned()
-    } else if WINDOWS_RESERVED_NAMES.contains(&&*base_name) || is_port_device("COM") || is_port_device("LPT") {
+    } else if WINDOWS_RESERVED_NAMES.contains(&&*base_name)
+        || is_port_device("COM")
+        || is_port_device("LPT")
+    {
         format!("_{sanitized}")
     } else {
         sanitized.to_owned()
@@ -145,7 +150,9 @@ mod tests {
     #[test]
     fn handles_100_000_collisions_of_one_name() {
         let mut allocator = PathAllocator::default();
-        let paths: BTreeSet<String> = (0..100_000).map(|_| allocator.allocate("", "a?", "")).collect();
+        let paths: BTreeSet<String> = (0..100_000)
+            .map(|_| allocator.allocate("", "a?", ""))
+            .collect();
         assert_eq!(paths.len(), 100_000);
     }
 

@@ -109,18 +109,24 @@ impl<T: Clone> CacheEntry<T> {
     pub fn lookup(&mut self, now: Instant) -> CacheLookup<T> {
         let ttls = self.ttls;
         let elapsed_since = |at: &Instant| now.saturating_duration_since(*at);
-        let in_backoff = self.failed_at.is_some_and(|at| elapsed_since(&at) < RETRY_BACKOFF);
+        let in_backoff = self
+            .failed_at
+            .is_some_and(|at| elapsed_since(&at) < RETRY_BACKOFF);
         if let Some((decision, at)) = &self.decision {
             let age = elapsed_since(at);
             let is_allowed = matches!(decision, AccessDecision::Allowed(_));
             // If a review failed recently, keep using the stale allow decision: making every
             // request wait for a retry would turn an API server outage into a gateway outage. An
             // older failure does not indicate a current outage.
-            let serve_stale =
-                self.failed_at.is_some_and(|at| elapsed_since(&at) < ttls.allow) && age < ttls.outage;
+            let serve_stale = self
+                .failed_at
+                .is_some_and(|at| elapsed_since(&at) < ttls.allow)
+                && age < ttls.outage;
             let serve_stale = is_allowed && serve_stale;
             if age < if is_allowed { ttls.allow } else { ttls.deny } || serve_stale {
-                let is_refreshing = self.refreshing_since.is_some_and(|at| elapsed_since(&at) < REFRESH_LOST_AFTER);
+                let is_refreshing = self
+                    .refreshing_since
+                    .is_some_and(|at| elapsed_since(&at) < REFRESH_LOST_AFTER);
                 if is_allowed && age >= ttls.refresh_after && !in_backoff && !is_refreshing {
                     self.refreshing_since = Some(now);
                     return CacheLookup::HitAndRefresh(decision.clone());
@@ -128,7 +134,11 @@ impl<T: Clone> CacheEntry<T> {
                 return CacheLookup::Hit(decision.clone());
             }
         }
-        if in_backoff { CacheLookup::Unavailable } else { CacheLookup::Miss }
+        if in_backoff {
+            CacheLookup::Unavailable
+        } else {
+            CacheLookup::Miss
+        }
     }
 
     /// Records the decision of a review that started at `started_at`.
@@ -154,7 +164,9 @@ impl<T: Clone> CacheEntry<T> {
     }
 
     fn is_superseded(&self, started_at: Instant) -> bool {
-        self.decision.as_ref().is_some_and(|(_, at)| *at > started_at)
+        self.decision
+            .as_ref()
+            .is_some_and(|(_, at)| *at > started_at)
     }
 }
 
@@ -272,10 +284,18 @@ mod tests {
         entry.record_decision(allowed(), start);
         assert_eq!(entry.lookup(at(4)), CacheLookup::Hit(allowed()));
         assert_eq!(entry.lookup(at(5)), CacheLookup::HitAndRefresh(allowed()));
-        assert_eq!(entry.lookup(at(6)), CacheLookup::Hit(allowed()), "only one refresh runs at a time");
+        assert_eq!(
+            entry.lookup(at(6)),
+            CacheLookup::Hit(allowed()),
+            "only one refresh runs at a time"
+        );
         entry.record_decision(allowed(), at(5));
         assert_eq!(entry.lookup(at(9)), CacheLookup::Hit(allowed()));
-        assert_eq!(entry.lookup(at(15)), CacheLookup::Miss, "an unused decision expires");
+        assert_eq!(
+            entry.lookup(at(15)),
+            CacheLookup::Miss,
+            "an unused decision expires"
+        );
         entry.record_decision(denied(), at(15));
         assert_eq!(entry.lookup(at(17)), CacheLookup::Hit(denied()));
         assert_eq!(entry.lookup(at(18)), CacheLookup::Miss);
@@ -288,16 +308,35 @@ mod tests {
         let mut entry = CacheEntry::new(CacheTtls::default());
         entry.record_decision(allowed(), start);
         assert_eq!(entry.lookup(at(10)), CacheLookup::Miss);
-        assert_eq!(entry.record_failure(at(10), at(13)), CacheLookup::Hit(allowed()));
+        assert_eq!(
+            entry.record_failure(at(10), at(13)),
+            CacheLookup::Hit(allowed())
+        );
         assert_eq!(entry.lookup(at(14)), CacheLookup::Hit(allowed()));
-        assert_eq!(entry.lookup(at(15)), CacheLookup::HitAndRefresh(allowed()), "the retry runs in the background");
+        assert_eq!(
+            entry.lookup(at(15)),
+            CacheLookup::HitAndRefresh(allowed()),
+            "the retry runs in the background"
+        );
         assert_eq!(entry.lookup(at(16)), CacheLookup::Hit(allowed()));
-        assert_eq!(entry.record_failure(at(15), at(18)), CacheLookup::Hit(allowed()));
-        assert_eq!(entry.record_failure(at(290), at(299)), CacheLookup::Hit(allowed()));
-        assert_eq!(entry.record_failure(at(299), at(300)), CacheLookup::Unavailable);
+        assert_eq!(
+            entry.record_failure(at(15), at(18)),
+            CacheLookup::Hit(allowed())
+        );
+        assert_eq!(
+            entry.record_failure(at(290), at(299)),
+            CacheLookup::Hit(allowed())
+        );
+        assert_eq!(
+            entry.record_failure(at(299), at(300)),
+            CacheLookup::Unavailable
+        );
         entry.record_decision(denied(), at(400));
         assert_eq!(entry.lookup(at(402)), CacheLookup::Hit(denied()));
-        assert_eq!(entry.record_failure(at(403), at(403)), CacheLookup::Unavailable);
+        assert_eq!(
+            entry.record_failure(at(403), at(403)),
+            CacheLookup::Unavailable
+        );
         assert_eq!(entry.lookup(at(404)), CacheLookup::Unavailable);
     }
 
@@ -307,7 +346,10 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut entry = CacheEntry::new(CacheTtls::default());
         entry.record_decision(allowed(), start);
-        assert_eq!(entry.record_failure(at(6), at(9)), CacheLookup::Hit(allowed()));
+        assert_eq!(
+            entry.record_failure(at(6), at(9)),
+            CacheLookup::Hit(allowed())
+        );
         assert_eq!(entry.lookup(at(18)), CacheLookup::HitAndRefresh(allowed()));
         assert_eq!(entry.lookup(at(19)), CacheLookup::Miss);
     }
@@ -320,7 +362,10 @@ mod tests {
         entry.record_decision(denied(), at(2));
         entry.record_decision(allowed(), at(1));
         assert_eq!(entry.lookup(at(3)), CacheLookup::Hit(denied()));
-        assert_eq!(entry.record_failure(at(1), at(3)), CacheLookup::Hit(denied()));
+        assert_eq!(
+            entry.record_failure(at(1), at(3)),
+            CacheLookup::Hit(denied())
+        );
         assert_eq!(
             entry.lookup(at(5)),
             CacheLookup::Miss,

@@ -42,7 +42,10 @@ impl ReviewClient {
 
     /// Returns the name and details of the token's user, or `None` if the token is not valid for an
     /// accepted audience. Fails if the API server call fails.
-    pub async fn review_token(&self, token: &str) -> Result<Option<(String, UserInfo)>, &'static str> {
+    pub async fn review_token(
+        &self,
+        token: &str,
+    ) -> Result<Option<(String, UserInfo)>, &'static str> {
         let review = TokenReview {
             spec: TokenReviewSpec {
                 token: token.to_owned(),

@@ -15,7 +15,7 @@ use kube::Client;
 use tokio::sync::Semaphore;
 use tracing::warn;
 
-use super::cache::{AccessDecision, AccessCache, CacheTtls, get_or_review};
+use super::cache::{AccessCache, AccessDecision, CacheTtls, get_or_review};
 use super::review_client::{ReviewClient, ReviewScope};
 use super::{Caller, StaffPermissions, Verb};
 use crate::gateway::metrics::Metrics;
@@ -83,10 +83,19 @@ impl TokenAuthenticator {
     /// # Errors
     /// Returns 401 for an invalid token, 403 if the user is not authorized, 429 if `client_ip` sent
     /// too many uncached tokens, and 503 if the API server is unavailable.
-    pub async fn authorize(&self, token: &str, verb: Verb, client_ip: IpAddr) -> Result<Caller, Problem> {
+    pub async fn authorize(
+        &self,
+        token: &str,
+        verb: Verb,
+        client_ip: IpAddr,
+    ) -> Result<Caller, Problem> {
         let entry = self.cache.entry(&[verb.name(), token]);
         let decision = get_or_review(entry, |is_foreground| {
-            let within_rate_limit = !is_foreground || self.rate_limiter.check_key(&rate_limit_key(client_ip)).is_ok();
+            let within_rate_limit = !is_foreground
+                || self
+                    .rate_limiter
+                    .check_key(&rate_limit_key(client_ip))
+                    .is_ok();
             let (reviewer, token) = (self.reviewer.clone(), token.to_owned());
             async move {
                 if !within_rate_limit {
@@ -137,7 +146,12 @@ impl TokenAuthenticator {
 impl Reviewer {
     /// Reviews the token and records the result in the metrics. Returns `None` if the review fails
     /// or times out.
-    async fn try_review(&self, token: &str, verb: Verb, permits: &Semaphore) -> Option<AccessDecision> {
+    async fn try_review(
+        &self,
+        token: &str,
+        verb: Verb,
+        permits: &Semaphore,
+    ) -> Option<AccessDecision> {
         let result = tokio::time::timeout(REVIEW_TIMEOUT, self.review(token, verb, permits)).await;
         match result.unwrap_or(Err("timed out after 3s")) {
             Ok(decision) => {
@@ -151,7 +165,10 @@ impl Reviewer {
             Err(reason) => {
                 self.metrics.record_review("failed");
                 // `reason` is a static string, so it cannot contain the token.
-                warn!(error = reason, "failed to review a token with the API server");
+                warn!(
+                    error = reason,
+                    "failed to review a token with the API server"
+                );
                 None
             }
         }
@@ -176,7 +193,8 @@ impl Reviewer {
         }
         // Cached together with the verb, so that an API server outage cannot make staff pass for a service integration.
         if matches!(verb, Verb::Create | Verb::Update) && is_allowed(Verb::Identify).await? {
-            let (approve, fetch) = tokio::try_join!(is_allowed(Verb::Approve), is_allowed(Verb::Fetch))?;
+            let (approve, fetch) =
+                tokio::try_join!(is_allowed(Verb::Approve), is_allowed(Verb::Fetch))?;
             caller.staff = Some(StaffPermissions { approve, fetch });
         }
         Ok(AccessDecision::Allowed(caller))

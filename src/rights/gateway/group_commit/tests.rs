@@ -69,10 +69,17 @@ impl SubmissionStore for FakeLedger {
             if submissions.iter().any(|s| Some(s.id) == self.poison) {
                 return Err(LedgerError::Rejected("23514".into()));
             }
-            let behavior = self.script.lock().unwrap().pop().unwrap_or(Behavior::Commit);
+            let behavior = self
+                .script
+                .lock()
+                .unwrap()
+                .pop()
+                .unwrap_or(Behavior::Commit);
             match behavior {
                 Behavior::Unavailable => return Err(LedgerError::Unavailable("away")),
-                Behavior::DiskFull => return Err(LedgerError::ResourceExhausted("its disk is full")),
+                Behavior::DiskFull => {
+                    return Err(LedgerError::ResourceExhausted("its disk is full"));
+                }
                 Behavior::SlowCommit => sleep(Duration::from_secs(2)).await,
                 Behavior::Commit | Behavior::CommitAndLoseResponse => {}
             }
@@ -82,7 +89,11 @@ impl SubmissionStore for FakeLedger {
                 .map(|s| {
                     let is_stored = rows.contains_key(&s.id);
                     rows.entry(s.id).or_insert(1);
-                    if is_stored { SubmitResult::Duplicate(s.id) } else { SubmitResult::Created }
+                    if is_stored {
+                        SubmitResult::Duplicate(s.id)
+                    } else {
+                        SubmitResult::Created
+                    }
                 })
                 .collect();
             match behavior {
@@ -157,8 +168,15 @@ async fn slow_commit_does_not_block_next_batch() {
         async move { group_commit.submit(submission(1), deadline()).await }
     });
     sleep(Duration::from_millis(6)).await;
-    assert_eq!(group_commit.submit(submission(2), deadline()).await, Ok(SubmitResult::Created));
-    assert!(started_at.elapsed() < 3 * OVERLAP_AFTER, "{:?}", started_at.elapsed());
+    assert_eq!(
+        group_commit.submit(submission(2), deadline()).await,
+        Ok(SubmitResult::Created)
+    );
+    assert!(
+        started_at.elapsed() < 3 * OVERLAP_AFTER,
+        "{:?}",
+        started_at.elapsed()
+    );
     assert_eq!(first.await.unwrap(), Ok(SubmitResult::Created));
 }
 
@@ -166,7 +184,11 @@ async fn slow_commit_does_not_block_next_batch() {
 async fn retry_detects_commit_whose_response_was_lost() {
     let ledger = FakeLedger::default();
     // The script runs last entry first.
-    *ledger.script.lock().unwrap() = vec![Behavior::Commit, Behavior::Unavailable, Behavior::CommitAndLoseResponse];
+    *ledger.script.lock().unwrap() = vec![
+        Behavior::Commit,
+        Behavior::Unavailable,
+        Behavior::CommitAndLoseResponse,
+    ];
     let (ledger, group_commit, _tasks) = start(ledger, 10);
     let result = group_commit.submit(submission(7), deadline()).await;
     assert_eq!(result, Ok(SubmitResult::Duplicate(Uuid::from_u128(7))));
@@ -234,7 +256,10 @@ async fn rejects_submissions_when_queue_is_full() {
         .iter()
         .filter(|a| **a == Err(SubmitError::QueueFull))
         .count();
-    assert!(busy >= 2000 - MAX_CONCURRENT_BATCHES * MAX_BATCH_SIZE - 4, "{busy}");
+    assert!(
+        busy >= 2000 - MAX_CONCURRENT_BATCHES * MAX_BATCH_SIZE - 4,
+        "{busy}"
+    );
     assert!(results.iter().all(Result::is_err));
     assert!(ledger.rows.lock().unwrap().is_empty());
 }
@@ -270,9 +295,13 @@ async fn results_match_ledger_state_under_random_faults() {
             let is_stored = ledger.rows.lock().unwrap().contains_key(&id);
             match result {
                 Ok(SubmitResult::Created) => assert!(is_stored, "seed {seed}"),
-                Ok(SubmitResult::Duplicate(stored_id)) => assert!(is_stored && stored_id == id, "seed {seed}"),
+                Ok(SubmitResult::Duplicate(stored_id)) => {
+                    assert!(is_stored && stored_id == id, "seed {seed}")
+                }
                 Ok(SubmitResult::Conflict(_)) => panic!("seed {seed}"),
-                Err(SubmitError::QueueFull | SubmitError::Rejected) => assert!(!is_stored, "seed {seed}"),
+                Err(SubmitError::QueueFull | SubmitError::Rejected) => {
+                    assert!(!is_stored, "seed {seed}")
+                }
                 Err(SubmitError::Unavailable | SubmitError::ResourceExhausted(_)) => {}
             }
         }

@@ -5,7 +5,9 @@ use proptest::prelude::*;
 
 /// Returns the error message for a body that must be rejected.
 fn error_message(body: impl AsRef<[u8]>) -> String {
-    parse(body.as_ref()).expect_err("the body must be rejected").detail
+    parse(body.as_ref())
+        .expect_err("the body must be rejected")
+        .detail
 }
 
 const VALID_BODY: &str = r#"{"kind":"deletion","identifiers":{"customerId":"Zoë-4711"}}"#;
@@ -19,15 +21,20 @@ fn skips_utf8_byte_order_mark() {
 
 #[test]
 fn reports_wrong_encoding_with_position() {
-    let utf16 =
-        |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> { VALID_BODY.encode_utf16().flat_map(bytes).collect() };
+    let utf16 = |bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
+        VALID_BODY.encode_utf16().flat_map(bytes).collect()
+    };
     for bytes in [
         utf16(u16::to_le_bytes),
         utf16(u16::to_be_bytes),
         [b"\xff\xfe".to_vec(), utf16(u16::to_le_bytes)].concat(),
         [b"\xfe\xff".to_vec(), utf16(u16::to_be_bytes)].concat(),
     ] {
-        assert!(error_message(&bytes).contains("UTF-16"), "{}", error_message(&bytes));
+        assert!(
+            error_message(&bytes).contains("UTF-16"),
+            "{}",
+            error_message(&bytes)
+        );
     }
     // Windows-1252 has one byte for the ë, and here it is the 51st character.
     let latin: Vec<u8> = VALID_BODY

@@ -14,8 +14,8 @@ use super::SubmissionMode;
 use crate::gateway::problem::{Fault, ProblemKind};
 use crate::gateway::strict_json::{FieldReader, json_type_name};
 use domicile_connectors::check_combination_limit;
-use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
 use domicile_ledger::identifier_variants::trim;
+use domicile_ledger::model::{Identifiers, PrivacyRequestKind};
 use domicile_ledger::workflow_file::Workflow;
 
 pub const MAX_VALUE_BYTES: usize = 512;
@@ -122,7 +122,9 @@ pub fn parse_identifiers(
 /// Parses the values of one identifier into a sorted set without duplicates.
 fn parse_values(input: Value, pointer: &str, faults: &mut Vec<Fault>) -> BTreeSet<String> {
     let Value::Array(input) = input else {
-        return parse_value(input, pointer.to_owned(), faults).into_iter().collect();
+        return parse_value(input, pointer.to_owned(), faults)
+            .into_iter()
+            .collect();
     };
     let invalid = |detail: String| Fault::new(ProblemKind::InvalidIdentifier, pointer, detail);
     if input.is_empty() {
@@ -219,7 +221,12 @@ fn check_required_identifiers(
 
 /// Records a fault for each target in which a rule would need more combinations of values than a
 /// worker accepts.
-fn check_target_combinations(workflow: &Workflow, identifiers: &Identifiers, pointer: &str, faults: &mut Vec<Fault>) {
+fn check_target_combinations(
+    workflow: &Workflow,
+    identifiers: &Identifiers,
+    pointer: &str,
+    faults: &mut Vec<Fault>,
+) {
     for target in &workflow.targets {
         let error = target
             .system

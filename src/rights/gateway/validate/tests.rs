@@ -1,6 +1,6 @@
 //! Tests the validation of submissions.
 
-use super::identifiers::{MAX_VALUES_PER_IDENTIFIER, MAX_VALUE_BYTES};
+use super::identifiers::{MAX_VALUE_BYTES, MAX_VALUES_PER_IDENTIFIER};
 use super::*;
 use domicile_ledger::model::Identifiers;
 use proptest::prelude::*;
@@ -24,12 +24,19 @@ fn now() -> Timestamp {
 }
 
 fn validate_single(body: Value) -> Result<Submission, Vec<Fault>> {
-    validate_submission(body, SubmissionMode::Single, &workflow(), now(), Uuid::nil())
+    validate_submission(
+        body,
+        SubmissionMode::Single,
+        &workflow(),
+        now(),
+        Uuid::nil(),
+    )
 }
 
 #[test]
 fn applies_defaults_to_omitted_and_null_fields() {
-    let submission = validate_single(json!({"kind": "deletion", "identifiers": {"customerId": "1"}})).unwrap();
+    let submission =
+        validate_single(json!({"kind": "deletion", "identifiers": {"customerId": "1"}})).unwrap();
     assert_eq!(submission.regimes, workflow().regimes);
     assert_eq!(submission.channel, Channel::Api);
     assert_eq!(submission.received_at, now());
@@ -62,10 +69,15 @@ fn either_alternative_identifier_is_accepted() {
 #[test]
 fn trims_message_and_enforces_its_limits() {
     let with_message = |text: &str| {
-        validate_single(json!({"kind": "correction", "identifiers": {"customerId": "1"}, "message": text}))
+        validate_single(
+            json!({"kind": "correction", "identifiers": {"customerId": "1"}, "message": text}),
+        )
     };
     let submission = with_message(" I moved.\r\n\tTo 4 Main Street ").unwrap();
-    assert_eq!(submission.message.unwrap().0, "I moved.\r\n\tTo 4 Main Street");
+    assert_eq!(
+        submission.message.unwrap().0,
+        "I moved.\r\n\tTo 4 Main Street"
+    );
     assert_eq!(with_message("  ").unwrap().message, None);
     assert!(with_message(&"é".repeat(MAX_MESSAGE_CHARS)).is_ok());
     for invalid in [&"é".repeat(MAX_MESSAGE_CHARS + 1), "\u{1b}[31m"] {
@@ -75,7 +87,8 @@ fn trims_message_and_enforces_its_limits() {
 
 #[test]
 fn reports_all_faults_at_once() {
-    let faults = validate_single(json!({"identifiers": {"phone": "1"}, "channel": 3, "x": 1})).unwrap_err();
+    let faults =
+        validate_single(json!({"identifiers": {"phone": "1"}, "channel": 3, "x": 1})).unwrap_err();
     let actual: Vec<_> = faults
         .iter()
         .map(|f| (f.kind, f.pointer.as_str()))
@@ -93,8 +106,10 @@ fn reports_all_faults_at_once() {
 fn enforces_received_at_range() {
     let received_ago = |ago: i64| {
         let received = Timestamp::from_second(now().as_second() - ago).unwrap();
-        validate_single(json!({"kind": "deletion", "identifiers": {"customerId": "1"}, "receivedAt": received}))
-            .map(|submission| submission.received_at)
+        validate_single(
+            json!({"kind": "deletion", "identifiers": {"customerId": "1"}, "receivedAt": received}),
+        )
+        .map(|submission| submission.received_at)
     };
     let days = 86_400;
     assert!(received_ago(0).is_ok() && received_ago(90 * days).is_ok());
@@ -111,17 +126,27 @@ fn deduplicates_regimes() {
 }
 
 fn parse_customer_id(customer: &Value) -> Result<Identifiers, Vec<Fault>> {
-    validate_single(json!({"kind": "deletion", "identifiers": {"customerId": customer}})).map(|f| f.identifiers)
+    validate_single(json!({"kind": "deletion", "identifiers": {"customerId": customer}}))
+        .map(|f| f.identifiers)
 }
 
 #[test]
 fn normalizes_integers_and_list_order() {
-    assert_eq!(parse_customer_id(&json!(4711)), parse_customer_id(&json!("4711")));
-    assert_eq!(parse_customer_id(&json!(-1)).unwrap().values("customerId"), ["-1"]);
+    assert_eq!(
+        parse_customer_id(&json!(4711)),
+        parse_customer_id(&json!("4711"))
+    );
+    assert_eq!(
+        parse_customer_id(&json!(-1)).unwrap().values("customerId"),
+        ["-1"]
+    );
     let parsed = parse_customer_id(&json!(["b", 2, "a", "2", "a"])).unwrap();
     assert_eq!(parsed.values("customerId"), ["2", "a", "b"]);
     assert_eq!(Ok(parsed), parse_customer_id(&json!(["a", "b", 2])));
-    assert_eq!(parse_customer_id(&json!(["a", "a"])), parse_customer_id(&json!("a")));
+    assert_eq!(
+        parse_customer_id(&json!(["a", "a"])),
+        parse_customer_id(&json!("a"))
+    );
 }
 
 #[test]
@@ -164,7 +189,8 @@ fn limits_total_number_of_identifier_values() {
     workflow.targets.clear();
     let validate_with = |per_identifier: usize| {
         let values: Vec<usize> = (0..per_identifier).collect();
-        let identifiers: BTreeMap<&String, _> = workflow.identifiers.iter().map(|i| (i, &values)).collect();
+        let identifiers: BTreeMap<&String, _> =
+            workflow.identifiers.iter().map(|i| (i, &values)).collect();
         let body = json!({"kind": "deletion", "identifiers": identifiers});
         validate_submission(body, SubmissionMode::Single, &workflow, now(), Uuid::nil())
     };

@@ -179,7 +179,12 @@ struct BatchRun {
     resurrections: usize,
 }
 
-async fn run_with_lease(lease: &LocalLease, connector: &FakeConnector, steps: &[ErasureStep], was_healthy: bool) -> BatchRun {
+async fn run_with_lease(
+    lease: &LocalLease,
+    connector: &FakeConnector,
+    steps: &[ErasureStep],
+    was_healthy: bool,
+) -> BatchRun {
     let metrics = Metrics::default();
     let target = Target {
         name: "t".to_owned(),
@@ -191,7 +196,8 @@ async fn run_with_lease(lease: &LocalLease, connector: &FakeConnector, steps: &[
     };
     let stop = CancellationToken::new();
     let target_metrics = metrics.for_target(&target, "r");
-    let outcome = erase_and_verify(connector, lease, &stop, steps, was_healthy, target_metrics).await;
+    let outcome =
+        erase_and_verify(connector, lease, &stop, steps, was_healthy, target_metrics).await;
     let text = metrics.render();
     let resurrections = text
         .lines()
@@ -234,7 +240,11 @@ async fn batch_needs_one_erase_call_and_one_probe_call() {
 #[tokio::test]
 async fn erases_again_when_data_reappears() {
     let connector = FakeConnector::with_subjects(&["a", "b"]);
-    connector.reappearances.lock().unwrap().insert("a".to_owned(), 1);
+    connector
+        .reappearances
+        .lock()
+        .unwrap()
+        .insert("a".to_owned(), 1);
     let run = run_batch(&connector, &[step("a"), step("b")]).await;
     assert!(run.outcome.results.iter().all(is_absent));
     assert_eq!(run.resurrections, 1);
@@ -243,9 +253,16 @@ async fn erases_again_when_data_reappears() {
 #[tokio::test]
 async fn data_that_reappears_twice_fails_only_that_step() {
     let connector = FakeConnector::with_subjects(&["a", "b"]);
-    connector.reappearances.lock().unwrap().insert("a".to_owned(), 2);
+    connector
+        .reappearances
+        .lock()
+        .unwrap()
+        .insert("a".to_owned(), 2);
     let run = run_batch(&connector, &[step("a"), step("b")]).await;
-    assert_eq!(failure_reasons(&run), [Some(FailureReason::StillThere), None]);
+    assert_eq!(
+        failure_reasons(&run),
+        [Some(FailureReason::StillThere), None]
+    );
     assert!(is_absent(&run.outcome.results[1]));
     assert_eq!(run.outcome.health, Some(TargetHealth::Healthy));
     assert_eq!(run.resurrections, 2);
@@ -319,7 +336,8 @@ async fn settling_step_is_erased_again_after_server_restart() {
 #[tokio::test]
 async fn poison_subject_does_not_block_others() {
     let names: Vec<String> = (0..50).map(|n| n.to_string()).collect();
-    let mut connector = FakeConnector::with_subjects(&names.iter().map(String::as_str).collect::<Vec<_>>());
+    let mut connector =
+        FakeConnector::with_subjects(&names.iter().map(String::as_str).collect::<Vec<_>>());
     connector.poison.insert("17".to_owned());
     connector.locked.insert("18".to_owned());
     let steps: Vec<ErasureStep> = names.iter().map(|n| step(n)).collect();
@@ -355,7 +373,13 @@ async fn target_is_unhealthy_when_every_subject_fails() {
         (true, ErasureResult::Failed(locked())),
         (false, ErasureResult::TargetFailed(locked())),
     ] {
-        let run = run_with_lease(&LocalLease::new(BootInstant::now()), &connector, &steps, was_healthy).await;
+        let run = run_with_lease(
+            &LocalLease::new(BootInstant::now()),
+            &connector,
+            &steps,
+            was_healthy,
+        )
+        .await;
         assert_eq!(run.outcome.health, Some(TargetHealth::Unhealthy));
         assert_eq!(run.outcome.results[..2], [expected.clone(), expected]);
         assert_eq!(
@@ -424,7 +448,10 @@ async fn records_lost_response_but_not_definite_failure() {
         lost.outcome.results,
         [ErasureResult::NotAttempted, ErasureResult::NotAttempted]
     );
-    assert_eq!(lost.outcome.unverified, [[lost_response_evidence()], [lost_response_evidence()]]);
+    assert_eq!(
+        lost.outcome.unverified,
+        [[lost_response_evidence()], [lost_response_evidence()]]
+    );
 
     let mut connector = FakeConnector::with_subjects(&["a"]);
     connector.poison.insert("a".to_owned());
@@ -467,10 +494,20 @@ async fn erasure_evidence_survives_aborted_batch() {
     // The data of "b" reappears, and its second erasure fails. The evidence for "a" must be kept
     // too.
     let mut connector = FakeConnector::with_subjects(&["a", "b"]);
-    connector.reappearances.lock().unwrap().insert("b".to_owned(), 1);
+    connector
+        .reappearances
+        .lock()
+        .unwrap()
+        .insert("b".to_owned(), 1);
     connector.fails_after_first_erase = true;
     let steps = [step("a"), step("b")];
-    let run = run_with_lease(&LocalLease::new(BootInstant::now()), &connector, &steps, true).await;
+    let run = run_with_lease(
+        &LocalLease::new(BootInstant::now()),
+        &connector,
+        &steps,
+        true,
+    )
+    .await;
     let once = [Evidence::default()];
     assert_eq!(run.outcome.unverified, [once.clone(), once]);
 }
@@ -482,7 +519,10 @@ async fn lone_failure_counts_only_if_target_was_healthy() {
     let lease = LocalLease::new(BootInstant::now());
     let run = run_with_lease(&lease, &connector, &[step("a")], false).await;
     let slow = TargetError::new(FailureReason::Timeout, "too much");
-    assert_eq!(run.outcome.results, [ErasureResult::TargetFailed(slow.clone())]);
+    assert_eq!(
+        run.outcome.results,
+        [ErasureResult::TargetFailed(slow.clone())]
+    );
     let run = run_with_lease(&lease, &connector, &[step("a")], true).await;
     assert_eq!(run.outcome.results, [ErasureResult::Failed(slow)]);
     assert_eq!(run.outcome.health, Some(TargetHealth::Unhealthy));

@@ -1,8 +1,14 @@
 //! Time limits and citations of the privacy laws in the Americas, excluding the United States.
 
 use super::super::calendar::WEEKDAYS;
-use super::super::rules::{KindOverride, TimeLimit, DeletionRule, ExtensionLimit, PrivacyRequestKind, RegimeRules, DeletionScope, PeriodUnit};
-use super::{ALL_KINDS, after_receipt, days, extendable_to_days, from_receipt, single_zone, verification_allowed, zone_range};
+use super::super::rules::{
+    DeletionRule, DeletionScope, ExtensionLimit, KindOverride, PeriodUnit, PrivacyRequestKind,
+    RegimeRules, TimeLimit,
+};
+use super::{
+    ALL_KINDS, after_receipt, days, extendable_to_days, from_receipt, single_zone,
+    verification_allowed, zone_range,
+};
 use domicile_api::rights_workflow::Regime;
 
 pub static BR_LGPD: RegimeRules = RegimeRules {

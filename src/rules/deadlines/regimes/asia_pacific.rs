@@ -1,8 +1,14 @@
 //! Time limits and citations of the privacy laws in Asia and the Pacific.
 
 use super::super::calendar::WEEKDAYS;
-use super::super::rules::{KindOverride, TimeLimit, DeletionRule, PrivacyRequestKind, RegimeRules, DeletionScope, PeriodUnit};
-use super::{ALL_KINDS, after_receipt, days, extendable_to_days, single_zone, verification_allowed, zone_range};
+use super::super::rules::{
+    DeletionRule, DeletionScope, KindOverride, PeriodUnit, PrivacyRequestKind, RegimeRules,
+    TimeLimit,
+};
+use super::{
+    ALL_KINDS, after_receipt, days, extendable_to_days, single_zone, verification_allowed,
+    zone_range,
+};
 use domicile_api::rights_workflow::Regime;
 
 pub static KR_PIPA: RegimeRules = RegimeRules {
@@ -37,7 +43,11 @@ pub static NZ_PRIVACY: RegimeRules = RegimeRules {
     id: "nz-privacy",
     jurisdiction: "New Zealand",
     title: "Privacy Act 2020",
-    grants: &[PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::Correction],
+    grants: &[
+        PrivacyRequestKind::Deletion,
+        PrivacyRequestKind::Access,
+        PrivacyRequestKind::Correction,
+    ],
     response: TimeLimit {
         period: after_receipt(20, PeriodUnit::BusinessDays(&WEEKDAYS)),
         citation: "Privacy Act 2020 s. 44, 63",
@@ -119,7 +129,9 @@ pub static TW_PDPA: RegimeRules = RegimeRules {
         extension: extendable_to_days(30, "PDPA Art. 13(1)"),
     }],
     acknowledgment: None,
-    verification: verification_allowed("PDPA Art. 3, 10, 11: the rights belong to the data subject"),
+    verification: verification_allowed(
+        "PDPA Art. 3, 10, 11: the rights belong to the data subject",
+    ),
     deletion: DeletionRule {
         scope: DeletionScope::AllAboutSubject,
         citation: "PDPA Art. 11(3)",

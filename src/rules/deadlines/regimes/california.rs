@@ -5,7 +5,8 @@
 
 use super::super::calendar::CALIFORNIA_BUSINESS;
 use super::super::rules::{
-    KindOverride, TimeLimit, DeletionRule, ExtensionLimit, PrivacyRequestKind, VerificationRule, RegimeRules, DeletionScope, PeriodUnit, Verification,
+    DeletionRule, DeletionScope, ExtensionLimit, KindOverride, PeriodUnit, PrivacyRequestKind,
+    RegimeRules, TimeLimit, Verification, VerificationRule,
 };
 use super::{ALL_KINDS, after_receipt, days, from_receipt, single_zone};
 use domicile_api::rights_workflow::Regime;

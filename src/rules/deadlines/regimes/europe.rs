@@ -1,7 +1,12 @@
 //! Time limits and citations of the privacy laws in Europe, including Türkiye.
 
-use super::super::rules::{TimeLimit, DeletionRule, ExtensionLimit, VerificationRule, RegimeRules, DeletionScope, PeriodUnit, Verification};
-use super::{ALL_KINDS, after_receipt, days, from_receipt, single_zone, verification_allowed, zone_range};
+use super::super::rules::{
+    DeletionRule, DeletionScope, ExtensionLimit, PeriodUnit, RegimeRules, TimeLimit, Verification,
+    VerificationRule,
+};
+use super::{
+    ALL_KINDS, after_receipt, days, from_receipt, single_zone, verification_allowed, zone_range,
+};
 use domicile_api::rights_workflow::Regime;
 
 pub static EU_GDPR: RegimeRules = RegimeRules {
@@ -111,7 +116,9 @@ pub static TR_KVKK: RegimeRules = RegimeRules {
     extension: None,
     overrides: &[],
     acknowledgment: None,
-    verification: verification_allowed("Communiqué of 10 March 2018 on applications to the data controller"),
+    verification: verification_allowed(
+        "Communiqué of 10 March 2018 on applications to the data controller",
+    ),
     deletion: DeletionRule {
         scope: DeletionScope::AllAboutSubject,
         citation: "Law 6698 Art. 7, 11(1)",

@@ -3,7 +3,10 @@
 //! Most follow Virginia's model: 45 days to respond, one extension of 45 days, and deletion of all
 //! data held about the data subject.
 
-use super::super::rules::{KindOverride, DeletionRule, PrivacyRequestKind, VerificationRule, RegimeRules, DeletionScope, Verification, TimeZones};
+use super::super::rules::{
+    DeletionRule, DeletionScope, KindOverride, PrivacyRequestKind, RegimeRules, TimeZones,
+    Verification, VerificationRule,
+};
 use super::{ALL_KINDS, days, extendable_to_days, single_zone, verification_allowed, zone_range};
 use domicile_api::rights_workflow::Regime;
 
@@ -143,7 +146,11 @@ pub static US_FL: RegimeRules = RegimeRules {
 };
 
 pub static US_IA: RegimeRules = RegimeRules {
-    grants: &[PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::OptOut],
+    grants: &[
+        PrivacyRequestKind::Deletion,
+        PrivacyRequestKind::Access,
+        PrivacyRequestKind::OptOut,
+    ],
     response: days(90, "Iowa Code 715D.3(2)(a)"),
     extension: extendable_to_days(135, "Iowa Code 715D.3(2)(a)"),
     deletion: DeletionRule {
@@ -251,7 +258,11 @@ pub static US_NJ: RegimeRules = virginia_model(StateLaw {
 });
 
 pub static US_NV_HEALTH: RegimeRules = RegimeRules {
-    grants: &[PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::OptOut],
+    grants: &[
+        PrivacyRequestKind::Deletion,
+        PrivacyRequestKind::Access,
+        PrivacyRequestKind::OptOut,
+    ],
     overrides: &[KindOverride {
         kinds: &[PrivacyRequestKind::Deletion],
         response: days(30, "NRS 603A.515(1)"),
@@ -340,7 +351,11 @@ pub static US_UT: RegimeRules = RegimeRules {
 };
 
 pub static US_WA_HEALTH: RegimeRules = RegimeRules {
-    grants: &[PrivacyRequestKind::Deletion, PrivacyRequestKind::Access, PrivacyRequestKind::OptOut],
+    grants: &[
+        PrivacyRequestKind::Deletion,
+        PrivacyRequestKind::Access,
+        PrivacyRequestKind::OptOut,
+    ],
     caveats: Some(
         "Data may remain in backups for six months after the consumer is authenticated (RCW 19.373.040(1)(c)(iii)); Domicile does not \
          track that deadline. An opt-out corresponds to withdrawal of consent.",

@@ -2,7 +2,7 @@
 //! base decisions on these pages.
 
 use super::super::calendar::{FirstDay, US_FEDERAL};
-use super::super::rules::{TimeLimit, ExtensionLimit, RegimeRules, DeletionScope, Verification};
+use super::super::rules::{DeletionScope, ExtensionLimit, RegimeRules, TimeLimit, Verification};
 use super::examples::{EXAMPLES, Example};
 use super::*;
 
@@ -23,7 +23,9 @@ fn markdown_table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
 
 /// Returns either the US states or all other regimes, sorted by jurisdiction.
 fn regimes_by_jurisdiction(us_states: bool) -> Vec<&'static RegimeRules> {
-    let chosen = ALL_REGIMES.iter().filter(|r| r.id.starts_with("us-") == us_states);
+    let chosen = ALL_REGIMES
+        .iter()
+        .filter(|r| r.id.starts_with("us-") == us_states);
     let mut all: Vec<&RegimeRules> = chosen.copied().collect();
     all.sort_by_key(|r| r.jurisdiction);
     all
@@ -117,7 +119,10 @@ fn format_verification(r: &RegimeRules) -> String {
         Verification::OnReasonableDoubt => "permitted in case of reasonable doubt",
         Verification::Allowed => "permitted",
     };
-    let (requests, opt_out) = (describe(r.verification.requests), describe(r.verification.opt_out));
+    let (requests, opt_out) = (
+        describe(r.verification.requests),
+        describe(r.verification.opt_out),
+    );
     if requests == opt_out || !r.grants.contains(&PrivacyRequestKind::OptOut) {
         requests.to_owned()
     } else {
@@ -150,10 +155,12 @@ fn format_example(e: &Example) -> String {
 }
 
 fn format_section(r: &RegimeRules) -> String {
-    let has_override = |kind: &PrivacyRequestKind| r.overrides.iter().any(|a| a.kinds.contains(kind));
+    let has_override =
+        |kind: &PrivacyRequestKind| r.overrides.iter().any(|a| a.kinds.contains(kind));
     let default_kinds = r.grants.iter().copied().filter(|k| !has_override(k));
     let default_kinds: Vec<PrivacyRequestKind> = default_kinds.collect();
-    let mut rows: Vec<_> = time_limit_rows(&format_kinds(&default_kinds), r.response, r.extension).collect();
+    let mut rows: Vec<_> =
+        time_limit_rows(&format_kinds(&default_kinds), r.response, r.extension).collect();
     for kind_override in r.overrides {
         rows.extend(time_limit_rows(
             &format_kinds(kind_override.kinds),
@@ -161,7 +168,8 @@ fn format_section(r: &RegimeRules) -> String {
             kind_override.extension,
         ));
     }
-    let row = |item: &str, rule: String, source: &str| vec![item.to_owned(), rule, source.to_owned()];
+    let row =
+        |item: &str, rule: String, source: &str| vec![item.to_owned(), rule, source.to_owned()];
     if let Some(a) = r.acknowledgment {
         rows.push(row(
             "Acknowledgment deadline",
@@ -173,7 +181,11 @@ fn format_section(r: &RegimeRules) -> String {
         FirstDay::Receipt => "the day of receipt",
         FirstDay::AfterReceipt => "the day after receipt",
     };
-    rows.push(row("First day of the period", first.to_owned(), r.counting_rule));
+    rows.push(row(
+        "First day of the period",
+        first.to_owned(),
+        r.counting_rule,
+    ));
     let (west, east) = (r.zones.received_in, r.zones.ends_in);
     let zones = if west == east {
         west.to_owned()
@@ -181,7 +193,11 @@ fn format_section(r: &RegimeRules) -> String {
         format!("{west} for the date of receipt, {east} for the end of the last day")
     };
     rows.push(row("Time zone", zones, ""));
-    rows.push(row("Identity verification", format_verification(r), r.verification.citation));
+    rows.push(row(
+        "Identity verification",
+        format_verification(r),
+        r.verification.citation,
+    ));
     let scope = match r.deletion.scope {
         DeletionScope::CollectedFromSubject => "personal data collected from the data subject",
         DeletionScope::AllAboutSubject => "all personal data held about the data subject",
@@ -214,7 +230,10 @@ fn format_section(r: &RegimeRules) -> String {
 #[test]
 fn privacy_laws_page_matches_regime_data() {
     let sections = |us_states| {
-        let all: Vec<_> = regimes_by_jurisdiction(us_states).into_iter().map(format_section).collect();
+        let all: Vec<_> = regimes_by_jurisdiction(us_states)
+            .into_iter()
+            .map(format_section)
+            .collect();
         all.join("\n")
     };
     let expected = format!(
@@ -222,7 +241,9 @@ fn privacy_laws_page_matches_regime_data() {
         sections(true),
         sections(false)
     );
-    let start = LAWS_PAGE.find("## United States").unwrap_or(LAWS_PAGE.len());
+    let start = LAWS_PAGE
+        .find("## United States")
+        .unwrap_or(LAWS_PAGE.len());
     assert!(
         LAWS_PAGE[start..] == expected,
         "docs/privacy-laws.md should go on like this:\n\n{expected}"

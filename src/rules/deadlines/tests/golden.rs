@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use super::super::calendar::{CALIFORNIA, CALIFORNIA_BUSINESS, US_FEDERAL};
 use super::super::rules::{DeletionScope, Verification};
 use super::super::{
-    ExtensionError, DeadlineError, compute_deadlines, extend_deadline, may_require_approval, rules, strictest_verification,
+    DeadlineError, ExtensionError, compute_deadlines, extend_deadline, may_require_approval, rules,
+    strictest_verification,
 };
 use super::examples::{EXAMPLES, Example};
 use super::*;
@@ -18,7 +19,13 @@ use super::*;
 fn matches_independently_computed_examples() {
     for e in EXAMPLES {
         let c = compute_deadlines(&[e.regime], e.kind, at(e.received)).unwrap();
-        assert_eq!(c.answer_by, at(e.response), "{}: {}", e.received, e.explanation);
+        assert_eq!(
+            c.answer_by,
+            at(e.response),
+            "{}: {}",
+            e.received,
+            e.explanation
+        );
         assert_eq!(
             c.acknowledge_by,
             e.acknowledge.map(at),
@@ -88,7 +95,8 @@ fn every_rule_cites_a_section() {
 #[test]
 fn each_kind_has_at_most_one_override() {
     for r in ALL_REGIMES {
-        let overridden: Vec<PrivacyRequestKind> = r.overrides.iter().flat_map(|a| a.kinds).copied().collect();
+        let overridden: Vec<PrivacyRequestKind> =
+            r.overrides.iter().flat_map(|a| a.kinds).copied().collect();
         let distinct: BTreeSet<PrivacyRequestKind> = overridden.iter().copied().collect();
         assert_eq!(overridden.len(), distinct.len(), "{}", r.id);
         assert!(overridden.iter().all(|k| r.grants.contains(k)), "{}", r.id);
@@ -103,8 +111,14 @@ fn every_regime_has_an_example() {
     // Each per-kind override needs its own example.
     for r in ALL_REGIMES {
         for kind_override in r.overrides {
-            let covers = |e: &Example| e.regime == r.regime && kind_override.kinds.contains(&e.kind);
-            assert!(EXAMPLES.iter().any(covers), "{}: {:?}", r.id, kind_override.kinds);
+            let covers =
+                |e: &Example| e.regime == r.regime && kind_override.kinds.contains(&e.kind);
+            assert!(
+                EXAMPLES.iter().any(covers),
+                "{}: {:?}",
+                r.id,
+                kind_override.kinds
+            );
         }
     }
 }
@@ -144,7 +158,8 @@ fn federal_holidays_match_published_dates() {
 /// Gov. Code 6700 and 6701.
 #[test]
 fn california_holidays_match_statute() {
-    let california = |year| weekdays_matching(year, |d| CALIFORNIA.observed_on(d).is_some()).join(" ");
+    let california =
+        |year| weekdays_matching(year, |d| CALIFORNIA.observed_on(d).is_some()).join(" ");
     assert_eq!(
         california(2026),
         "01-01 01-19 02-12 02-16 03-31 04-24 05-25 06-19 09-07 09-09 09-25 10-12 11-11 11-26 12-25"
@@ -156,7 +171,8 @@ fn california_holidays_match_statute() {
 
 #[test]
 fn excludes_only_holidays_in_both_lists() {
-    let days_off = |year| weekdays_matching(year, |d| !CALIFORNIA_BUSINESS.is_business_day(d)).join(" ");
+    let days_off =
+        |year| weekdays_matching(year, |d| !CALIFORNIA_BUSINESS.is_business_day(d)).join(" ");
     assert_eq!(
         days_off(2026),
         "01-01 01-19 02-16 05-25 06-19 09-07 10-12 11-11 11-26 12-25"
@@ -246,7 +262,9 @@ fn rejects_untimely_extension_with_explanation() {
     let in_future = extend_deadline(&c, received + second, received).unwrap_err();
     assert!(
         matches!(in_future, ExtensionError::NoticeInFuture { .. })
-            && in_future.to_string().contains("notify the data subject first"),
+            && in_future
+                .to_string()
+                .contains("notify the data subject first"),
         "{in_future}"
     );
     let before = extend_deadline(&c, received - second, received).unwrap_err();
@@ -261,10 +279,19 @@ fn rejects_untimely_extension_with_explanation() {
 fn allows_verification_only_where_law_permits() {
     use Regime::{EuGdpr, UsCaCcpa, UsCaDeleteAct, UsCo, UsVa};
     // 11 CCR 7060(b).
-    assert!(!may_require_approval(&[UsCaCcpa], PrivacyRequestKind::OptOut));
-    assert!(may_require_approval(&[UsCaCcpa], PrivacyRequestKind::Deletion));
+    assert!(!may_require_approval(
+        &[UsCaCcpa],
+        PrivacyRequestKind::OptOut
+    ));
+    assert!(may_require_approval(
+        &[UsCaCcpa],
+        PrivacyRequestKind::Deletion
+    ));
     // The California Privacy Protection Agency has already verified the request.
-    assert!(!may_require_approval(&[UsCaDeleteAct], PrivacyRequestKind::Deletion));
+    assert!(!may_require_approval(
+        &[UsCaDeleteAct],
+        PrivacyRequestKind::Deletion
+    ));
     assert!(!may_require_approval(
         &[UsVa, UsCaDeleteAct],
         PrivacyRequestKind::Deletion
@@ -288,9 +315,18 @@ fn allows_verification_only_where_law_permits() {
 #[test]
 fn fails_on_missing_regime_missing_right_or_overflow() {
     let now = at("2026-03-02T10:00[UTC]");
-    assert_eq!(compute_deadlines(&[], PrivacyRequestKind::Deletion, now), Err(DeadlineError::NoRegime));
-    let error = compute_deadlines(&[Regime::UsCaDeleteAct], PrivacyRequestKind::Access, now).unwrap_err();
-    assert_eq!(error, DeadlineError::RightNotGranted { kind: PrivacyRequestKind::Access });
+    assert_eq!(
+        compute_deadlines(&[], PrivacyRequestKind::Deletion, now),
+        Err(DeadlineError::NoRegime)
+    );
+    let error =
+        compute_deadlines(&[Regime::UsCaDeleteAct], PrivacyRequestKind::Access, now).unwrap_err();
+    assert_eq!(
+        error,
+        DeadlineError::RightNotGranted {
+            kind: PrivacyRequestKind::Access
+        }
+    );
     assert!(
         error
             .to_string()
@@ -320,7 +356,12 @@ fn deadline_is_local_midnight_across_dst_changes() {
             "2026-11-02T07:59:59Z[UTC]",
         ),
     ] {
-        let c = compute_deadlines(&[Regime::UsCaCcpa], PrivacyRequestKind::Access, at(received)).unwrap();
+        let c = compute_deadlines(
+            &[Regime::UsCaCcpa],
+            PrivacyRequestKind::Access,
+            at(received),
+        )
+        .unwrap();
         assert_eq!(c.answer_by, at(expected));
     }
     let zone = TimeZone::get("America/Los_Angeles").unwrap();

@@ -7,11 +7,12 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeSet;
 
-use super::super::calendar::{CALIFORNIA_BUSINESS, BusinessCalendar, FirstDay, WEEKDAYS};
+use super::super::calendar::{BusinessCalendar, CALIFORNIA_BUSINESS, FirstDay, WEEKDAYS};
 use super::super::compute_deadlines::last_day;
 use super::super::rules::{Period, PeriodUnit, Verification};
 use super::super::{
-    RequestDeadlines, ExtensionError, DeadlineError, compute_deadlines, extend_deadline, may_require_approval, rules, strictest_verification,
+    DeadlineError, ExtensionError, RequestDeadlines, compute_deadlines, extend_deadline,
+    may_require_approval, rules, strictest_verification,
 };
 use super::*;
 
@@ -20,24 +21,25 @@ use super::*;
 /// Europe.
 fn any_receipt_time() -> impl Strategy<Value = Timestamp> {
     let any = (1_577_836_800_i64..7_258_118_400).prop_map(|s| Timestamp::from_second(s).unwrap());
-    let edge = (2020_i16..2200, 0_usize..13, -172_800_i64..172_800).prop_map(|(year, edge, offset)| {
-        let day = match edge {
-            0 => date(year, 1, 1),
-            1 => date(year, 1, 31),
-            2 => date(year, 2, 1).last_of_month(),
-            3 => nth_weekday(year, 3, 2, Weekday::Sunday),
-            4 => nth_weekday(year, 3, -1, Weekday::Sunday),
-            5 => date(year, 3, 31),
-            6 => date(year, 7, 4),
-            7 => date(year, 8, 31),
-            8 => nth_weekday(year, 10, -1, Weekday::Sunday),
-            9 => nth_weekday(year, 11, 1, Weekday::Sunday),
-            10 => nth_weekday(year, 11, 4, Weekday::Thursday),
-            11 => date(year, 11, 11),
-            _ => date(year, 12, 25),
-        };
-        day.to_zoned(TimeZone::UTC).unwrap().timestamp() + SignedDuration::from_secs(offset)
-    });
+    let edge =
+        (2020_i16..2200, 0_usize..13, -172_800_i64..172_800).prop_map(|(year, edge, offset)| {
+            let day = match edge {
+                0 => date(year, 1, 1),
+                1 => date(year, 1, 31),
+                2 => date(year, 2, 1).last_of_month(),
+                3 => nth_weekday(year, 3, 2, Weekday::Sunday),
+                4 => nth_weekday(year, 3, -1, Weekday::Sunday),
+                5 => date(year, 3, 31),
+                6 => date(year, 7, 4),
+                7 => date(year, 8, 31),
+                8 => nth_weekday(year, 10, -1, Weekday::Sunday),
+                9 => nth_weekday(year, 11, 1, Weekday::Sunday),
+                10 => nth_weekday(year, 11, 4, Weekday::Thursday),
+                11 => date(year, 11, 11),
+                _ => date(year, 12, 25),
+            };
+            day.to_zoned(TimeZone::UTC).unwrap().timestamp() + SignedDuration::from_secs(offset)
+        });
     prop_oneof![any, edge]
 }
 
@@ -61,7 +63,11 @@ fn bundled_zone(name: &str) -> TimeZone {
 }
 
 /// Computes the deadlines separately for each regime that grants the right.
-fn deadlines_per_regime(regimes: &[Regime], kind: PrivacyRequestKind, received: Timestamp) -> Vec<RequestDeadlines> {
+fn deadlines_per_regime(
+    regimes: &[Regime],
+    kind: PrivacyRequestKind,
+    received: Timestamp,
+) -> Vec<RequestDeadlines> {
     regimes
         .iter()
         .filter(|r| rules(**r).grants.contains(&kind))
@@ -115,7 +121,12 @@ fn is_business_day(day: Date, calendar: &BusinessCalendar) -> bool {
 }
 
 /// Counts the business days from `from` (or the day after, depending on `first`) through `to`.
-fn count_business_days(from: Date, first: FirstDay, to: Date, calendar: &BusinessCalendar) -> usize {
+fn count_business_days(
+    from: Date,
+    first: FirstDay,
+    to: Date,
+    calendar: &BusinessCalendar,
+) -> usize {
     let skip = usize::from(first == FirstDay::AfterReceipt);
     let days = from.series(jiff::Span::new().days(1)).skip(skip);
     let days = days.take_while(|d| *d <= to);

@@ -89,7 +89,9 @@ fn detects_missing_or_modified_reports() {
     );
 
     let mut truncated = intact.clone();
-    let head = verify_reports(&intact, &no_anchors).unwrap()[2].digest.clone();
+    let head = verify_reports(&intact, &no_anchors).unwrap()[2]
+        .digest
+        .clone();
     truncated.reports.pop();
     let anchors = TrustAnchors {
         head: Some(head),
@@ -108,12 +110,23 @@ fn detects_missing_or_modified_reports() {
 fn accepts_key_change_only_if_both_keys_are_trusted() {
     let file = report_chain(1, &[1, 2]);
     let message = verify_error(&file, &TrustAnchors::default());
-    assert!(message.contains("the operator's key was replaced"), "{message}");
-    assert!(verify_error(&file, &trusting_keys(&[1])).contains("not one of the keys passed with --key"));
     assert!(
-        verify_error(&report_chain(1, &[1]), &trusting_keys(&[2])).contains("not one of the keys passed with --key")
+        message.contains("the operator's key was replaced"),
+        "{message}"
     );
-    assert_eq!(verify_reports(&file, &trusting_keys(&[1, 2])).unwrap().len(), 2);
+    assert!(
+        verify_error(&file, &trusting_keys(&[1])).contains("not one of the keys passed with --key")
+    );
+    assert!(
+        verify_error(&report_chain(1, &[1]), &trusting_keys(&[2]))
+            .contains("not one of the keys passed with --key")
+    );
+    assert_eq!(
+        verify_reports(&file, &trusting_keys(&[1, 2]))
+            .unwrap()
+            .len(),
+        2
+    );
 }
 
 #[test]

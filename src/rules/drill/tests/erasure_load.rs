@@ -6,7 +6,9 @@ use domicile_api::failover_drill::{DrillExpectation, RequestsMeasured};
 use jiff::SignedDuration;
 
 use super::*;
-use crate::drill::erasure_load::{is_finished, integrity_failures, success_suffix, timeout_failure};
+use crate::drill::erasure_load::{
+    integrity_failures, is_finished, success_suffix, timeout_failure,
+};
 
 fn progress_with(change: impl FnOnce(&mut RequestsMeasured)) -> Progress {
     let mut requests = RequestsMeasured {
@@ -36,8 +38,18 @@ fn waits_for_erasures_until_time_limit() {
     let open = progress_with(|r| r.done_seconds = None);
     assert!(!is_finished(&with_workflow, &open, start, after(119)));
     assert!(is_finished(&with_workflow, &open, start, after(120)));
-    assert!(is_finished(&with_workflow, &progress_with(|_| {}), start, after(100)));
-    assert!(!is_finished(&with_workflow, &Progress::default(), start, after(100)));
+    assert!(is_finished(
+        &with_workflow,
+        &progress_with(|_| {}),
+        start,
+        after(100)
+    ));
+    assert!(!is_finished(
+        &with_workflow,
+        &Progress::default(),
+        start,
+        after(100)
+    ));
     assert!(is_finished(
         &drill(Value::Null),
         &Progress::default(),
@@ -62,7 +74,10 @@ fn reports_lost_duplicated_and_late_requests() {
         phase: ClientPhase::Checking,
         ..failed
     };
-    assert!(integrity_failures(&checking).is_empty(), "the check has not finished");
+    assert!(
+        integrity_failures(&checking).is_empty(),
+        "the check has not finished"
+    );
     let expect = DrillExpectation {
         requests_done_minutes: 2,
         ..DrillExpectation::default()
@@ -77,5 +92,9 @@ fn reports_lost_duplicated_and_late_requests() {
         "{message}"
     );
     assert_eq!(success_suffix(&open), None);
-    assert!(success_suffix(&progress_with(|_| {})).unwrap().contains("within 90 s"));
+    assert!(
+        success_suffix(&progress_with(|_| {}))
+            .unwrap()
+            .contains("within 90 s")
+    );
 }

@@ -54,7 +54,10 @@ fn fails_without_eligible_ready_standby() {
 #[test]
 fn two_instance_outcome_depends_on_durability() {
     let takes_over = Ok("consumers-2 takes over from consumers-1".to_owned());
-    assert_eq!(forecast(&two_instance_store("Preferred"), PodKilled), takes_over);
+    assert_eq!(
+        forecast(&two_instance_store("Preferred"), PodKilled),
+        takes_over
+    );
     let waits = "writes would block until consumers-1 recovers, because too few synchronous standbys would remain: add an instance, or \
      set spec.durability to Preferred";
     assert_eq!(
@@ -62,7 +65,10 @@ fn two_instance_outcome_depends_on_durability() {
         Err(waits.to_owned())
     );
     // After a switchover, the old primary remains as a standby.
-    assert_eq!(forecast(&two_instance_store("Required"), HandOver), takes_over);
+    assert_eq!(
+        forecast(&two_instance_store("Required"), HandOver),
+        takes_over
+    );
 }
 
 #[test]
@@ -104,7 +110,8 @@ fn start_timeout_fails_run_if_store_would_not_survive() {
     );
     // The fault targets a zone other than the primary's.
     assert_eq!(end_for(&lagging, Some("us-west-2")), not_started);
-    lagging.annotations_mut()
+    lagging
+        .annotations_mut()
         .insert(labels::PAUSE.to_owned(), "true".to_owned());
     assert_eq!(end_for(&lagging, None), not_started);
 }

@@ -41,7 +41,8 @@ fn healthy_store_has_no_blockers() {
 fn reports_each_unmet_precondition() {
     let false_condition = |kind: &str, message: &str| condition(kind, "False", "Degraded", message);
     let annotated = |name: &str, value: &str| json!({ "name": "consumers", "generation": 3, "annotations": { name: value } });
-    let backup_status = json!({ "wanted": { "id": "20261201T020000Z", "instance": "consumers-3" } });
+    let backup_status =
+        json!({ "wanted": { "id": "20261201T020000Z", "instance": "consumers-3" } });
     for (pointer, value, message) in [
         (
             "/status/conditions/0",
@@ -117,7 +118,11 @@ fn reports_each_unmet_precondition() {
         ("/status/rights", json!([]), ""),
     ] {
         let expected: Vec<&str> = [message].into_iter().filter(|s| !s.is_empty()).collect();
-        assert_eq!(blockers(&store_with(&[(pointer, value)])), expected, "{pointer}");
+        assert_eq!(
+            blockers(&store_with(&[(pointer, value)])),
+            expected,
+            "{pointer}"
+        );
     }
     let mut busy = store();
     let status = busy.status.as_mut().unwrap();
@@ -226,7 +231,16 @@ fn zone_fault_requires_primary_in_that_zone() {
         zone: Some(zone.to_owned()),
         ..DrillFault::default()
     };
-    let blockers_for = |fault: &DrillFault| start_blockers(&store(), &StartContext { fault, ..IDLE_CONTEXT }, at(NOW));
+    let blockers_for = |fault: &DrillFault| {
+        start_blockers(
+            &store(),
+            &StartContext {
+                fault,
+                ..IDLE_CONTEXT
+            },
+            at(NOW),
+        )
+    };
     assert_eq!(blockers_for(&zone_fault("us-west-1")), [""; 0]);
     assert_eq!(
         blockers_for(&zone_fault("us-west-2")),

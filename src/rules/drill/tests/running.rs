@@ -6,7 +6,7 @@ use domicile_api::failover_drill::FaultKind;
 use jiff::SignedDuration;
 
 use super::*;
-use crate::drill::{InjectedFault, RunSnapshot, RunEnd, is_failover_complete, abort_reason};
+use crate::drill::{InjectedFault, RunEnd, RunSnapshot, abort_reason, is_failover_complete};
 
 fn drill() -> FailoverDrillSpec {
     serde_json::from_value(json!({ "storeRef": { "name": "consumers" } })).unwrap()
@@ -69,34 +69,57 @@ fn with_instance_status(
 #[test]
 fn failover_completes_when_all_ready_and_commits_flow() {
     let (drill, progress, after) = (drill(), steady_progress(10), store_after_failover());
-    assert!(is_failover_complete(&run_after_kill(&drill, &after, &progress, 11)));
-    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &progress, 10)), "too soon");
+    assert!(is_failover_complete(&run_after_kill(
+        &drill, &after, &progress, 11
+    )));
+    assert!(
+        !is_failover_complete(&run_after_kill(&drill, &after, &progress, 10)),
+        "too soon"
+    );
     let before = store();
     assert!(
         !is_failover_complete(&run_after_kill(&drill, &before, &progress, 60)),
         "the same primary"
     );
-    let not_yet = with_instance_status(store_after_failover(), 0, false, "waits to stream from consumers-2");
-    assert!(!is_failover_complete(&run_after_kill(&drill, &not_yet, &progress, 60)));
+    let not_yet = with_instance_status(
+        store_after_failover(),
+        0,
+        false,
+        "waits to stream from consumers-2",
+    );
+    assert!(!is_failover_complete(&run_after_kill(
+        &drill, &not_yet, &progress, 60
+    )));
     // The killed primary's last status is still present.
     let mut stale = store_after_failover();
     stale.status.as_mut().unwrap().instances[0] = store().status.unwrap().instances[0].clone();
-    assert!(!is_failover_complete(&run_after_kill(&drill, &stale, &progress, 60)));
+    assert!(!is_failover_complete(&run_after_kill(
+        &drill, &stale, &progress, 60
+    )));
     let short = steady_progress(9);
-    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &short, 60)));
+    assert!(!is_failover_complete(&run_after_kill(
+        &drill, &after, &short, 60
+    )));
     let mut failing = steady_progress(10);
     failing.seconds[4].failed = 1;
-    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &failing, 60)));
+    assert!(!is_failover_complete(&run_after_kill(
+        &drill, &after, &failing, 60
+    )));
     let mut slow = steady_progress(10);
     for second in &mut slow.seconds {
         second.acknowledged = 9;
     }
-    assert!(!is_failover_complete(&run_after_kill(&drill, &after, &slow, 60)));
+    assert!(!is_failover_complete(&run_after_kill(
+        &drill, &after, &slow, 60
+    )));
     let before_fault = RunSnapshot {
         injected: None,
         ..run_after_kill(&drill, &after, &progress, 60)
     };
-    assert!(!is_failover_complete(&before_fault), "no fault was injected");
+    assert!(
+        !is_failover_complete(&before_fault),
+        "no fault was injected"
+    );
 }
 
 #[test]
@@ -105,15 +128,39 @@ fn normal_failover_symptoms_do_not_abort() {
     let mut progress = steady_progress(3);
     progress.silent_millis = Some(29_999);
     // The standbys are connecting to the new primary, and the old primary is starting.
-    let mut recovering = with_instance_status(store_after_failover(), 2, false, "waits to stream from consumers-2");
+    let mut recovering = with_instance_status(
+        store_after_failover(),
+        2,
+        false,
+        "waits to stream from consumers-2",
+    );
     recovering = with_instance_status(recovering, 0, false, "PostgreSQL recovers");
-    assert_eq!(abort_reason(&run_after_kill(&drill, &recovering, &progress, 59)), None);
-    let slow = with_instance_status(store_after_failover(), 0, false, "fetches the primary's data");
-    assert_eq!(abort_reason(&run_after_kill(&drill, &slow, &steady_progress(10), 599)), None);
+    assert_eq!(
+        abort_reason(&run_after_kill(&drill, &recovering, &progress, 59)),
+        None
+    );
+    let slow = with_instance_status(
+        store_after_failover(),
+        0,
+        false,
+        "fetches the primary's data",
+    );
+    assert_eq!(
+        abort_reason(&run_after_kill(&drill, &slow, &steady_progress(10), 599)),
+        None
+    );
     // The client does not commit while it checks for lost commits.
     progress.phase = ClientPhase::Checking;
     progress.silent_millis = Some(300_000);
-    assert_eq!(abort_reason(&run_after_kill(&drill, &store_after_failover(), &progress, 400)), None);
+    assert_eq!(
+        abort_reason(&run_after_kill(
+            &drill,
+            &store_after_failover(),
+            &progress,
+            400
+        )),
+        None
+    );
 }
 
 #[test]
@@ -127,14 +174,22 @@ fn aborts_if_store_does_not_recover() {
         Some(RunEnd::WriteOutage)
     );
     drill.expect.writes_again_seconds = 60;
-    assert_eq!(abort_reason(&run_after_kill(&drill, &after, &progress, 31)), None);
+    assert_eq!(
+        abort_reason(&run_after_kill(&drill, &after, &progress, 31)),
+        None
+    );
     let progress = steady_progress(10);
     let not_survived = |message: &str| Some(RunEnd::NotSurvived(message.to_owned()));
     assert_eq!(
         abort_reason(&run_after_kill(&drill, &store(), &progress, 60)),
         not_survived("no standby replaced consumers-1 as primary within 1 minute of the fault")
     );
-    let unrecovered = with_instance_status(store_after_failover(), 0, false, "fetches the primary's data");
+    let unrecovered = with_instance_status(
+        store_after_failover(),
+        0,
+        false,
+        "fetches the primary's data",
+    );
     assert_eq!(
         abort_reason(&run_after_kill(&drill, &unrecovered, &progress, 600)),
         not_survived(
@@ -150,7 +205,10 @@ fn aborts_on_unintended_impact() {
     let other = with_instance_status(store_after_failover(), 2, false, "no space left");
     let message =
         "instance consumers-3 is not ready, although the fault did not target it: no space left";
-    assert_eq!(abort_reason(&run_after_kill(&drill, &other, &progress, 59)), None);
+    assert_eq!(
+        abort_reason(&run_after_kill(&drill, &other, &progress, 59)),
+        None
+    );
     assert_eq!(
         abort_reason(&run_after_kill(&drill, &other, &progress, 60)),
         crossed(message)
@@ -239,13 +297,26 @@ fn waits_for_duration_of_freeze() {
     drill.fault.kind = FaultKind::RegionLost;
     drill.fault.seconds = Some(120);
     let progress = steady_progress(10);
-    assert!(!is_failover_complete(&run_after_kill(&drill, &store_after_failover(), &progress, 119)));
-    assert!(is_failover_complete(&run_after_kill(&drill, &store_after_failover(), &progress, 120)));
+    assert!(!is_failover_complete(&run_after_kill(
+        &drill,
+        &store_after_failover(),
+        &progress,
+        119
+    )));
+    assert!(is_failover_complete(&run_after_kill(
+        &drill,
+        &store_after_failover(),
+        &progress,
+        120
+    )));
     // The fault also targets the other instance in the region.
     let mut lost = with_instance_status(store_after_failover(), 0, false, "stands still");
     lost.status.as_mut().unwrap().instances[2].region = Some("us-west".to_owned());
     let lost = with_instance_status(lost, 2, false, "stands still");
-    assert_eq!(abort_reason(&run_after_kill(&drill, &lost, &progress, 719)), None);
+    assert_eq!(
+        abort_reason(&run_after_kill(&drill, &lost, &progress, 719)),
+        None
+    );
     assert_eq!(
         abort_reason(&run_after_kill(&drill, &lost, &progress, 720)),
         Some(RunEnd::NotSurvived(

@@ -45,7 +45,11 @@ fn passes_when_expectations_are_met() {
     let message = "consumers-2 became primary, writes were interrupted for at most 1.24 s, and none of the 1980 acknowledged commits was \
      lost";
     assert_eq!(
-        verdict_for(&RunEnd::Completed, &store_after_failover(), Some(&finished_progress())),
+        verdict_for(
+            &RunEnd::Completed,
+            &store_after_failover(),
+            Some(&finished_progress())
+        ),
         (DrillVerdict::Passed, vec![message.to_owned()])
     );
 }

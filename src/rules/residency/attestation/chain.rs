@@ -9,7 +9,9 @@ use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::signing::{Envelope, NamedKey, PublicKey, SigningError};
-use super::{ResidencyVerdict, StatementBody, AttestationContent, EntryRef, AttestationStatement, StoreRef};
+use super::{
+    AttestationContent, AttestationStatement, EntryRef, ResidencyVerdict, StatementBody, StoreRef,
+};
 
 /// The age at which a new entry is due. Reconciliation runs every minute and takes time, so this
 /// keeps entries at most an hour apart.
@@ -69,7 +71,11 @@ impl ChainTail {
                         reference.sequence
                     ))
                 })?;
-                (previous.last_full.clone(), previous.last_full_at, previous.content.clone())
+                (
+                    previous.last_full.clone(),
+                    previous.last_full_at,
+                    previous.content.clone(),
+                )
             }
         };
         let announced_key = statement.introduces.as_ref().map(|k| k.keyid.clone());
@@ -90,7 +96,11 @@ impl ChainTail {
 /// in the future (the clock was set back), the content has changed, or a key rotation must be
 /// completed.
 #[must_use]
-pub fn is_entry_due(last: Option<&ChainTail>, content: &AttestationContent, now: Timestamp) -> bool {
+pub fn is_entry_due(
+    last: Option<&ChainTail>,
+    content: &AttestationContent,
+    now: Timestamp,
+) -> bool {
     let Some(last) = last else { return true };
     let age = now.duration_since(last.observed_at);
     if age < SignedDuration::ZERO || age >= MAX_ENTRY_INTERVAL || last.rotating_key {
@@ -124,7 +134,9 @@ pub fn next_statement(
     introduces: Option<NamedKey>,
 ) -> AttestationStatement {
     let is_repeat = |t: &ChainTail| {
-        t.content == content && metadata.observed_at.duration_since(t.last_full_at).abs() < FULL_ENTRY_INTERVAL && note.is_none()
+        t.content == content
+            && metadata.observed_at.duration_since(t.last_full_at).abs() < FULL_ENTRY_INTERVAL
+            && note.is_none()
     };
     let same = last.filter(|t| is_repeat(t)).map(|t| t.last_full.clone());
     AttestationStatement {
@@ -233,7 +245,10 @@ pub enum ChainError {
 
 /// Verifies all signatures, links, sequence numbers and keys in an export. Returns the first error
 /// found.
-pub fn verify_chain(export: &AttestationExport, anchors: &TrustAnchors) -> Result<Vec<VerifiedAttestation>, ChainError> {
+pub fn verify_chain(
+    export: &AttestationExport,
+    anchors: &TrustAnchors,
+) -> Result<Vec<VerifiedAttestation>, ChainError> {
     let file_error = |reason: String| Err(ChainError::File(reason));
     if export.format != FORMAT {
         return file_error(format!("unsupported file format: expected {FORMAT}"));
@@ -258,7 +273,9 @@ pub fn verify_chain(export: &AttestationExport, anchors: &TrustAnchors) -> Resul
                 envelope.keyid()
             ))
         })?;
-        let statement = envelope.verify(key).map_err(|e| entry_error(e.to_string()))?;
+        let statement = envelope
+            .verify(key)
+            .map_err(|e| entry_error(e.to_string()))?;
         check_entry_key(envelope.keyid(), tail.as_ref(), anchors).map_err(entry_error)?;
         if let Some(announced) = &statement.introduces {
             announced.decode().map_err(|e| {
@@ -297,9 +314,9 @@ pub fn verify_chain(export: &AttestationExport, anchors: &TrustAnchors) -> Resul
 pub(crate) fn decode_keys(named: &[NamedKey]) -> Result<BTreeMap<&str, PublicKey>, ChainError> {
     let mut keys = BTreeMap::new();
     for named in named {
-        let key = named
-            .decode()
-            .map_err(|e| ChainError::File(format!("invalid key {} in the file: {e}", named.keyid)))?;
+        let key = named.decode().map_err(|e| {
+            ChainError::File(format!("invalid key {} in the file: {e}", named.keyid))
+        })?;
         if keys.insert(named.keyid.as_str(), key).is_some() {
             return Err(ChainError::File(format!(
                 "key {} appears more than once in the file",
@@ -325,7 +342,11 @@ pub(crate) fn check_all_keys_used<'a>(
 }
 
 /// Checks that `key` may sign the entry after `last`.
-fn check_entry_key(key: &str, last: Option<&ChainTail>, anchors: &TrustAnchors) -> Result<(), String> {
+fn check_entry_key(
+    key: &str,
+    last: Option<&ChainTail>,
+    anchors: &TrustAnchors,
+) -> Result<(), String> {
     if anchors.keys.contains(key) || last.is_some_and(|t| t.next_key_id == key) {
         return Ok(());
     }
@@ -344,7 +365,11 @@ fn check_entry_key(key: &str, last: Option<&ChainTail>, anchors: &TrustAnchors) 
 }
 
 /// Checks that `statement` directly follows `last` and belongs to the same store.
-fn check_link(statement: &AttestationStatement, last: &ChainTail, previous: &AttestationStatement) -> Result<(), String> {
+fn check_link(
+    statement: &AttestationStatement,
+    last: &ChainTail,
+    previous: &AttestationStatement,
+) -> Result<(), String> {
     if statement.sequence != last.sequence.saturating_add(1) {
         return Err(format!(
             "expected entry {} after entry {}: entries are missing, duplicated or out of order",
@@ -371,7 +396,10 @@ pub(crate) struct ChainLink<'a> {
 }
 
 /// Checks the chain against the `head` and `since` hashes of `anchors`.
-pub(crate) fn check_anchors(links: &[ChainLink<'_>], anchors: &TrustAnchors) -> Result<(), ChainError> {
+pub(crate) fn check_anchors(
+    links: &[ChainLink<'_>],
+    anchors: &TrustAnchors,
+) -> Result<(), ChainError> {
     let (Some(first), Some(last)) = (links.first(), links.last()) else {
         return Ok(());
     };
@@ -390,7 +418,8 @@ pub(crate) fn check_anchors(links: &[ChainLink<'_>], anchors: &TrustAnchors) -> 
         }));
     }
     if let Some(since) = &anchors.since {
-        let found = links.iter().any(|l| l.hash == *since) || first.previous == Some(since.as_str());
+        let found =
+            links.iter().any(|l| l.hash == *since) || first.previous == Some(since.as_str());
         if !found {
             return Err(ChainError::File(format!(
                 "the hash passed with --since ({since}) does not belong to any entry in the file or to the one just before entry {}: \

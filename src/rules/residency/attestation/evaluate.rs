@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::evidence::{ObservedEndpoint, StoreEvidence, ObservedVolume};
+use super::evidence::{ObservedEndpoint, ObservedVolume, StoreEvidence};
 use super::{
-    AttestedFinding, AttestedKind, AttestedLocation, ResidencyVerdict, AttestationContent, Observation,
-    PolicyRef, RegionRef, EvidenceSource, Unobserved, signing,
+    AttestationContent, AttestedFinding, AttestedKind, AttestedLocation, EvidenceSource,
+    Observation, PolicyRef, RegionRef, ResidencyVerdict, Unobserved, signing,
 };
 use crate::residency::violations::{NodeAffinityTerms, Requirement, matching_nodes};
-use crate::residency::{NodeFacts, ResidencyPermissions, RegionMatch, locate_node};
+use crate::residency::{NodeFacts, RegionMatch, ResidencyPermissions, locate_node};
 use domicile_api::residency_policy::Data;
 use domicile_api::{Region, ResidencyPolicy, labels, names};
 
@@ -24,10 +24,13 @@ pub fn evaluate_evidence(evidence: &StoreEvidence<'_>) -> AttestationContent {
     let mut findings = Vec::new();
     let mut unobserved = out_of_scope_entries();
     for (pod, node) in &evidence.bound_pods {
-        findings.push(evaluator.evaluate_copy(pod, |data| evaluator.instance_finding(pod, node, data)));
+        findings
+            .push(evaluator.evaluate_copy(pod, |data| evaluator.instance_finding(pod, node, data)));
     }
     for volume in &evidence.volumes {
-        findings.push(evaluator.evaluate_copy(&volume.pvc, |data| evaluator.volume_finding(volume, data)));
+        findings.push(
+            evaluator.evaluate_copy(&volume.pvc, |data| evaluator.volume_finding(volume, data)),
+        );
     }
     let copies: BTreeMap<String, AttestedFinding> = findings
         .iter()
@@ -135,7 +138,11 @@ struct Evaluator<'a>(&'a StoreEvidence<'a>);
 impl Evaluator<'_> {
     /// Evaluates a copy in its current role. In a store that was scaled down to one instance, a
     /// leftover copy may also qualify as the former primary.
-    fn evaluate_copy(&self, name: &str, evaluate_as: impl Fn(Data) -> AttestedFinding) -> AttestedFinding {
+    fn evaluate_copy(
+        &self,
+        name: &str,
+        evaluate_as: impl Fn(Data) -> AttestedFinding,
+    ) -> AttestedFinding {
         if self.0.primary == Some(name) {
             return evaluate_as(Data::Primary);
         }
@@ -240,7 +247,8 @@ impl Evaluator<'_> {
             Some(signals) => {
                 let label_keys = signals.labels.keys();
                 keys.extend(
-                    label_keys.chain(signals.except_labels.keys())
+                    label_keys
+                        .chain(signals.except_labels.keys())
                         .map(String::as_str),
                 );
             }
@@ -257,9 +265,11 @@ impl Evaluator<'_> {
             .filter_map(label)
             .map(|value| (EvidenceSource::NodeLabel, value))
             .collect();
-        observations.extend(label(labels::NODE_REGION).map(|value| (EvidenceSource::NodeStamp, value)));
+        observations
+            .extend(label(labels::NODE_REGION).map(|value| (EvidenceSource::NodeStamp, value)));
         observations.extend(provider.map(|id| (EvidenceSource::ProviderId, id.clone())));
-        observations.into_iter()
+        observations
+            .into_iter()
             .map(|(source, value)| Observation {
                 source,
                 object: format!("node {}", node.name),
@@ -279,7 +289,8 @@ impl Evaluator<'_> {
         let (verdict, reason) = match &volume.affinity {
             Err(error) => (ResidencyVerdict::Unknown, Some(error.clone())),
             Ok(None) => {
-                let descriptions = "the location of the volume is unknown because it has no node affinity";
+                let descriptions =
+                    "the location of the volume is unknown because it has no node affinity";
                 (ResidencyVerdict::Unknown, Some(descriptions.to_owned()))
             }
             Ok(Some(terms)) => {
@@ -321,7 +332,8 @@ impl Evaluator<'_> {
             return (ResidencyVerdict::Unknown, Some(message.to_owned()));
         };
         let verdicts: Vec<_> = nodes.iter().map(|n| self.node_verdict(n, data)).collect();
-        let regions: BTreeSet<Option<String>> = verdicts.iter().map(|(r, _, _)| r.clone()).collect();
+        let regions: BTreeSet<Option<String>> =
+            verdicts.iter().map(|(r, _, _)| r.clone()).collect();
         if let [node] = nodes[..] {
             location.node = Some(node.name.clone());
             observed.extend(self.location_signals(node));
@@ -403,7 +415,14 @@ impl Evaluator<'_> {
             value: format!("{display_name} is streaming"),
         }];
         let name = format!("{from} to {display_name}");
-        channel_finding(AttestedKind::Standby, name, &display_name, is_own_instance, observed, copies)
+        channel_finding(
+            AttestedKind::Standby,
+            name,
+            &display_name,
+            is_own_instance,
+            observed,
+            copies,
+        )
     }
 
     fn slot_finding(
@@ -487,7 +506,10 @@ impl Evaluator<'_> {
         endpoint: &ObservedEndpoint,
         copies: &BTreeMap<String, AttestedFinding>,
     ) -> AttestedFinding {
-        let display_name = endpoint.pod.clone().unwrap_or_else(|| pseudonym(&endpoint.address));
+        let display_name = endpoint
+            .pod
+            .clone()
+            .unwrap_or_else(|| pseudonym(&endpoint.address));
         let observed = vec![Observation {
             source: EvidenceSource::EndpointSlice,
             object: format!("EndpointSlice {}", endpoint.slice),
@@ -495,7 +517,14 @@ impl Evaluator<'_> {
         }];
         let name = format!("{} to {display_name}", endpoint.slice);
         let is_own_instance = endpoint.pod.is_some();
-        channel_finding(AttestedKind::Endpoint, name, &display_name, is_own_instance, observed, copies)
+        channel_finding(
+            AttestedKind::Endpoint,
+            name,
+            &display_name,
+            is_own_instance,
+            observed,
+            copies,
+        )
     }
 
     /// Returns the Regions that are permitted or contain a finding, sorted by name.

@@ -33,10 +33,7 @@ pub enum SigningError {
     #[error("malformed DSSE envelope: {0}")]
     MalformedEnvelope(String),
     #[error("the entry is signed with key {actual}, but key {expected} was expected")]
-    KeyMismatch {
-        actual: String,
-        expected: String,
-    },
+    KeyMismatch { actual: String, expected: String },
     #[error(
         "the signature does not match the entry: the entry was modified, or it was signed with a different key"
     )]
@@ -87,7 +84,8 @@ impl PublicKey {
 
     /// Parses an Ed25519 public key from PEM.
     pub fn from_pem(text: &str) -> Result<Self, SigningError> {
-        let pem = pem::parse(text).map_err(|_| SigningError::InvalidKey("public key in PEM format"))?;
+        let pem =
+            pem::parse(text).map_err(|_| SigningError::InvalidKey("public key in PEM format"))?;
         if pem.tag() != "PUBLIC KEY" {
             return Err(SigningError::InvalidKey("public key in PEM format"));
         }
@@ -178,8 +176,13 @@ impl SigningKey {
     }
 
     /// Signs the JSON of `value` with the given payload type.
-    pub fn sign_as(&self, payload_type: &str, value: &impl Serialize) -> Result<Envelope, SigningError> {
-        let payload = serde_json::to_vec(value).map_err(|e| SigningError::InvalidPayload(e.to_string()))?;
+    pub fn sign_as(
+        &self,
+        payload_type: &str,
+        value: &impl Serialize,
+    ) -> Result<Envelope, SigningError> {
+        let payload =
+            serde_json::to_vec(value).map_err(|e| SigningError::InvalidPayload(e.to_string()))?;
         let signature = self.0.sign(&pae(payload_type, &payload));
         Ok(Envelope {
             payload_type: payload_type.to_owned(),
@@ -222,7 +225,9 @@ impl Envelope {
 
     fn decode_payload(&self, payload_type: &str) -> Result<Vec<u8>, SigningError> {
         if self.payload_type != payload_type {
-            return Err(SigningError::MalformedEnvelope(format!("expected payloadType {payload_type}")));
+            return Err(SigningError::MalformedEnvelope(format!(
+                "expected payloadType {payload_type}"
+            )));
         }
         // The decoder accepts only canonical base64, so a payload has exactly one encoding.
         STANDARD
@@ -249,7 +254,10 @@ impl Envelope {
     }
 
     /// Parses a payload of the given type without verifying the signature.
-    pub fn read_unverified_as<T: DeserializeOwned>(&self, payload_type: &str) -> Result<T, SigningError> {
+    pub fn read_unverified_as<T: DeserializeOwned>(
+        &self,
+        payload_type: &str,
+    ) -> Result<T, SigningError> {
         let payload = self.decode_payload(payload_type)?;
         serde_json::from_slice(&payload).map_err(|e| SigningError::InvalidPayload(e.to_string()))
     }
@@ -275,7 +283,10 @@ impl Envelope {
             .decode(&self.signatures[0].sig)
             .map_err(|e| SigningError::MalformedEnvelope(format!("sig: {e}")))?;
         UnparsedPublicKey::new(&ED25519, key.0)
-            .verify(&pae(payload_type, &self.decode_payload(payload_type)?), &signature)
+            .verify(
+                &pae(payload_type, &self.decode_payload(payload_type)?),
+                &signature,
+            )
             .map_err(|_| SigningError::InvalidSignature)?;
         self.read_unverified_as(payload_type)
     }
@@ -283,7 +294,12 @@ impl Envelope {
 
 /// Returns DSSE's pre-authentication encoding (PAE) of a payload.
 fn pae(payload_type: &str, body: &[u8]) -> Vec<u8> {
-    let mut out = format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), body.len()).into_bytes();
+    let mut out = format!(
+        "DSSEv1 {} {payload_type} {} ",
+        payload_type.len(),
+        body.len()
+    )
+    .into_bytes();
     out.extend_from_slice(body);
     out
 }

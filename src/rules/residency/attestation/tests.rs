@@ -4,8 +4,8 @@ mod chains;
 
 use serde_json::json;
 
-use super::evidence::{ObservedEndpoint, StoreEvidence, ReplicationReport, ObservedVolume};
 use super::evaluate::evaluate_evidence;
+use super::evidence::{ObservedEndpoint, ObservedVolume, ReplicationReport, StoreEvidence};
 use super::*;
 use crate::residency::violations::Requirement;
 use crate::residency::{NodeFacts, ResidencyPermissions};
@@ -251,9 +251,13 @@ fn volume_verdict_covers_every_node_that_reaches_it() {
         (both.verdict, both.place.region),
         (ResidencyVerdict::Within, None)
     );
-    let out_of_policy = found(&attest(&permitted, |e| set_affinity(e, labels::NODE_ZONE, &["a"])));
+    let out_of_policy = found(&attest(&permitted, |e| {
+        set_affinity(e, labels::NODE_ZONE, &["a"])
+    }));
     assert_eq!(out_of_policy.verdict, ResidencyVerdict::Outside);
-    let unreachable = found(&attest(&permitted, |e| set_affinity(e, labels::NODE_ZONE, &["z"])));
+    let unreachable = found(&attest(&permitted, |e| {
+        set_affinity(e, labels::NODE_ZONE, &["z"])
+    }));
     assert_eq!(unreachable.verdict, ResidencyVerdict::Unknown);
     let unsupported = found(&attest(&permitted, |e| {
         set_affinity(e, labels::NODE_ZONE, &["1"]);

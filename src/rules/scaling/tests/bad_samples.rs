@@ -52,7 +52,11 @@ const SAMPLE_FAULTS: [SampleFault; 18] = [
 
 impl SampleFault {
     /// Returns the faulty response that takes the place of `valid`.
-    fn apply(self, valid: &BacklogSample, last: Option<&BacklogSample>) -> Result<BacklogSample, BacklogError> {
+    fn apply(
+        self,
+        valid: &BacklogSample,
+        last: Option<&BacklogSample>,
+    ) -> Result<BacklogSample, BacklogError> {
         let mut idle = BacklogSample {
             total_steps: 1,
             queues: vec![queue(1, DAY, 0.1)],

@@ -76,7 +76,10 @@ fn slow_first_step_increases_need() {
         work.leased = 1;
         let mut backlog = sample(now, vec![work]);
         backlog.busy_workers.insert("one".into());
-        autoscaler.decide(now, Ok(backlog), &[pool(1)], SETTINGS).desired[0].workers
+        autoscaler
+            .decide(now, Ok(backlog), &[pool(1)], SETTINGS)
+            .desired[0]
+            .workers
     };
     assert_eq!(desired_at(&mut autoscaler, 0.0), 1);
     let later: Vec<u32> = (1..=300)
@@ -120,7 +123,10 @@ fn connection_capacity_limits_growth_and_forecast() {
     assert_eq!(enough.forecast.unwrap().late.projected, 0);
     let few = decide(59, 2);
     assert_eq!(few.desired[0].workers, 5);
-    assert!(matches!(few.desired[0].reason, ScalingReason::ConnectionLimit(_)));
+    assert!(matches!(
+        few.desired[0].reason,
+        ScalingReason::ConnectionLimit(_)
+    ));
     assert!(few.forecast.unwrap().late.projected > 0);
     // One worker is always allowed, and existing workers are not stopped.
     assert_eq!(decide(0, 0).desired[0].workers, 1);
@@ -160,7 +166,10 @@ fn empty_pool_gets_one_worker_while_backlog_is_unknown() {
     let sizes: Vec<u32> = (0..20)
         .map(|n| {
             let now = f64::from(n) * 5.0;
-            autoscaler.decide(now, unavailable(), &[pool(0)], SETTINGS).desired[0].workers
+            autoscaler
+                .decide(now, unavailable(), &[pool(0)], SETTINGS)
+                .desired[0]
+                .workers
         })
         .collect();
     assert_eq!((&sizes[..12], sizes[12]), (&[0; 12][..], 1));
@@ -183,7 +192,10 @@ fn max_applies_even_if_workers_are_busy() {
     let work = sample(0.0, vec![queue(10_000, DAY, 600.0)]);
     let decision = autoscaler.decide(0.0, Ok(work), &[pool], SETTINGS);
     assert_eq!(decision.desired[0].workers, 5);
-    assert!(matches!(decision.desired[0].reason, ScalingReason::PoolLimit(_)));
+    assert!(matches!(
+        decision.desired[0].reason,
+        ScalingReason::PoolLimit(_)
+    ));
 }
 
 prop_compose! {

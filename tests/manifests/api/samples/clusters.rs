@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, assert_accepted, with_field, validation_errors, assert_rejected};
+use super::{PRIVACY_DATA_STORE, assert_accepted, assert_rejected, validation_errors, with_field};
 
 /// Returns a store spec whose only entry in `clusters` is `cluster`, with a name and a placement
 /// added.
@@ -67,7 +67,8 @@ fn rejects_invalid_external_address_or_service() {
         assert_rejected(PRIVACY_DATA_STORE, "/spec", &cluster, expected);
     }
     let ranges = json!({ "type": "Headless", "loadBalancerSourceRanges": ["10.0.0.0/8"] });
-    let cluster = spec_with_cluster(&json!({ "address": "{instance}.example.com", "service": ranges }));
+    let cluster =
+        spec_with_cluster(&json!({ "address": "{instance}.example.com", "service": ranges }));
     let expected = "apply only to type LoadBalancer";
     assert_rejected(PRIVACY_DATA_STORE, "/spec", &cluster, expected);
 }

@@ -72,7 +72,12 @@ fn rejects_privileged_memberships_and_reserved_role_names() {
         ("rights-consumers-worker", "use my_app instead of my-app"),
         ("ends_", "must not end with '_'"),
     ] {
-        assert_rejected(PRIVACY_DATA_STORE, "/spec/roles", &role(name, &[]), expected);
+        assert_rejected(
+            PRIVACY_DATA_STORE,
+            "/spec/roles",
+            &role(name, &[]),
+            expected,
+        );
     }
 }
 

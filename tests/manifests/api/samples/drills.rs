@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{assert_accepted, with_field, parse_yaml, validation_errors, assert_rejected};
+use super::{assert_accepted, assert_rejected, parse_yaml, validation_errors, with_field};
 
 pub const FAILOVER_DRILL: &str = r#"
 apiVersion: domicile.dev/v1alpha1

@@ -3,7 +3,10 @@
 use domicile::api::PrivacyDataStore;
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, RIGHTS_WORKFLOW, assert_accepted, with_field, validation_errors, assert_rejected};
+use super::{
+    PRIVACY_DATA_STORE, RIGHTS_WORKFLOW, assert_accepted, assert_rejected, validation_errors,
+    with_field,
+};
 
 #[test]
 fn accepts_quantities_as_numbers_or_strings() {
@@ -26,7 +29,11 @@ fn accepts_quantities_as_numbers_or_strings() {
             json!([10_737_418_240_i64, "10Gi", "1Ti", "0.5T"]),
         ),
         (workflow, &format!("{pool_requests}/cpu"), json!([1])),
-        (workflow, &format!("{pool_requests}/memory"), json!([1_073_741_824])),
+        (
+            workflow,
+            &format!("{pool_requests}/memory"),
+            json!([1_073_741_824]),
+        ),
         (
             store,
             "/spec/postgres/parameters",
@@ -44,7 +51,8 @@ fn accepts_quantities_as_numbers_or_strings() {
     );
     let mut typed: PrivacyDataStore = serde_json::from_value(object).expect("numbers are read");
     assert_eq!(
-        typed.spec
+        typed
+            .spec
             .postgres
             .parameters
             .remove("max_connections")
@@ -103,8 +111,12 @@ fn storage_size_cannot_shrink_below_current_volume_size() {
         object["status"]["volumeSize"] = volume_size.clone();
         object
     };
-    let validate_resize =
-        |old: &Value, new: &Value, volume_size: &Value| validation_errors(&store_with(new, volume_size), Some(&store_with(old, volume_size)));
+    let validate_resize = |old: &Value, new: &Value, volume_size: &Value| {
+        validation_errors(
+            &store_with(new, volume_size),
+            Some(&store_with(old, volume_size)),
+        )
+    };
     let volume_size = json!("10Gi");
     for (old, new) in [
         ("10Gi", "20Gi"),
@@ -126,14 +138,20 @@ fn storage_size_cannot_shrink_below_current_volume_size() {
         );
     }
     // An invalid quantity produces only the format error.
-    assert_eq!(validate_resize(&json!("10Gi"), &json!("9GB"), &volume_size).len(), 1);
+    assert_eq!(
+        validate_resize(&json!("10Gi"), &json!("9GB"), &volume_size).len(),
+        1
+    );
     let mut without_volume_size = store_with(&json!("5Gi"), &volume_size);
     without_volume_size["status"]
         .as_object_mut()
         .expect("a status")
         .remove("volumeSize");
     assert_eq!(
-        validation_errors(&without_volume_size, Some(&store_with(&json!("10Gi"), &volume_size))),
+        validation_errors(
+            &without_volume_size,
+            Some(&store_with(&json!("10Gi"), &volume_size))
+        ),
         Vec::<String>::new()
     );
 }

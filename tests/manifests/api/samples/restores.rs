@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{PRIVACY_DATA_STORE, with_field, validation_errors};
+use super::{PRIVACY_DATA_STORE, validation_errors, with_field};
 
 #[test]
 fn rejects_removing_restore_while_it_runs() {

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{RIGHTS_WORKFLOW, assert_accepted, with_field, parse_yaml, validation_errors, assert_rejected};
+use super::{
+    RIGHTS_WORKFLOW, assert_accepted, assert_rejected, parse_yaml, validation_errors, with_field,
+};
 
 #[test]
 fn target_requires_exactly_the_block_of_its_type() {
@@ -28,9 +30,17 @@ fn target_requires_exactly_the_block_of_its_type() {
             "is of type {kind}: set the field {block} and remove the fields for other target types"
         );
         let mut without_block = target.clone();
-        without_block.as_object_mut().expect("an object").remove(&block);
+        without_block
+            .as_object_mut()
+            .expect("an object")
+            .remove(&block);
         without_block["region"] = json!("us-west");
-        assert_rejected(sample, &format!("/spec/targets/{i}"), &without_block, &expected);
+        assert_rejected(
+            sample,
+            &format!("/spec/targets/{i}"),
+            &without_block,
+            &expected,
+        );
 
         let other = if i == 1 { 3 } else { 1 };
         let other = parse_yaml(sample)["spec"]["targets"][other].clone();
@@ -139,7 +149,12 @@ fn rejects_undeclared_identifiers() {
             "a Webhook target lists an undeclared identifier",
         ),
     ] {
-        assert_rejected(sample, &format!("/spec/targets/{pointer}"), &json!(value), expected);
+        assert_rejected(
+            sample,
+            &format!("/spec/targets/{pointer}"),
+            &json!(value),
+            expected,
+        );
     }
     assert_accepted(
         sample,
@@ -191,7 +206,12 @@ fn treats_doubled_braces_as_literals() {
             "put a separator",
         ),
     ] {
-        assert_rejected(sample, &format!("/spec/targets/{pointer}"), &json!(key), expected);
+        assert_rejected(
+            sample,
+            &format!("/spec/targets/{pointer}"),
+            &json!(key),
+            expected,
+        );
     }
 }
 
@@ -282,7 +302,12 @@ fn rejects_rules_that_could_match_several_subjects() {
             "put a separator",
         ),
     ] {
-        assert_rejected(sample, &format!("/spec/targets/{pointer}"), &value, expected);
+        assert_rejected(
+            sample,
+            &format!("/spec/targets/{pointer}"),
+            &value,
+            expected,
+        );
     }
 }
 
@@ -303,7 +328,8 @@ fn withhold_entry_must_be_field_or_wildcard() {
         "\"customer.ssn",
         "gr\u{FFFD}n.pin",
     ] {
-        let errors = validation_errors(&with_field(RIGHTS_WORKFLOW, pointer, &json!([entry])), None);
+        let errors =
+            validation_errors(&with_field(RIGHTS_WORKFLOW, pointer, &json!([entry])), None);
         assert!(!errors.is_empty(), "{entry}");
     }
 }

@@ -35,7 +35,12 @@ impl KafkaSystem {
                 id % i64::from(PARTITION_COUNT) == i64::from(partition)
             });
             let records: Vec<_> = in_partition
-                .map(|subject| record(&format!("customer-{}", identifier_value(subject, "customerId")), value))
+                .map(|subject| {
+                    record(
+                        &format!("customer-{}", identifier_value(subject, "customerId")),
+                        value,
+                    )
+                })
                 .collect();
             if !records.is_empty() {
                 let put = client.produce("profiles", partition, &records, Compression::None);

@@ -52,7 +52,8 @@ impl BenchmarkSystem for MongoDbSystem {
             for (collection, field, identifier) in COLLECTIONS {
                 let per_subject = if collection == "orders" { 3 } else { 1 };
                 let documents = subjects.iter().flat_map(|subject| {
-                    let document = doc! {field: identifier_value(subject, identifier), "text": text};
+                    let document =
+                        doc! {field: identifier_value(subject, identifier), "text": text};
                     std::iter::repeat_n(document, per_subject)
                 });
                 let documents: Vec<Document> = documents.collect();
@@ -68,7 +69,10 @@ impl BenchmarkSystem for MongoDbSystem {
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
                 for (collection, field, identifier) in COLLECTIONS {
-                    let values: Vec<String> = batch.iter().map(|p| identifier_value(p, identifier)).collect();
+                    let values: Vec<String> = batch
+                        .iter()
+                        .map(|p| identifier_value(p, identifier))
+                        .collect();
                     let filter = doc! {field: {"$in": values}};
                     let collection = self.0.collection(collection);
                     collection.delete_many(filter).await.unwrap();

@@ -9,7 +9,9 @@ use domicile::ledger::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
-use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, join_identifiers, identifier_value, time_command};
+use super::{
+    BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value, join_identifiers, time_command,
+};
 use crate::connectors::mysql::{self, MariaDbFixture};
 use crate::connectors::postgres::rule;
 
@@ -68,7 +70,11 @@ impl BenchmarkSystem for MysqlSystem {
                      DELETE FROM mails WHERE address IN ('{mails}');\nCOMMIT;\n"
                 )
             });
-            time_command(self.0.server.client_command(), &transactions.collect::<String>()).await
+            time_command(
+                self.0.server.client_command(),
+                &transactions.collect::<String>(),
+            )
+            .await
         }
         .boxed_local()
     }

@@ -10,7 +10,7 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use serde_json::json;
 
-use super::{BenchmarkSystem, run_concurrently, copy_credentials, identifier_value};
+use super::{BenchmarkSystem, copy_credentials, identifier_value, run_concurrently};
 use crate::connectors::nats;
 
 struct NatsSystem(nats::NatsFixture, &'static str);

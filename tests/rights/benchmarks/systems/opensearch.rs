@@ -60,7 +60,10 @@ impl BenchmarkSystem for OpenSearchSystem {
                     ("orders-1", "customer.id", "customerId"),
                     ("mails", "to.raw", "email"),
                 ] {
-                    let values: Vec<String> = batch.iter().map(|p| identifier_value(p, identifier)).collect();
+                    let values: Vec<String> = batch
+                        .iter()
+                        .map(|p| identifier_value(p, identifier))
+                        .collect();
                     let query = json!({"query": {"terms": {field: values}}});
                     let path = format!("/{index}/_delete_by_query?refresh=true");
                     self.0.server.request("POST", &path, &query).await;

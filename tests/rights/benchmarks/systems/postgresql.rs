@@ -10,7 +10,7 @@ use domicile::ledger::workflow_file::Target;
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 
-use super::{BATCH_SIZE, BenchmarkSystem, join_identifiers, identifier_value, time_command};
+use super::{BATCH_SIZE, BenchmarkSystem, identifier_value, join_identifiers, time_command};
 use crate::connectors::postgres::{self, PostgresFixture, rule};
 use crate::connectors::redis::write_url;
 use crate::postgres_server::PORT;
@@ -72,7 +72,10 @@ impl BenchmarkSystem for PostgresSystem {
     fn delete_natively<'a>(&'a self, subjects: &'a [Identifiers]) -> LocalBoxFuture<'a, Duration> {
         async move {
             let transactions = subjects.chunks(BATCH_SIZE).map(|batch| {
-                let (ids, mails) = (join_identifiers(batch, "customerId"), join_identifiers(batch, "email"));
+                let (ids, mails) = (
+                    join_identifiers(batch, "customerId"),
+                    join_identifiers(batch, "email"),
+                );
                 format!(
                     "BEGIN;\nDELETE FROM orders WHERE customer_id = ANY ('{{{ids}}}');\n\
                      DELETE FROM customers WHERE id = ANY ('{{{ids}}}');\n\

@@ -16,7 +16,10 @@ use crate::connectors::redis::{self as worlds, all_keys};
 struct RedisSystem(worlds::RedisFixture, &'static str);
 
 fn keys(subject: &Identifiers) -> [String; 2] {
-    let (id, email) = (identifier_value(subject, "customerId"), identifier_value(subject, "email"));
+    let (id, email) = (
+        identifier_value(subject, "customerId"),
+        identifier_value(subject, "email"),
+    );
     [format!("profile:{id}"), format!("mail:{email}")]
 }
 

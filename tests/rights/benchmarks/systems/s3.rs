@@ -16,7 +16,7 @@ use md5::{Digest as _, Md5};
 use regex::Regex;
 use rusty_s3::Method;
 
-use super::{BATCH_SIZE, BenchmarkSystem, run_concurrently, copy_credentials, identifier_value};
+use super::{BATCH_SIZE, BenchmarkSystem, copy_credentials, identifier_value, run_concurrently};
 use crate::connectors::s3::{self, S3Fixture};
 
 struct S3System {
@@ -25,7 +25,11 @@ struct S3System {
     by_prefix: bool,
 }
 
-pub async fn start(credentials: &Path, name: &'static str, by_prefix: bool) -> Box<dyn BenchmarkSystem> {
+pub async fn start(
+    credentials: &Path,
+    name: &'static str,
+    by_prefix: bool,
+) -> Box<dyn BenchmarkSystem> {
     let bucket = S3Fixture::with_bucket_headers(&[]).await;
     copy_credentials(bucket.credentials.path(), "photos", credentials, name);
     Box::new(S3System {
@@ -45,7 +49,10 @@ impl S3System {
             let prefix = subject_prefix(subject);
             return (0..10).map(|n| format!("{prefix}{n}.jpg")).collect();
         }
-        let (id, email) = (identifier_value(subject, "customerId"), identifier_value(subject, "email"));
+        let (id, email) = (
+            identifier_value(subject, "customerId"),
+            identifier_value(subject, "email"),
+        );
         vec![format!("avatars/{id}.png"), format!("mail/{email}")]
     }
 
@@ -66,7 +73,10 @@ impl S3System {
 
     async fn list(&self, prefix: &str) -> Vec<String> {
         let query = [("list-type", "2"), ("prefix", prefix)];
-        let list = self.bucket.request_ok(Method::Get, "", &query, &[], "").await;
+        let list = self
+            .bucket
+            .request_ok(Method::Get, "", &query, &[], "")
+            .await;
         let key = Regex::new("<Key>(.*?)</Key>").unwrap();
         let objects = key.captures_iter(&list.body).map(|key| key[1].to_owned());
         objects.collect()
@@ -89,9 +99,14 @@ impl BenchmarkSystem for S3System {
 
     fn seed<'a>(&'a self, subjects: &'a [Identifiers], text: &'a str) -> LocalBoxFuture<'a, ()> {
         async move {
-            run_concurrently(subjects.iter().flat_map(|p| self.object_keys(p)), async |object| {
-                self.bucket.request_ok(Method::Put, &object, &[], &[], text).await;
-            })
+            run_concurrently(
+                subjects.iter().flat_map(|p| self.object_keys(p)),
+                async |object| {
+                    self.bucket
+                        .request_ok(Method::Put, &object, &[], &[], text)
+                        .await;
+                },
+            )
             .await;
         }
         .boxed_local()
@@ -102,7 +117,9 @@ impl BenchmarkSystem for S3System {
             let started_at = Instant::now();
             for batch in subjects.chunks(BATCH_SIZE) {
                 let keys: Vec<String> = if self.by_prefix {
-                    let lists = run_concurrently(batch.iter(), |p| async { self.list(&subject_prefix(p)).await });
+                    let lists = run_concurrently(batch.iter(), |p| async {
+                        self.list(&subject_prefix(p)).await
+                    });
                     lists.await.concat()
                 } else {
                     batch.iter().flat_map(|p| self.object_keys(p)).collect()

@@ -32,7 +32,10 @@ pub async fn start(credentials: &Path, name: &'static str) -> Box<dyn BenchmarkS
 }
 
 fn emails(subjects: &[Identifiers]) -> String {
-    let values: Vec<String> = subjects.iter().map(|p| identifier_value(p, "email")).collect();
+    let values: Vec<String> = subjects
+        .iter()
+        .map(|p| identifier_value(p, "email"))
+        .collect();
     json!(values).to_string()
 }
 

@@ -89,7 +89,8 @@ impl SchemaModel {
             for tenant in 1..=if model.composite { 2 } else { 1 } {
                 for key in 1..=ROWS_PER_TENANT {
                     let references = table.foreign_keys.iter().map(|foreign_key| {
-                        let is_set = foreign_key.relationship == Relationship::Owner || rng.random_bool(0.6);
+                        let is_set =
+                            foreign_key.relationship == Relationship::Owner || rng.random_bool(0.6);
                         is_set.then(|| rng.random_range(1..=ROWS_PER_TENANT))
                     });
                     model.rows.push((

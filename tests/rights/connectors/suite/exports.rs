@@ -2,13 +2,16 @@
 
 use std::time::Instant;
 
-use domicile::connectors::{Connector, ExportWriter, TargetError, FailureReason, Subject};
+use domicile::connectors::{Connector, ExportWriter, FailureReason, Subject, TargetError};
 use domicile::ledger::model::{Evidence, Identifiers};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
 
-use super::{CANARY, TEST_LIMITS, TargetFixture, identifiers, test_subject, seed_all, assert_no_identifier_leak};
+use super::{
+    CANARY, TEST_LIMITS, TargetFixture, assert_no_identifier_leak, identifiers, seed_all,
+    test_subject,
+};
 use crate::servers::wait_until;
 
 /// A record or a file that an export produced.
@@ -81,17 +84,21 @@ pub async fn export(
         calls: 0,
         max_calls,
     };
-    let subject = Subject {
-        identifiers,
-    };
+    let subject = Subject { identifiers };
     let result = connector.export(subject, &mut writer).await;
     assert_no_identifier_leak(&format!("{result:?}"), std::slice::from_ref(identifiers));
-    assert!(writer.calls <= max_calls.saturating_add(1), "the export continued after a writer error");
+    assert!(
+        writer.calls <= max_calls.saturating_add(1),
+        "the export continued after a writer error"
+    );
     (result, writer.items)
 }
 
 /// Exports a subject without a limit on calls and panics if the export fails.
-pub async fn export_ok(connector: &dyn Connector, subject: &Identifiers) -> (Evidence, Vec<ExportItem>) {
+pub async fn export_ok(
+    connector: &dyn Connector,
+    subject: &Identifiers,
+) -> (Evidence, Vec<ExportItem>) {
     let (result, items) = export(connector, subject, usize::MAX).await;
     (result.expect("the export succeeds"), items)
 }
@@ -103,10 +110,16 @@ pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
     if !W::SUPPORTS_EXPORT {
         let (result, items) = export(&*fixture.connector(), &test_subject(1), usize::MAX).await;
         let is_unsupported = result.is_err() && items.is_empty();
-        assert!(is_unsupported, "the connector supports exports: set SUPPORTS_EXPORT");
+        assert!(
+            is_unsupported,
+            "the connector supports exports: set SUPPORTS_EXPORT"
+        );
         return;
     }
-    let subjects: Vec<Identifiers> = (0..4).map(test_subject).chain(W::hostile_subjects()).collect();
+    let subjects: Vec<Identifiers> = (0..4)
+        .map(test_subject)
+        .chain(W::hostile_subjects())
+        .collect();
     let lines = seed_all(&fixture, &subjects).await;
     let before = fixture.dump_contents().await;
     let connector = fixture.connector();
@@ -114,7 +127,9 @@ pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
         let (evidence, items) = export_ok(&*connector, subject).await;
         assert_eq!(evidence.0[Evidence::FOUND], true, "{n}");
         for (index, item) in items.iter().enumerate() {
-            let has_match = own_lines.iter().any(|line| W::item_matches_line(item, line));
+            let has_match = own_lines
+                .iter()
+                .any(|line| W::item_matches_line(item, line));
             assert!(has_match, "{n} has another subject's item: {item:?}");
             assert!(!items[..index].contains(item), "{n} gets {item:?} twice");
         }
@@ -123,7 +138,11 @@ pub async fn exports_exactly_the_subjects_data<W: TargetFixture>() {
             assert!(has_match, "{n} is missing {line}");
         }
     }
-    assert_eq!(fixture.dump_contents().await, before, "the export modified the target");
+    assert_eq!(
+        fixture.dump_contents().await,
+        before,
+        "the export modified the target"
+    );
     let (evidence, items) = export_ok(&*connector, &test_subject(99)).await;
     assert_eq!(evidence.0[Evidence::FOUND], false);
     assert_eq!(items, []);
@@ -152,13 +171,20 @@ pub async fn export_fails_in_bounded_time_and_recovers<W: TargetFixture>() {
     }
     fixture.freeze();
     let started_at = Instant::now();
-    let reason = export(&*connector, &subject, usize::MAX).await.0.unwrap_err().reason;
+    let reason = export(&*connector, &subject, usize::MAX)
+        .await
+        .0
+        .unwrap_err()
+        .reason;
     let elapsed = started_at.elapsed();
     assert!(
         matches!(reason, FailureReason::Timeout | FailureReason::Unreachable),
         "{reason}"
     );
-    assert!(elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2, "{elapsed:?}");
+    assert!(
+        elapsed < (TEST_LIMITS.connect + TEST_LIMITS.response) * 2,
+        "{elapsed:?}"
+    );
     fixture.thaw();
     wait_until("the connector recovers", async || {
         export(&*connector, &subject, usize::MAX).await.0.is_ok()
@@ -172,7 +198,10 @@ pub async fn export_fails_in_bounded_time_and_recovers<W: TargetFixture>() {
         .reason;
     assert_eq!(reason, FailureReason::Credentials);
     fixture.restore_credentials();
-    assert_eq!(export_ok(&*connector, &subject).await.1.len(), all_items.len());
+    assert_eq!(
+        export_ok(&*connector, &subject).await.1.len(),
+        all_items.len()
+    );
     if let Some(name) = fixture.drop_referenced_object().await {
         let (result, _) = export(&*connector, &subject, usize::MAX).await;
         let failure = result.unwrap_err();

@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use domicile::connectors::{SubjectResults, Connector, TargetError, Presence};
+use domicile::connectors::{Connector, Presence, SubjectResults, TargetError};
 use domicile::ledger::model::{Evidence, Identifiers};
 
-use super::{TargetFixture, erase, erase_ok, is_absent, test_subject, probe};
+use super::{TargetFixture, erase, erase_ok, is_absent, probe, test_subject};
 use crate::servers::wait_until;
 
 /// A transient fault of a target system.
@@ -48,19 +48,30 @@ async fn assert_no_false_success<W: TargetFixture>(
 ) {
     for (subject, result) in subjects.iter().zip(batch_result.iter().flatten()) {
         let is_consistent = result.is_err() || fixture.count_remaining(subject).await == 0;
-        assert!(is_consistent, "{context}: reported as erased, but still present: {result:?}");
+        assert!(
+            is_consistent,
+            "{context}: reported as erased, but still present: {result:?}"
+        );
     }
 }
 
 /// Retries until all subjects are erased, then asserts that neither the fixture nor a probe finds
 /// any of them.
-async fn assert_erasure_recovers<W: TargetFixture>(fixture: &W, connector: &dyn Connector, subjects: &[Identifiers], context: &str) {
+async fn assert_erasure_recovers<W: TargetFixture>(
+    fixture: &W,
+    connector: &dyn Connector,
+    subjects: &[Identifiers],
+    context: &str,
+) {
     let mut evidence = Vec::new();
-    wait_until(&format!("the erasure succeeds after {context}"), async || {
-        let results = erase(connector, subjects).await.into_iter().flatten();
-        evidence = results.flatten().collect();
-        evidence.len() == subjects.len()
-    })
+    wait_until(
+        &format!("the erasure succeeds after {context}"),
+        async || {
+            let results = erase(connector, subjects).await.into_iter().flatten();
+            evidence = results.flatten().collect();
+            evidence.len() == subjects.len()
+        },
+    )
     .await;
     for subject in subjects {
         assert_eq!(fixture.count_remaining(subject).await, 0, "after {context}");
@@ -79,7 +90,11 @@ pub async fn reports_no_false_success_during_faults<W: TargetFixture>() {
         let (subjects, context) = (subjects_for_round(round), format!("{fault:?}"));
         seed_subjects(&fixture, &subjects).await;
         let initial = probe(&*connected, &subjects, &[]).await.unwrap();
-        assert!(initial.iter().all(|probed| *probed == Ok(Presence::Present)));
+        assert!(
+            initial
+                .iter()
+                .all(|probed| *probed == Ok(Presence::Present))
+        );
         if !fixture.inject_fault(fault).await {
             println!("{} has no {fault:?}", std::any::type_name::<W>());
             continue;
@@ -120,7 +135,10 @@ pub async fn recovers_from_server_kill_during_batch<W: TargetFixture>() {
     erase_ok(&*connector, &first).await;
     let batch_duration = started_at.elapsed();
     for round in 1..=4 {
-        let (subjects, context) = (subjects_for_round(round), format!("a kill at {round}/4 of a batch"));
+        let (subjects, context) = (
+            subjects_for_round(round),
+            format!("a kill at {round}/4 of a batch"),
+        );
         seed_subjects(&fixture, &subjects).await;
         let kill = async {
             tokio::time::sleep(batch_duration * round / 4).await;
@@ -149,10 +167,19 @@ pub async fn picks_up_rotated_credentials<W: TargetFixture>() {
             .all(is_absent)
     );
     if !fixture.rotate_credentials().await {
-        println!("{} does not support credential rotation", std::any::type_name::<W>());
+        println!(
+            "{} does not support credential rotation",
+            std::any::type_name::<W>()
+        );
         return;
     }
-    assert_erasure_recovers(&fixture, &*connector, &second, "the credentials were rotated").await;
+    assert_erasure_recovers(
+        &fixture,
+        &*connector,
+        &second,
+        "the credentials were rotated",
+    )
+    .await;
 }
 
 /// Another client modifies the data during the erasure. The connector must not report a false

@@ -39,7 +39,10 @@ pub async fn withheld_values_are_not_exported<W: TargetFixture>() {
     let fixture = W::new().await;
     // The suite's short timeouts do not suffice for megabytes on a busy machine.
     let connect = |entries: &[&str]| fixture.connector_with(entries, ConnectorLimits::default());
-    for (subject, repeats) in [(test_subject(1), 1), (test_subject(2), W::LONG_VALUE_BYTES / SECRET.len())] {
+    for (subject, repeats) in [
+        (test_subject(1), 1),
+        (test_subject(2), W::LONG_VALUE_BYTES / SECRET.len()),
+    ] {
         fixture.seed(&subject).await;
         let entries = fixture.seed_secret(&subject, repeats).await;
         let (_, unfiltered) = export_ok(&*connect(&[]), &subject).await;

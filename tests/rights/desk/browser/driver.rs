@@ -157,9 +157,9 @@ impl Browser {
 
     /// Presses and releases each key in order.
     pub async fn press_keys(&self, keys: &[char]) {
-        let actions = keys
-            .iter()
-            .flat_map(|key| ["keyDown", "keyUp"].map(|event_type| json!({"type": event_type, "value": key})));
+        let actions = keys.iter().flat_map(|key| {
+            ["keyDown", "keyUp"].map(|event_type| json!({"type": event_type, "value": key}))
+        });
         let actions: Vec<Value> = actions.collect();
         let keyboard = json!({"actions": [{"type": "key", "id": "keyboard", "actions": actions}]});
         self.post("/actions", keyboard).await;

@@ -7,9 +7,11 @@ use std::time::Duration;
 use domicile::desk::http_security::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
-use domicile::ledger::model::{Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
+use domicile::ledger::model::{
+    FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
+};
 use domicile::ledger::workflow_file::Target;
-use domicile::ledger::{RequestAction, AttemptResult};
+use domicile::ledger::{AttemptResult, RequestAction};
 use domicile::rights::export_format::{self, FrameTag};
 use domicile::rules::deadlines::compute_deadlines;
 use jiff::{Timestamp, ToSpan as _};
@@ -75,7 +77,12 @@ pub struct SampleRequests {
 pub const CORRECTION_MESSAGE: &str = "I have moved. My address is:\n4 Main Street";
 
 /// Submits a request that was received `days` ago.
-async fn submit(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_approval: bool) -> Uuid {
+async fn submit(
+    ledger: &Ledger,
+    kind: PrivacyRequestKind,
+    days: i64,
+    needs_approval: bool,
+) -> Uuid {
     let received_at = Timestamp::now().checked_sub((24 * days).hours()).unwrap();
     let submission = Submission {
         kind,
@@ -85,7 +92,8 @@ async fn submit(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_appr
             "email",
             format!("{CANARY}.{}@mail.example", Uuid::now_v7()),
         )]),
-        message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
+        message: (kind == PrivacyRequestKind::Correction)
+            .then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
         ..new_deletion("nobody@mail.example")
     };
     let deadlines = compute_deadlines(&submission.regimes, kind, submission.received_at).unwrap();
@@ -93,7 +101,11 @@ async fn submit(ledger: &Ledger, kind: PrivacyRequestKind, days: i64, needs_appr
         .keyring
         .encrypt_submission(&submission, deadlines.acknowledge_by, deadlines.answer_by)
         .unwrap();
-    ledger.gateway.submit(&[encrypted], &sample_targets()).await.unwrap();
+    ledger
+        .gateway
+        .submit(&[encrypted], &sample_targets())
+        .await
+        .unwrap();
     submission.id
 }
 
@@ -165,9 +177,12 @@ impl SampleRequests {
             "unreachable",
             "connecting to newsletter-rw.records.svc:5432: connection refused",
         ));
-        let report = ledger
-            .worker
-            .report_target_health("newsletter", REGION, outage, Duration::from_secs(3_600));
+        let report = ledger.worker.report_target_health(
+            "newsletter",
+            REGION,
+            outage,
+            Duration::from_secs(3_600),
+        );
         report.await.unwrap();
         Self {
             unverified,

@@ -9,19 +9,21 @@ use std::time::Duration;
 use domicile::api::names::rights::Role;
 use domicile::api::rights_workflow::Regime;
 use domicile::ledger::actions::{Letter, Refusal, RefusalReason};
-use domicile::ledger::model::{Channel, Evidence, Submission, Identifiers, PrivacyRequestKind, SubjectMessage, FinalOutcome};
-use domicile::ledger::{RequestAction, AttemptResult};
+use domicile::ledger::model::{
+    Channel, Evidence, FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
+};
+use domicile::ledger::{AttemptResult, RequestAction};
 use domicile::rules::deadlines::compute_deadlines;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::driver::Browser;
-use super::scenario::{DeskServer, CORRECTION_MESSAGE, sample_targets};
-use crate::with_timeout;
-use crate::desk::fixture::{team_lead, named_desk};
+use super::scenario::{CORRECTION_MESSAGE, DeskServer, sample_targets};
+use crate::desk::fixture::{named_desk, team_lead};
 use crate::ledger::fixture::{new_deletion, now};
 use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
+use crate::with_timeout;
 
 const WORKFLOW: &str = "consumers";
 const DESKTOP_WIDTH: u32 = 1440;
@@ -73,7 +75,11 @@ struct ScreenshotFixture {
 impl ScreenshotFixture {
     async fn new() -> Self {
         let ledger = Ledger::named(WORKFLOW).await;
-        ledger.worker.publish_targets(1, &sample_targets()).await.unwrap();
+        ledger
+            .worker
+            .publish_targets(1, &sample_targets())
+            .await
+            .unwrap();
         ledger.worker.track_responses(1, true).await.unwrap();
         let console = ledger.postgres.ledger(WORKFLOW, Role::Desk);
         Self { ledger, console }
@@ -95,7 +101,8 @@ impl ScreenshotFixture {
                 ("email", format!("customer{hours}@mail.example")),
                 ("customerId", (40_000 + hours).to_string()),
             ]),
-            message: (kind == PrivacyRequestKind::Correction).then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
+            message: (kind == PrivacyRequestKind::Correction)
+                .then(|| SubjectMessage(CORRECTION_MESSAGE.to_owned())),
             ..new_deletion("")
         };
         let due = compute_deadlines(&request.regimes, kind, request.received_at).unwrap();
@@ -108,11 +115,16 @@ impl ScreenshotFixture {
     }
 
     async fn apply(&self, id: Uuid, user: &str, action: RequestAction) {
-        self.ledger.gateway.apply_action(id, user, &action).await.unwrap();
+        self.ledger
+            .gateway
+            .apply_action(id, user, &action)
+            .await
+            .unwrap();
     }
 
     async fn send_letter(&self, id: Uuid, letter: Letter) {
-        self.apply(id, ANALYST, RequestAction::Letter { letter }).await;
+        self.apply(id, ANALYST, RequestAction::Letter { letter })
+            .await;
     }
 
     /// Submits, acknowledges and approves a request. Workers claim the oldest steps first, so finish its steps before the next call.
@@ -131,7 +143,8 @@ impl ScreenshotFixture {
         self.ledger.finish_next_step("accounts", result).await;
         let orders = json!({"rows": {"orders": 14, "payment_method": 1}});
         let until = now() + SignedDuration::from_hours(24 * 12);
-        let result = AttemptResult::Done(FinalOutcome::Bounded { until }, evidence(&orders, read_at));
+        let result =
+            AttemptResult::Done(FinalOutcome::Bounded { until }, evidence(&orders, read_at));
         self.ledger.finish_next_step("orders", result).await;
     }
 
@@ -167,10 +180,13 @@ impl ScreenshotFixture {
                 (id, Letter::Refusal)
             }
             2 | 6 | 9 => {
-                let id = self.start_request(PrivacyRequestKind::Access, law, hours).await;
+                let id = self
+                    .start_request(PrivacyRequestKind::Access, law, hours)
+                    .await;
                 self.export().await;
                 self.apply(id, LEAD, RequestAction::Fetch).await;
-                self.apply(id, LEAD, RequestAction::Close { outcome: None }).await;
+                self.apply(id, LEAD, RequestAction::Close { outcome: None })
+                    .await;
                 (id, Letter::Answer)
             }
             slot @ (3 | 7 | 10) => {
@@ -181,11 +197,14 @@ impl ScreenshotFixture {
                 };
                 let id = self.submit(kind, law, hours).await;
                 let outcome = Some("done".to_owned());
-                self.apply(id, ANALYST, RequestAction::Close { outcome }).await;
+                self.apply(id, ANALYST, RequestAction::Close { outcome })
+                    .await;
                 (id, Letter::Answer)
             }
             _ => {
-                let id = self.start_request(PrivacyRequestKind::Deletion, law, hours).await;
+                let id = self
+                    .start_request(PrivacyRequestKind::Deletion, law, hours)
+                    .await;
                 self.erase(hours).await;
                 (id, Letter::Answer)
             }
@@ -205,18 +224,26 @@ impl ScreenshotFixture {
         }
         let [eu, california, uk, virginia] = LAWS;
         let withdrawn = self.submit(PrivacyRequestKind::Access, uk, 300).await;
-        self.apply(withdrawn, ANALYST, RequestAction::Withdraw).await;
-        let completed = self.start_request(PrivacyRequestKind::Deletion, virginia, 122).await;
+        self.apply(withdrawn, ANALYST, RequestAction::Withdraw)
+            .await;
+        let completed = self
+            .start_request(PrivacyRequestKind::Deletion, virginia, 122)
+            .await;
         self.erase(122).await;
 
-        self.start_request(PrivacyRequestKind::Deletion, uk, 410).await;
+        self.start_request(PrivacyRequestKind::Deletion, uk, 410)
+            .await;
         for system in sample_targets() {
             self.ledger.finish_steps(&system.name, Some(false)).await;
         }
-        let export = self.start_request(PrivacyRequestKind::Access, eu, 630).await;
+        let export = self
+            .start_request(PrivacyRequestKind::Access, eu, 630)
+            .await;
         self.export().await;
 
-        let blocked = self.start_request(PrivacyRequestKind::Deletion, eu, 795).await;
+        let blocked = self
+            .start_request(PrivacyRequestKind::Deletion, eu, 795)
+            .await;
         self.erase_accounts_and_orders(795).await;
         let retry = AttemptResult::Retry {
             after: Duration::from_secs(4_000),
@@ -225,7 +252,9 @@ impl ScreenshotFixture {
         };
         self.ledger.finish_next_step("newsletter", retry).await;
 
-        let in_progress = self.start_request(PrivacyRequestKind::Deletion, california, 50).await;
+        let in_progress = self
+            .start_request(PrivacyRequestKind::Deletion, california, 50)
+            .await;
         self.erase_accounts_and_orders(50).await;
         let correction = self.submit(PrivacyRequestKind::Correction, eu, 840).await;
         let unverified = self.submit(PrivacyRequestKind::Deletion, eu, 602).await;
@@ -242,7 +271,11 @@ impl ScreenshotFixture {
         ] {
             self.submit(kind, law, hours).await;
         }
-        self.ledger.superuser.batch_execute(BACKDATE_SQL).await.unwrap();
+        self.ledger
+            .superuser
+            .batch_execute(BACKDATE_SQL)
+            .await
+            .unwrap();
         vec![
             ("request-in-progress", format!("/requests/{in_progress}")),
             ("request-unverified", format!("/requests/{unverified}")),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use domicile::desk::http_security::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
-use domicile::ledger::model::{Submission, RequestState};
+use domicile::ledger::model::{RequestState, Submission};
 use domicile::rights::gateway::auth::review_client::ReviewScope;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -18,11 +18,11 @@ use tokio::task::JoinSet;
 
 use super::driver::Browser;
 use super::user_journeys::activate;
-use crate::with_timeout;
 use crate::desk::fixture::desk_with_authenticator;
 use crate::ledger::fixture::new_deletion;
 use crate::ledger::ledger_fixture::{LedgerFixture as Ledger, two_targets};
 use crate::servers::{temp_dir, wait_until};
+use crate::with_timeout;
 use oidc::{ApiServer, IdentityProvider};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

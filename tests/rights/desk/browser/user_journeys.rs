@@ -11,13 +11,13 @@ use nix::sys::signal::Signal;
 use uuid::Uuid;
 
 use super::driver::{Browser, ENTER, TAB};
-use super::scenario::{SampleRequests, DeskServer, sample_targets};
+use super::scenario::{DeskServer, SampleRequests, sample_targets};
 use super::{BrowserFixture, files_containing};
-use crate::with_timeout;
 use crate::desk::fixture::{CANARY, new_desk, team_lead};
 use crate::ledger::ledger_fixture::LedgerFixture as Ledger;
 use crate::log::captured_logs;
 use crate::servers::{temp_dir, wait_until};
+use crate::with_timeout;
 
 /// Returns the short reference under which pages list a request.
 fn short_reference(id: Uuid) -> String {
@@ -246,7 +246,12 @@ impl UserJourneys {
     async fn reset_access_limit(&self) {
         let insert_accesses = "INSERT INTO ledger.record (request, entry) \
              SELECT gen_random_uuid(), '{\"act\": \"look\", \"by\": \"user/desk:ben@example.com\"}' FROM generate_series(1, 500)";
-        self.fixture.ledger.superuser.batch_execute(insert_accesses).await.unwrap();
+        self.fixture
+            .ledger
+            .superuser
+            .batch_execute(insert_accesses)
+            .await
+            .unwrap();
         let browser = &self.fixture.browser;
         self.fixture.navigate("/looks").await;
         wait_for_text(browser, "ben@example.com").await;

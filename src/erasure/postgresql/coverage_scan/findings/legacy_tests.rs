@@ -2,11 +2,12 @@
 //!
 //! The literals are the output of commit 19dc5ed. Never update them.
 
-use super::super::snapshot::{
-    SimilarTables, ListedColumn, IncomingKey, ListedTable, NameRow, TableWithIdentifier, UnlistedParent, PublishedTable, RewriteRule, SubscribedTable, Trigger,
-    LookAlikeTable, MaterializedView,
-};
 use super::super::function_source::{FunctionDefinition, ReferencedTable};
+use super::super::snapshot::{
+    IncomingKey, ListedColumn, ListedTable, LookAlikeTable, MaterializedView, NameRow,
+    PublishedTable, RewriteRule, SimilarTables, SubscribedTable, TableWithIdentifier, Trigger,
+    UnlistedParent,
+};
 use super::*;
 use domicile_ledger::model::{Finding, Severity};
 
@@ -42,7 +43,10 @@ fn assert_omissions(snapshot: &CatalogSnapshot, expected: &[(&str, &str)]) {
     assert_eq!(reported.len(), expected.len(), "{reported:#?}");
     for (name, text) in expected {
         let matches = |f: &Finding| f.name() == *name && f.matches_acceptance(text);
-        assert!(reported.iter().any(matches), "{name}: {text}: {reported:#?}");
+        assert!(
+            reported.iter().any(matches),
+            "{name}: {text}: {reported:#?}"
+        );
     }
 }
 
@@ -108,7 +112,9 @@ fn overflow_summary() {
         summary.name(),
         "more tables that lose what leads to a person"
     );
-    assert!(summary.matches_acceptance("1505 more tables that lose what leads to a person like these"));
+    assert!(
+        summary.matches_acceptance("1505 more tables that lose what leads to a person like these")
+    );
 }
 
 #[test]
@@ -288,7 +294,9 @@ fn logical_replication() {
     };
     let many = ["a", "b", "c", "d", "e", "f"].map(|table| published("changes", table, true));
     snapshot.publications = many.into();
-    snapshot.publications.push(published("warehouse", "people", false));
+    snapshot
+        .publications
+        .push(published("warehouse", "people", false));
     snapshot.subscriptions = vec![SubscribedTable {
         subscription: "crm".into(),
         table_name: "people".into(),

@@ -7,7 +7,8 @@ use super::*;
 use domicile_ledger::model::{Finding, Severity};
 
 fn rule(table: &str, clear: &[&str], clear_with: &[(&str, &str)]) -> TableErasure {
-    let to_entry = |(column, to_entry): &(&str, &str)| ((*column).to_owned(), (*to_entry).to_owned());
+    let to_entry =
+        |(column, to_entry): &(&str, &str)| ((*column).to_owned(), (*to_entry).to_owned());
     TableErasure {
         table: table.into(),
         columns: [("id".to_owned(), "customerId".to_owned())].into(),
@@ -64,13 +65,23 @@ fn reports_constant_replacement_in_unique_column() {
     let constant = rule("people", &["mail"], &[("mail", "erased")]);
     let reported = findings_with_unique_index(constant, false);
     assert_eq!(reported[0].severity, Severity::Blocking);
-    assert!(reported[0].detail.contains("(index one_each)"), "{reported:?}");
+    assert!(
+        reported[0].detail.contains("(index one_each)"),
+        "{reported:?}"
+    );
     let random = rule("people", &["mail"], &[("mail", "erased-{random}")]);
     assert_eq!(findings_with_unique_index(random, false), []);
     let set_null = || rule("people", &["mail"], &[]);
     assert_eq!(findings_with_unique_index(set_null(), false), []);
-    assert_eq!(findings_with_unique_index(set_null(), true).len(), 1, "NULLS NOT DISTINCT");
-    assert_eq!(findings_with_unique_index(rule("people", &["name"], &[]), true), []);
+    assert_eq!(
+        findings_with_unique_index(set_null(), true).len(),
+        1,
+        "NULLS NOT DISTINCT"
+    );
+    assert_eq!(
+        findings_with_unique_index(rule("people", &["name"], &[]), true),
+        []
+    );
 }
 
 #[test]
@@ -90,7 +101,10 @@ fn kept_rows_must_clear_their_foreign_key() {
         severities(key(2, "bills", "a"), bills(&["name"])),
         [Severity::Blocking]
     );
-    assert_eq!(severities(key(2, "bills", "a"), bills(&["name", "person"])), []);
+    assert_eq!(
+        severities(key(2, "bills", "a"), bills(&["name", "person"])),
+        []
+    );
     assert_eq!(severities(key(2, "bills", "a"), bills(&[])), []);
     assert_eq!(severities(key(2, "bills", "n"), bills(&["name"])), []);
     assert_eq!(
@@ -195,7 +209,8 @@ fn sorts_by_severity_and_summarizes_overflow() {
 fn omission_merged_across_tenants_still_blocks_erasures() {
     let schemas =
         ["tenant_a", "tenant_b"].map(|schema| (schema.to_owned(), ["people".to_owned()].into()));
-    let expansion = crate::tenants::expand_rules(&[rule("tenant_*.people", &[], &[])], &schemas.into());
+    let expansion =
+        crate::tenants::expand_rules(&[rule("tenant_*.people", &[], &[])], &schemas.into());
     let omission = |table: &str, blocks_erasure| Finding {
         blocks_erasure,
         ..Finding::new(Severity::Omission, format!("no rule erases {table}")).with_object(table)

@@ -6,11 +6,12 @@ use super::*;
 
 fn table_references(text: &str) -> Vec<String> {
     let references = scan_source(text).tables.into_iter();
-    references.map(|(operation, name)| {
-        let schema = name.schema.map_or_else(String::new, |s| s + ".");
-        format!("{operation:?} {schema}{}", name.name)
-    })
-    .collect()
+    references
+        .map(|(operation, name)| {
+            let schema = name.schema.map_or_else(String::new, |s| s + ".");
+            format!("{operation:?} {schema}{}", name.name)
+        })
+        .collect()
 }
 
 #[test]

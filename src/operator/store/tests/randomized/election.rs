@@ -7,7 +7,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use domicile_failover::{
-    Configuration, Durability, PersistentState, Effect, Era, Event, Message, Node, SyncQuorum, Timing,
+    Configuration, Durability, Effect, Era, Event, Message, Node, PersistentState, SyncQuorum,
+    Timing,
 };
 
 type Name = String;

@@ -9,7 +9,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::super::world::{World, volume_on_node, policy, region, store};
+use super::super::world::{World, policy, region, store, volume_on_node};
 use domicile_api::labels;
 use domicile_api::privacy_data_store::InstanceRole;
 use domicile_api::residency_policy::OnViolation;
@@ -105,7 +105,8 @@ fn sync_region_labels(world: &mut World) {
 }
 
 fn random_subset<'a>(rng: &mut StdRng, items: &[&'a str]) -> Vec<&'a str> {
-    items.iter()
+    items
+        .iter()
         .copied()
         .filter(|_| rng.random_ratio(3, 5))
         .collect()
@@ -140,7 +141,9 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
             format!("the verified region label of {name} is forged: {value}")
         }
         (5, Some(name), _) => {
-            world.observed.nodes[node_index].labels.remove(labels::NODE_REGION);
+            world.observed.nodes[node_index]
+                .labels
+                .remove(labels::NODE_REGION);
             format!("the verified region label of {name} is gone")
         }
         (6, Some(name), _) => {
@@ -192,7 +195,10 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
         }
         (14, ..) => {
             let region_name = *REGIONS.choose(rng).unwrap();
-            world.observed.regions.retain(|r| r.name_any() != region_name);
+            world
+                .observed
+                .regions
+                .retain(|r| r.name_any() != region_name);
             sync_region_labels(world);
             format!("Region {region_name} is deleted")
         }
@@ -214,12 +220,18 @@ pub fn mutate(world: &mut World, rng: &mut StdRng) -> String {
                 pod.spec.as_mut().unwrap().node_name = Some(node.clone());
             }
             if world.local_volumes {
-                world.observed.volumes.insert(name.clone(), volume_on_node(&node));
+                world
+                    .observed
+                    .volumes
+                    .insert(name.clone(), volume_on_node(&node));
             }
             format!("{name} was bound to {node} by hand")
         }
         (17, Some(node), Some(name)) => {
-            world.observed.volumes.insert(name.clone(), volume_on_node(&node));
+            world
+                .observed
+                .volumes
+                .insert(name.clone(), volume_on_node(&node));
             format!("the volume of {name} is on {node}")
         }
         (18, _, Some(name)) => {

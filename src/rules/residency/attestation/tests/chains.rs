@@ -6,7 +6,10 @@ use std::sync::LazyLock;
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 
-use super::chain::{ChainTail, VerifiedAttestation, AttestationExport, TrustAnchors, StatementMetadata, is_entry_due, next_statement, count_to_prune, verify_chain};
+use super::chain::{
+    AttestationExport, ChainTail, StatementMetadata, TrustAnchors, VerifiedAttestation,
+    count_to_prune, is_entry_due, next_statement, verify_chain,
+};
 use super::signing::{Envelope, NamedKey, PublicKey, SigningKey};
 use super::*;
 
@@ -33,7 +36,13 @@ struct ChainBuilder {
 }
 
 impl ChainBuilder {
-    fn append(&mut self, content: AttestationContent, hours: i64, key: &SigningKey, next_key: Option<&SigningKey>) {
+    fn append(
+        &mut self,
+        content: AttestationContent,
+        hours: i64,
+        key: &SigningKey,
+        next_key: Option<&SigningKey>,
+    ) {
         let now = START + SignedDuration::from_hours(hours);
         let introduces = next_key.map(|k| NamedKey::from(&k.public_key()));
         let tail = self.tail.as_ref();
@@ -72,7 +81,8 @@ fn verifies_key_rotation_and_resolves_repeats() {
     let verdicts: Vec<ResidencyVerdict> = verified.iter().map(|c| c.content.verdict).collect();
     assert_eq!(verdicts[2], ResidencyVerdict::Outside);
     assert_eq!(
-        verdicts.iter()
+        verdicts
+            .iter()
             .filter(|v| **v == ResidencyVerdict::Within)
             .count(),
         5
@@ -183,7 +193,12 @@ fn detects_truncation_only_with_known_head() {
 fn rejects_entry_from_another_chain() {
     let mut export = sample_chain().export();
     let mut other = ChainBuilder::default();
-    other.append(attest(&["us-west"], |_| {}), 0, &SigningKey::from_seed(1), None);
+    other.append(
+        attest(&["us-west"], |_| {}),
+        0,
+        &SigningKey::from_seed(1),
+        None,
+    );
     other.append(compliant_content(), 1, &SigningKey::from_seed(1), None);
     export.entries[1] = other.entries[1].clone();
     assert!(verify_export(&export).unwrap_err().starts_with("entry 2 "));
@@ -209,13 +224,25 @@ fn entry_is_due_hourly_on_change_and_on_violation() {
         (&outside, 0, true),
         (&deleting, 0, true),
     ] {
-        assert_eq!(is_entry_due(last, content, at(seconds)), expected, "{seconds}");
+        assert_eq!(
+            is_entry_due(last, content, at(seconds)),
+            expected,
+            "{seconds}"
+        );
     }
     chain.append(outside.clone(), 1, &SigningKey::from_seed(1), None);
     let after = |s: i64| START + SignedDuration::from_secs(3600 + s);
     assert!(!is_entry_due(chain.tail.as_ref(), &outside, after(1)));
-    assert!(!is_entry_due(chain.tail.as_ref(), &compliant_content(), after(1)));
-    assert!(is_entry_due(chain.tail.as_ref(), &compliant_content(), after(31)));
+    assert!(!is_entry_due(
+        chain.tail.as_ref(),
+        &compliant_content(),
+        after(1)
+    ));
+    assert!(is_entry_due(
+        chain.tail.as_ref(),
+        &compliant_content(),
+        after(31)
+    ));
     // A key rotation is completed immediately.
     chain.append(
         compliant_content(),
@@ -223,7 +250,11 @@ fn entry_is_due_hourly_on_change_and_on_violation() {
         &SigningKey::from_seed(1),
         Some(&SigningKey::from_seed(2)),
     );
-    assert!(is_entry_due(chain.tail.as_ref(), &compliant_content(), after(3601)));
+    assert!(is_entry_due(
+        chain.tail.as_ref(),
+        &compliant_content(),
+        after(3601)
+    ));
 }
 
 /// Built once. Each case modifies a copy.
@@ -365,10 +396,16 @@ fn size_limit_holds_days_of_entries_for_largest_store() {
     let bytes_per_day = size(0) + 23 * size(1);
     assert!(size(0) < chain::MAX_CHAIN_BYTES / 2, "{} bytes", size(0));
     assert!(size(1) < 1_500, "{} bytes", size(1));
-    assert!(chain::MAX_CHAIN_BYTES / bytes_per_day >= 2, "{bytes_per_day} bytes a day");
+    assert!(
+        chain::MAX_CHAIN_BYTES / bytes_per_day >= 2,
+        "{bytes_per_day} bytes a day"
+    );
     let mut typical = ChainBuilder::default();
     typical.append(compliant_content(), 0, &SigningKey::from_seed(1), None);
     let text = serde_json::to_string(&typical.entries[0]).unwrap();
     let bytes_per_day = text.len() + 23 * size(1);
-    assert!(chain::MAX_CHAIN_BYTES / bytes_per_day >= 14, "{bytes_per_day} bytes a day");
+    assert!(
+        chain::MAX_CHAIN_BYTES / bytes_per_day >= 14,
+        "{bytes_per_day} bytes a day"
+    );
 }

@@ -1,0 +1,139 @@
+//! Creates a store that spans several Kubernetes clusters, one per region, by following the steps
+//! in the manual.
+//!
+//! [`mod@bench`] measures such a store.
+
+pub mod bench;
+mod commit_rate;
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+
+use crate::harness::{Harness, TestNamespace};
+use crate::object_store::{self, ObjectStore, SIGNING_REGION, secret_key_ref};
+use crate::topology::{REGIONS, Region};
+
+/// Name of the multi-cluster store.
+pub const STORE: &str = "books";
+/// Host name of the witness's object store. For a two-cluster store it runs in the third cluster,
+/// which has no instance.
+const WITNESS_HOST: &str = "objects.example.com";
+const WITNESS_BUCKET: &str = "witness";
+const POLICY_NAME: &str = "everywhere";
+
+/// Returns a ResidencyPolicy that permits every region.
+fn policy() -> Value {
+    let all_regions: Vec<&str> = REGIONS.iter().map(|r| r.name).collect();
+    json!({
+        "apiVersion": "domicile.dev/v1alpha1", "kind": "ResidencyPolicy", "metadata": { "name": POLICY_NAME },
+        "spec": { "basis": "Policy", "citation": "End-to-end tests", "permits": [
+            { "data": "Primary", "regions": all_regions }, { "data": "Standby", "regions": all_regions },
+        ] },
+    })
+}
+
+/// Returns the manifest of a store with one cluster in each of `regions`. The first cluster
+/// bootstraps the database.
+fn manifest(scope: &TestNamespace, regions: &[Region]) -> Value {
+    let clusters = regions.iter().zip([1, 101, 201]).map(|(region, first_instance)| {
+        // Stores in other namespaces use the same instance names, so the address includes the
+        // namespace.
+        let address = format!("{{instance}}.{}.{}.example.com", scope.namespace, region.name);
+        json!({
+            "name": region.name, "firstInstance": first_instance, "address": address,
+            "placement": [{ "region": region.name, "instances": 1 }], "service": { "type": "LoadBalancer" },
+        })
+    });
+    let clusters: Vec<Value> = clusters.collect();
+    scope.store_manifest(STORE, &[], |store| {
+        let spec = &mut store["spec"];
+        spec.as_object_mut().map(|spec| spec.remove("placement"));
+        spec["residencyPolicyRef"]["name"] = json!(POLICY_NAME);
+        spec["sharedSecretRef"] = json!({ "name": format!("{STORE}-shared") });
+        spec["clusters"] = json!(clusters);
+        if regions.len() == 2 {
+            spec["durability"] = json!("Preferred");
+            spec["witness"] = json!({ "s3": {
+                "bucket": WITNESS_BUCKET, "endpoint": format!("http://{WITNESS_HOST}:9000"), "signingRegion": SIGNING_REGION,
+                "accessKeyIdFrom": secret_key_ref("id"), "secretAccessKeyFrom": secret_key_ref("secret"),
+            } });
+        }
+    })
+}
+
+/// Creates the store in a fresh namespace of each cluster and waits until it is ready. Returns the
+/// namespaces in the order of [`REGIONS`].
+pub async fn create_store(namespace: &str) -> Result<Vec<TestNamespace>> {
+    let scopes = create_namespaces(namespace).await?;
+    create_store_in(&scopes).await?;
+    Ok(scopes)
+}
+
+/// Like [`create_store`], but uses only the first two clusters, with a witness bucket in the third.
+/// Returns the store's namespaces and the witness's namespace.
+pub async fn create_store_with_witness(
+    namespace: &str,
+) -> Result<(Vec<TestNamespace>, TestNamespace)> {
+    let mut scopes = create_namespaces(namespace).await?;
+    let (witness_scope, [.., region]) = (scopes.pop().context("no cluster")?, REGIONS);
+    let witness_store = ObjectStore {
+        region: region.label,
+        bucket: WITNESS_BUCKET,
+        external_hostname: Some(WITNESS_HOST),
+    };
+    witness_store.start(&witness_scope).await?;
+    for scope in &scopes {
+        scope.apply(&object_store::secret(namespace)).await?;
+    }
+    create_store_in(&scopes).await?;
+    Ok((scopes, witness_scope))
+}
+
+/// Applies the policy and creates a fresh namespace in each cluster.
+async fn create_namespaces(namespace: &str) -> Result<Vec<TestNamespace>> {
+    let mut scopes = Vec::new();
+    for region in REGIONS {
+        let harness = Harness::attach_in_region(region.name).await?;
+        harness.testbed.apply(&policy().to_string()).await?;
+        scopes.push(harness.fresh_namespace(namespace).await?);
+    }
+    Ok(scopes)
+}
+
+async fn create_store_in(scopes: &[TestNamespace]) -> Result<()> {
+    let first = scopes.first().context("no cluster")?;
+    let shared_secret = ["shared-secret", STORE, "-n", &first.namespace];
+    let shared_secret = first.harness().testbed.domicile(&shared_secret).await?;
+    let regions = REGIONS.get(..scopes.len()).context("too many clusters")?;
+    for scope in scopes {
+        let apply = ["apply", "-n", &scope.namespace, "-f", "-"];
+        scope
+            .harness()
+            .testbed
+            .kubectl_with_input(&apply, &shared_secret)
+            .await?;
+        scope.apply(&manifest(scope, regions)).await?;
+    }
+    wait_for_ready(scopes).await
+}
+
+/// Returns the region of an instance. Each cluster numbers its instances in its own block of 100.
+fn instance_region(instance: &str) -> Result<Region> {
+    let number = instance.rsplit('-').next().and_then(|n| n.parse().ok());
+    let region = number.and_then(|n: usize| REGIONS.get(n / 100));
+    region
+        .copied()
+        .with_context(|| format!("no cluster has {instance:?}"))
+}
+
+/// Waits until the store is Ready and Durable in every cluster. With `durability: Preferred`, it
+/// becomes Durable only after it is Ready.
+pub async fn wait_for_ready(scopes: &[TestNamespace]) -> Result<()> {
+    for scope in scopes {
+        scope.wait_for_ready(STORE).await?;
+        scope
+            .wait_for_condition(STORE, "Durable", "True", "")
+            .await?;
+    }
+    Ok(())
+}

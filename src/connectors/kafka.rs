@@ -1,0 +1,242 @@
+//! The Kafka connector, which erases and exports records whose keys contain a data subject's
+//! identifiers.
+//!
+//! On a compacted topic, the connector writes a tombstone to every partition that has the data
+//! subject's records, and the log cleaner removes the records later. A probe therefore always
+//! reports a residue deadline, which follows from the topic's configuration. Nothing is written to
+//! a topic that is erased by retention. All of a target's topics are validated before the first
+//! write.
+
+mod checks;
+mod client;
+mod connection;
+mod erase;
+mod error;
+mod export;
+mod reader;
+mod sasl;
+mod topic_config;
+mod topic_rule;
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+
+use self::client::{KafkaClient, TopicMetadata};
+use self::connection::SecurityConfig;
+use self::sasl::SaslCredentials;
+use self::topic_rule::TopicRule;
+use domicile_api::rights_targets::{SaslMechanism, files};
+use domicile_erasure::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+};
+use domicile_erasure::credentials::read_secret;
+use domicile_erasure::export::ExportWriter;
+use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::{KafkaCluster, Target};
+use domicile_shared::postgres::tls_client_config;
+
+/// The connector for the topics of one Kafka cluster.
+pub struct KafkaConnector {
+    /// The directory with `ca.crt`, `username` and `password`, as far as the cluster requires them.
+    credentials_dir: PathBuf,
+    brokers: Vec<String>,
+    tls: bool,
+    mechanism: Option<SaslMechanism>,
+    rules: Vec<TopicRule>,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_client: Mutex<Option<KafkaClient>>,
+    probe_client: Mutex<Option<KafkaClient>>,
+}
+
+/// A data subject's possible record keys for each rule, or the error that prevented building them.
+type SubjectKeys = Result<Vec<BTreeSet<Bytes>>, TargetError>;
+
+impl KafkaConnector {
+    /// Creates the connector without connecting. Fails if a key template is invalid.
+    pub fn new(
+        target: &Target,
+        cluster: &KafkaCluster,
+        credentials_dir: &Path,
+        limits: ConnectorLimits,
+    ) -> anyhow::Result<Self> {
+        let rules = cluster.topics.iter().map(TopicRule::new);
+        Ok(Self {
+            credentials_dir: credentials_dir.join(&target.name),
+            brokers: cluster.brokers.clone(),
+            tls: cluster.tls,
+            mechanism: cluster.mechanism,
+            rules: rules.collect::<anyhow::Result<_>>()?,
+            residue: declared_residue(target),
+            limits,
+            erase_client: Mutex::new(None),
+            probe_client: Mutex::new(None),
+        })
+    }
+
+    /// Builds the TLS and SASL settings from the current credential files.
+    fn security_config(&self) -> Result<SecurityConfig, TargetError> {
+        let read = |file| read_secret(&self.credentials_dir, file);
+        let tls = if self.tls {
+            let ca_cert = read(files::CA)?;
+            let config = tls_client_config(Some(ca_cert.as_bytes()), None)
+                .map_err(|message| TargetError::new(FailureReason::Credentials, message))?;
+            Some(Arc::new(config))
+        } else {
+            None
+        };
+        let sasl = match self.mechanism {
+            Some(mechanism) => Some(SaslCredentials {
+                mechanism,
+                username: read(files::USERNAME)?,
+                password: read(files::PASSWORD)?,
+            }),
+            None => None,
+        };
+        Ok(SecurityConfig { tls, sasl })
+    }
+
+    /// Takes the cached client out of `slot` if it still works, or else connects. The caller
+    /// returns it with `release_client`.
+    async fn acquire_client(
+        &self,
+        slot: &Mutex<Option<KafkaClient>>,
+    ) -> Result<KafkaClient, TargetError> {
+        let cached = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(mut client) = cached.filter(KafkaClient::is_usable) {
+            match client.ping().await {
+                Ok(()) => return Ok(client),
+                // The broker may have restarted since the last use.
+                Err(e) if e.reason == FailureReason::Unreachable => {}
+                Err(e) => return Err(e),
+            }
+        }
+        KafkaClient::connect(&self.brokers, self.security_config()?, self.limits).await
+    }
+
+    /// Acquires a client, fetches the metadata of every rule's topic, and checks that each topic
+    /// supports its rule.
+    async fn connect_and_validate(
+        &self,
+        slot: &Mutex<Option<KafkaClient>>,
+    ) -> Result<(KafkaClient, Vec<TopicMetadata>), TargetError> {
+        let mut client = self.acquire_client(slot).await?;
+        let names: Vec<&str> = self.rules.iter().map(|rule| rule.topic.as_str()).collect();
+        let topics = client.describe_topics(&names).await?;
+        for (rule, topic) in self.rules.iter().zip(&topics) {
+            validate_cleanup_policy(rule, topic)?;
+        }
+        Ok((client, topics))
+    }
+
+    fn subject_keys(&self, subjects: &[Subject<'_>]) -> Vec<SubjectKeys> {
+        let keys_for = |subject: &Subject<'_>| {
+            let rules = self.rules.iter();
+            rules
+                .map(|rule| rule.keys_for(subject.identifiers))
+                .collect()
+        };
+        subjects.iter().map(keys_for).collect()
+    }
+
+    /// Applies the timeout for a whole operation.
+    async fn with_timeout<T>(
+        &self,
+        operation: impl Future<Output = Result<T, TargetError>> + Send,
+    ) -> Result<T, TargetError> {
+        let timeout = self.limits.operation;
+        let result = tokio::time::timeout(timeout, Box::pin(operation)).await;
+        result.unwrap_or_else(|_| {
+            let message = format!(
+                "timed out after {}s reading the Kafka topics",
+                timeout.as_secs()
+            );
+            Err(TargetError::new(FailureReason::Timeout, message).mark_maybe_applied())
+        })
+    }
+}
+
+/// Caches a client for the next operation.
+fn release_client(slot: &Mutex<Option<KafkaClient>>, client: KafkaClient) {
+    *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(client);
+}
+
+/// Returns the keys of all data subjects in a batch for one rule.
+fn keys_for_rule(batch: &[SubjectKeys], rule_index: usize) -> HashSet<Bytes> {
+    let keys = batch
+        .iter()
+        .flatten()
+        .filter_map(|keys| keys.get(rule_index));
+    keys.flatten().cloned().collect()
+}
+
+/// Checks that the topic's cleanup policy supports the rule's erasure method.
+fn validate_cleanup_policy(rule: &TopicRule, topic: &TopicMetadata) -> Result<(), TargetError> {
+    let (name, config) = (&topic.name, &topic.config);
+    let message = if rule.is_retention_only() {
+        if config.retention_bound().is_some() {
+            return Ok(());
+        }
+        if config.compacted {
+            let message = format!(
+                "Kafka topic {name} is compacted (cleanup.policy), so its records can outlive retention.ms. Use erasedBy: Tombstone, \
+                 or set cleanup.policy to delete only"
+            );
+            return Err(TargetError::new(FailureReason::Refused, message));
+        }
+        format!(
+            "Kafka topic {name} retains records indefinitely, so erasedBy: Retention would never remove them. Set \
+             cleanup.policy=delete and a finite retention.ms, or enable compaction and use erasedBy: Tombstone"
+        )
+    } else {
+        if config.compacted {
+            return Ok(());
+        }
+        format!(
+            "Kafka topic {name} is not compacted (cleanup.policy), so tombstones would not remove any records. Enable compaction, or \
+             use erasedBy: Retention"
+        )
+    };
+    Err(TargetError::new(FailureReason::Refused, message))
+}
+
+impl Connector for KafkaConnector {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.with_timeout(self.erase_subjects(subjects)).boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erased: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.with_timeout(self.probe_subjects(subjects, erased))
+            .boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.with_timeout(self.export_subject(subject, writer))
+            .boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.with_timeout(self.check_target()).boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}

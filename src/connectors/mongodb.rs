@@ -1,0 +1,401 @@
+//! The MongoDB connector, which erases and exports documents whose fields hold a data subject's
+//! identifiers.
+//!
+//! Erased data remains for some time in the oplog, the journal and the data files of every member,
+//! so a probe always reports a residue deadline. All of a target's collections are validated before
+//! the first write.
+
+mod array_elements;
+mod checks;
+mod client;
+mod collections;
+mod count;
+mod erase;
+mod error;
+mod export;
+mod json;
+mod queries;
+mod sampling;
+mod validation;
+mod values;
+
+use std::path::{Path, PathBuf};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use mongodb::bson;
+use serde_json::{Map, Value, json};
+
+use self::client::{ClientCache, MongoClient, Topology};
+use self::collections::validate_collection;
+use self::count::ReadOptions;
+use self::queries::SubjectQuery;
+use self::validation::validate_rules;
+use domicile_api::rights_targets::{CollectionErasure, IdentifierRequirements};
+use domicile_erasure::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+    residue_or_default,
+};
+use domicile_erasure::export::ExportWriter;
+use domicile_erasure::identifiers::check_requirements;
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::Target;
+
+/// Minimum residue period if a secondary is unavailable or lagging. A longer `residueDays` takes
+/// precedence.
+const LAGGING_SECONDARY_RESIDUE_DAYS: u32 = 30;
+/// The evidence key for the erasure's oplog timestamp.
+const OPLOG_POSITION_KEY: &str = "position";
+
+/// The connector for one MongoDB database.
+pub struct MongoDbConnector {
+    /// The directory with `url` and, optionally, `ca.crt`.
+    credentials_dir: PathBuf,
+    rules: Vec<CollectionErasure>,
+    requirements: IdentifierRequirements,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_client: ClientCache,
+    probe_client: ClientCache,
+}
+
+/// The state of one data subject during an erasure or a probe.
+struct SubjectState {
+    /// One query per rule.
+    queries: Vec<SubjectQuery>,
+    /// The number of matching documents for each rule.
+    counts: Vec<u64>,
+    error: Option<TargetError>,
+}
+
+/// One entry per data subject, in input order. An entry is an error if an identifier is missing or
+/// invalid.
+type SubjectStates = Vec<Result<SubjectState, TargetError>>;
+
+impl MongoDbConnector {
+    /// Creates the connector without connecting. Fails if a rule is invalid.
+    pub fn new(
+        target: &Target,
+        rules: &[CollectionErasure],
+        credentials_dir: &Path,
+        limits: ConnectorLimits,
+    ) -> anyhow::Result<Self> {
+        validate_rules(rules)?;
+        Ok(Self {
+            credentials_dir: credentials_dir.join(&target.name),
+            rules: rules.to_vec(),
+            requirements: target.system.requirements(),
+            residue: declared_residue(target),
+            limits,
+            erase_client: ClientCache::default(),
+            probe_client: ClientCache::default(),
+        })
+    }
+
+    /// Connects, and checks that the server is the primary and that every rule's collection is
+    /// usable.
+    async fn connect_and_validate(
+        &self,
+        cache: &ClientCache,
+    ) -> Result<(MongoClient, Topology), TargetError> {
+        let client = MongoClient::open(&self.credentials_dir, cache, &self.limits).await?;
+        let topology = client.topology(&self.limits).await?;
+        let collections = client.list_collections(&self.rules, &self.limits).await?;
+        for rule in &self.rules {
+            validate_collection(rule, &collections, client.database.name())?;
+        }
+        Ok((client, topology))
+    }
+
+    /// Builds a data subject's query for each rule.
+    fn subject_queries(&self, subject: Subject<'_>) -> Result<Vec<SubjectQuery>, TargetError> {
+        check_requirements(subject.identifiers, &self.requirements)?;
+        let rules = self.rules.iter();
+        rules
+            .map(|rule| SubjectQuery::new(rule, subject.identifiers))
+            .collect()
+    }
+
+    fn subject_states(&self, subjects: &[Subject<'_>]) -> SubjectStates {
+        let states = subjects.iter().map(|subject| {
+            Ok(SubjectState {
+                queries: self.subject_queries(*subject)?,
+                counts: Vec::new(),
+                error: None,
+            })
+        });
+        states.collect()
+    }
+
+    fn primary_read_options(&self) -> ReadOptions {
+        ReadOptions {
+            timeout: self.limits.response,
+            ..ReadOptions::default()
+        }
+    }
+
+    async fn erase_subjects(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let (client, _) = self.connect_and_validate(&self.erase_client).await?;
+        let mut states = self.subject_states(subjects);
+        let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
+        let (mut operation_time, mut erased_uncounted) = (None, false);
+        for (rule_index, rule) in self.rules.iter().enumerate() {
+            if active.is_empty() {
+                break;
+            }
+            let queries = queries_for_rule(&active, rule_index);
+            let counts = client
+                .count_documents(rule, &queries, &self.primary_read_options())
+                .await?;
+            let expected = counts.iter().sum();
+            // Write even if nothing matched. If the server is no longer the primary, the count may
+            // be stale, and the write then fails.
+            let erasing = client.erase_batch(rule, &queries, expected, &self.limits);
+            let result = erasing.await.map_err(TargetError::mark_maybe_applied)?;
+            operation_time = operation_time.max(result.operation_time);
+            erased_uncounted |= result.documents > expected;
+            for (state, count) in active.iter_mut().zip(counts) {
+                state.counts.push(count);
+            }
+            for (index, error) in result.errors {
+                if let Some(state) = active.get_mut(index) {
+                    state.error.get_or_insert(error);
+                }
+            }
+        }
+        let results = states.into_iter().map(|state| {
+            let state = state?;
+            match state.error {
+                Some(error) => Err(error),
+                None => Ok(self.build_evidence(&state.counts, operation_time, erased_uncounted)),
+            }
+        });
+        Ok(results.collect())
+    }
+
+    /// Builds the evidence from the document counts per rule. `erased_uncounted` means that
+    /// documents written after the count were erased too, and cannot be attributed to a data
+    /// subject.
+    fn build_evidence(
+        &self,
+        counts: &[u64],
+        operation_time: Option<bson::Timestamp>,
+        erased_uncounted: bool,
+    ) -> Evidence {
+        let mut evidence = Map::new();
+        evidence.insert("documents".into(), self.counts_by_collection(counts));
+        let any_found = counts.iter().any(|count| *count > 0);
+        if any_found || !erased_uncounted {
+            evidence.insert(Evidence::FOUND.into(), json!(any_found));
+        }
+        if let Some(operation_time) = operation_time {
+            evidence.insert(
+                OPLOG_POSITION_KEY.into(),
+                json!([operation_time.time, operation_time.increment]),
+            );
+        }
+        Evidence(evidence)
+    }
+
+    fn counts_by_collection(&self, counts: &[u64]) -> Value {
+        let mut documents: Map<String, Value> = Map::new();
+        for (rule, count) in self.rules.iter().zip(counts) {
+            // Several rules can name the same collection.
+            let previous = documents.get(&rule.collection).and_then(Value::as_u64);
+            documents.insert(
+                rule.collection.clone(),
+                json!(count + previous.unwrap_or(0)),
+            );
+        }
+        documents.into()
+    }
+
+    async fn probe_subjects(
+        &self,
+        subjects: &[Subject<'_>],
+        erasure_evidence: &[Evidence],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let (client, topology) = self.connect_and_validate(&self.probe_client).await?;
+        let mut states = self.subject_states(subjects);
+        let mut active: Vec<&mut SubjectState> = states.iter_mut().flatten().collect();
+        let options = ReadOptions {
+            // A stale primary never reaches the erasure's oplog position, so it cannot answer. On a
+            // sharded cluster, mongos has its own clock.
+            after: erasure_evidence
+                .iter()
+                .filter_map(oplog_position)
+                .max()
+                .filter(|_| !topology.sharded),
+            ..self.primary_read_options()
+        };
+        for (rule_index, rule) in self.rules.iter().enumerate() {
+            let counts = client
+                .count_documents(rule, &queries_for_rule(&active, rule_index), &options)
+                .await?;
+            for (state, count) in active.iter_mut().zip(counts) {
+                state.counts.push(count);
+            }
+        }
+        active.retain(|state| state.counts.iter().all(|count| *count == 0));
+        let absent = if active.is_empty() {
+            Presence::Present
+        } else {
+            let queries: Vec<Vec<&SubjectQuery>> = (0..self.rules.len())
+                .map(|rule_index| queries_for_rule(&active, rule_index))
+                .collect();
+            let counting =
+                client.count_confirmed_secondaries(&self.rules, &queries, &topology, &self.limits);
+            let confirmed_secondaries = counting.await;
+            let oplog_days = if topology.sharded {
+                None
+            } else {
+                client.oplog_window_days(&self.limits).await?
+            };
+            self.absent_presence(&topology, confirmed_secondaries, oplog_days)
+        };
+        let results = states.into_iter().map(|state| {
+            let is_present = state?.counts.iter().any(|count| *count > 0);
+            Ok(if is_present {
+                Presence::Present
+            } else {
+                absent.clone()
+            })
+        });
+        Ok(results.collect())
+    }
+
+    /// Builds the probe result for a data subject without matching documents, including the time by
+    /// which the residue is gone.
+    fn absent_presence(
+        &self,
+        topology: &Topology,
+        confirmed_secondaries: usize,
+        oplog_days: Option<u32>,
+    ) -> Presence {
+        let now = Timestamp::now();
+        let mut evidence = Map::new();
+        let read_from = if topology.sharded {
+            "primary of every shard"
+        } else {
+            "primary"
+        };
+        evidence.insert("readFrom".into(), json!(read_from));
+        evidence.insert("readAt".into(), json!(now));
+        let mut days = residue_or_default(self.residue, &mut evidence).days;
+        if self.residue.is_none() {
+            days = days.max(topology.default_residue_days());
+        }
+        let lagging = topology
+            .secondaries
+            .len()
+            .saturating_sub(confirmed_secondaries);
+        if !topology.secondaries.is_empty() {
+            let secondaries = json!({"showIt": confirmed_secondaries, "awayOrBehind": lagging});
+            evidence.insert("secondaries".into(), secondaries);
+        }
+        if lagging > 0 {
+            days = days.max(LAGGING_SECONDARY_RESIDUE_DAYS);
+        }
+        match oplog_days {
+            Some(oplog_days) => {
+                evidence.insert("oplogDays".into(), json!(oplog_days));
+                days = days.max(oplog_days);
+            }
+            // A standalone server has no oplog.
+            None if topology.sharded || topology.operation_time.is_some() => {
+                evidence.insert("oplog".into(), json!("not read"));
+            }
+            None => {}
+        }
+        if topology.atlas {
+            evidence.insert("notRead".into(), json!(["Online Archive"]));
+        }
+        Presence::Absent {
+            evidence: Evidence(evidence),
+            residue_until: Some(Residue { days }.expires_at(now)),
+        }
+    }
+
+    async fn export_subject(
+        &self,
+        subject: Subject<'_>,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<Evidence, TargetError> {
+        let queries = self.subject_queries(subject)?;
+        let (client, _) = self.connect_and_validate(&self.probe_client).await?;
+        let counts = client
+            .export(&self.rules, &queries, writer, &self.limits)
+            .await?;
+        Ok(self.build_evidence(&counts, None, false))
+    }
+}
+
+/// Returns each data subject's query for one rule.
+fn queries_for_rule<'p>(
+    states: &'p [&mut SubjectState],
+    rule_index: usize,
+) -> Vec<&'p SubjectQuery> {
+    states
+        .iter()
+        .filter_map(|state| state.queries.get(rule_index))
+        .collect()
+}
+
+/// Reads the oplog timestamp from an erasure's evidence.
+fn oplog_position(erasure_evidence: &Evidence) -> Option<bson::Timestamp> {
+    let [time, increment] = erasure_evidence
+        .0
+        .get(OPLOG_POSITION_KEY)?
+        .as_array()?
+        .as_slice()
+    else {
+        return None;
+    };
+    let to_u32 = |value: &Value| u32::try_from(value.as_u64()?).ok();
+    Some(bson::Timestamp {
+        time: to_u32(time)?,
+        increment: to_u32(increment)?,
+    })
+}
+
+impl Connector for MongoDbConnector {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.limits
+            .with_timeout(self.erase_subjects(subjects))
+            .boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erasure_evidence: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.limits
+            .with_timeout(self.probe_subjects(subjects, erasure_evidence))
+            .boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_subject(subject, writer).boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.limits.with_timeout(self.check_target()).boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}

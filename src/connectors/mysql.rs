@@ -1,0 +1,257 @@
+//! The connector for MySQL and MariaDB, which erases a data subject's rows from all tables in one
+//! transaction.
+//!
+//! Erasures and probes use separate cached connections. [`catalog`] reads the table definitions,
+//! [`rules`] resolves the workflow's rules against them, [`row_query`] finds candidate rows, and
+//! [`columns`] decides which of them match.
+//!
+//! The server's comparison never decides whether two values are equal. A connection in an uncertain
+//! state is never reused.
+
+mod binlog;
+mod catalog;
+mod checks;
+mod cleared_column;
+mod columns;
+mod connection;
+mod erase;
+mod error;
+mod export;
+mod legacy_text;
+mod probe;
+mod related_tables;
+mod row_query;
+mod rules;
+mod shared_rows;
+mod table_columns;
+mod url;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::sync::Mutex;
+
+use self::catalog::{Catalog, ForeignKeyRows, QualifiedName};
+use self::connection::MySqlConnection;
+use self::related_tables::FOREIGN_KEYS_MAX_AGE;
+use self::rules::{ResolvedRule, qualified_name, resolve_rules};
+use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
+use domicile_api::table_name;
+use domicile_erasure::bisection::{BatchItem, ConnectorError, PendingResults, validate_subjects};
+use domicile_erasure::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+};
+use domicile_erasure::export::{ExportWriter, TableColumns};
+use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::Target;
+
+/// Maximum number of data subjects per transaction. It limits the impact of a poison item and the
+/// length of conditions.
+const MAX_BATCH_SIZE: usize = 100;
+
+/// The connector for one MySQL or MariaDB server.
+pub struct MySqlConnector {
+    /// The directory with `url` and, optionally, `ca.crt`.
+    credentials_dir: PathBuf,
+    rules: Vec<TableErasure>,
+    requirements: IdentifierRequirements,
+    /// The names of the identifiers that each rule uses.
+    rule_identifiers: Vec<Vec<String>>,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_connection: Mutex<Option<MySqlConnection>>,
+    probe_connection: Mutex<Option<MySqlConnection>>,
+    /// The foreign keys of all tables of the listed databases, and when they were read.
+    foreign_keys: Mutex<Option<(Instant, Arc<ForeignKeyRows>)>>,
+}
+
+/// Quotes an SQL identifier.
+fn quote_identifier(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// Quotes a table name from the workflow, which may be qualified with a database.
+fn quote_table_name(name: &str) -> String {
+    match table_name::split(name) {
+        (Some(schema), table) => {
+            format!("{}.{}", quote_identifier(&schema), quote_identifier(&table))
+        }
+        (None, table) => quote_identifier(&table),
+    }
+}
+
+impl MySqlConnector {
+    /// Creates the connector without connecting.
+    #[must_use]
+    pub fn new(
+        target: &Target,
+        rules: &[TableErasure],
+        credentials_dir: &Path,
+        limits: ConnectorLimits,
+    ) -> Self {
+        Self {
+            credentials_dir: credentials_dir.join(&target.name),
+            rules: rules.to_vec(),
+            requirements: target.system.requirements(),
+            rule_identifiers: target.system.needs(),
+            residue: declared_residue(target),
+            limits,
+            erase_connection: Mutex::new(None),
+            probe_connection: Mutex::new(None),
+            foreign_keys: Mutex::new(None),
+        }
+    }
+
+    fn partition_subjects<'a, T>(
+        &self,
+        subjects: &'a [Subject<'a>],
+    ) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
+        validate_subjects(subjects, &self.requirements, &self.rule_identifiers)
+    }
+
+    /// Takes the cached connection out of `slot`, or opens a new one. Also returns whether the
+    /// connection is reused.
+    ///
+    /// The slot stays empty during the operation, so that a canceled operation cannot leave an open
+    /// transaction in it.
+    async fn acquire_connection(
+        &self,
+        slot: &mut Option<MySqlConnection>,
+        program_name: &str,
+    ) -> Result<(MySqlConnection, bool), ConnectorError> {
+        if let Some(connection) = slot.take() {
+            return Ok((connection, true));
+        }
+        let result = MySqlConnection::open(&self.credentials_dir, &self.limits, program_name).await;
+        Ok((result.map_err(ConnectorError::for_batch)?, false))
+    }
+
+    /// Rolls back after an error, and caches the connection if it is still usable. Returns whether
+    /// to retry the operation at once.
+    ///
+    /// A retry is due if a reused connection was lost, for example by a server restart. There is no
+    /// retry after a timeout, or if the erasure may have been applied: the second attempt would
+    /// find no rows, and report that there never were any.
+    async fn release_connection(
+        &self,
+        slot: &mut Option<MySqlConnection>,
+        (mut connection, reused): (MySqlConnection, bool),
+        error: Option<&ConnectorError>,
+    ) -> bool {
+        let Some(error) = error else {
+            *slot = Some(connection);
+            return false;
+        };
+        if error.connection_broken {
+            return reused
+                && error.failure.reason != FailureReason::Timeout
+                && !error.failure.maybe_applied;
+        }
+        if connection
+            .execute("ROLLBACK", "roll back the transaction")
+            .await
+            .is_ok()
+        {
+            *slot = Some(connection);
+        }
+        false
+    }
+
+    /// Reads the catalog and resolves the rules for an erasure or a probe.
+    async fn load_rules(
+        &self,
+        connection: &mut MySqlConnection,
+    ) -> Result<(Vec<ResolvedRule>, Catalog), ConnectorError> {
+        if self.rules.iter().all(|rule| rule.referenced_by.is_empty()) {
+            return self
+                .resolve_with_catalog(connection, FOREIGN_KEYS_MAX_AGE, Vec::new())
+                .await;
+        }
+        // An invisible foreign key, or one that is newer than the cache, would make a shared row
+        // appear to belong to one data subject.
+        if let Some(grant) = self.missing_catalog_grant(connection).await? {
+            let detail = format!(
+                "referencedBy requires that the database user can see all foreign keys, to check whether a row is shared: {grant}"
+            );
+            return Err(ConnectorError::for_batch(TargetError::new(
+                FailureReason::Refused,
+                detail,
+            )));
+        }
+        self.resolve_with_catalog(connection, Duration::ZERO, Vec::new())
+            .await
+    }
+
+    /// Reads the listed tables and those in `names` from the catalog, and resolves the rules against them. The foreign keys of
+    /// other tables may be up to `max_age` old.
+    async fn resolve_with_catalog(
+        &self,
+        connection: &mut MySqlConnection,
+        max_age: Duration,
+        mut names: Vec<QualifiedName>,
+    ) -> Result<(Vec<ResolvedRule>, Catalog), ConnectorError> {
+        let database = connection.database.clone();
+        names.extend(
+            self.rules
+                .iter()
+                .map(|r| qualified_name(&r.table, &database)),
+        );
+        names.sort_unstable();
+        names.dedup();
+        let foreign_keys = self.foreign_keys(connection, max_age).await?;
+        let catalog = connection.read_catalog(&names, &foreign_keys).await?;
+        let rules =
+            resolve_rules(&self.rules, &catalog, &database).map_err(ConnectorError::for_batch)?;
+        Ok((rules, catalog))
+    }
+
+    /// Returns the timeout for statements that may read many rows. It is long, because the server
+    /// keeps running a statement that the client has abandoned.
+    fn query_timeout(&self) -> Duration {
+        self.limits.response
+    }
+}
+
+impl Connector for MySqlConnector {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase_subjects(subjects).boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erased: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.probe_subjects(subjects, erased).boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_subject(subject, writer).boxed()
+    }
+
+    fn table_columns<'a>(
+        &'a self,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
+        self.read_table_columns(tables).boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.check_target().boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}

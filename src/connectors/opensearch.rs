@@ -1,0 +1,333 @@
+//! Connector for OpenSearch and Elasticsearch. Finds a data subject's documents by exact matches on
+//! identifier fields.
+//!
+//! Erasures and probes count each data subject's documents on every shard after a refresh. Deleted
+//! documents remain in segment files until a merge, so a successful probe always reports a residue
+//! period. Nothing is deleted before the indices of all rules have been validated.
+
+mod array_elements;
+mod checks;
+mod client;
+mod coverage;
+mod erase;
+mod error;
+mod export;
+mod indices;
+mod mappings;
+mod queries;
+mod responses;
+mod validation;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use self::client::OpenSearchClient;
+use self::erase::{PendingSubject, RuleEraser};
+use self::indices::ResolvedIndices;
+use self::queries::{SubjectQuery, subject_query};
+use self::validation::validate_rules;
+use domicile_api::rights_targets::{IdentifierRequirements, IndexErasure};
+use domicile_erasure::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+    merge_results, residue_or_default,
+};
+use domicile_erasure::credentials::read_url_and_ca;
+use domicile_erasure::export::ExportWriter;
+use domicile_erasure::identifiers::check_requirements;
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::Target;
+
+/// The connector for one cluster.
+pub struct OpenSearch {
+    /// The directory that holds `url` and optionally `ca.crt`.
+    credentials: PathBuf,
+    rules: Vec<IndexErasure>,
+    requirements: IdentifierRequirements,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_client: Mutex<Option<OpenSearchClient>>,
+    probe_client: Mutex<Option<OpenSearchClient>>,
+}
+
+/// The queries and results for one data subject of a batch.
+struct BatchMember {
+    /// One query per rule.
+    queries: Vec<SubjectQuery>,
+    /// Number of matching documents per rule.
+    counts: Vec<u64>,
+    failure: Option<TargetError>,
+}
+
+impl OpenSearch {
+    /// Creates the connector without connecting. Fails if a rule would match every document or miss
+    /// part of a data subject's data.
+    pub fn new(
+        target: &Target,
+        rules: &[IndexErasure],
+        credentials: &Path,
+        limits: ConnectorLimits,
+    ) -> anyhow::Result<Self> {
+        validate_rules(rules)?;
+        Ok(Self {
+            credentials: credentials.join(&target.name),
+            rules: rules.to_vec(),
+            requirements: target.system.requirements(),
+            residue: declared_residue(target),
+            limits,
+            erase_client: Mutex::new(None),
+            probe_client: Mutex::new(None),
+        })
+    }
+
+    /// Returns the slot's client, and replaces it first if the credentials have changed. Each slot
+    /// has its own connection pool.
+    fn client(
+        &self,
+        slot: &Mutex<Option<OpenSearchClient>>,
+    ) -> Result<OpenSearchClient, TargetError> {
+        let (url, ca) = read_url_and_ca(&self.credentials)?;
+        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let cached = slot.take();
+        let cached = cached.filter(|client| client.has_credentials(&url, ca.as_deref()));
+        let client = match cached {
+            Some(client) => client,
+            None => OpenSearchClient::new(url, ca, &self.limits)?,
+        };
+        *slot = Some(client.clone());
+        Ok(client)
+    }
+
+    /// Resolves the indices of every rule.
+    async fn resolve_indices(
+        &self,
+        client: &OpenSearchClient,
+    ) -> Result<Vec<ResolvedIndices>, TargetError> {
+        let mut all_indices = Vec::with_capacity(self.rules.len());
+        for rule in &self.rules {
+            all_indices.push(ResolvedIndices::fetch(client, rule).await?);
+        }
+        Ok(all_indices)
+    }
+
+    /// Builds the queries for the data subjects with usable identifiers. Also returns one optional
+    /// failure per input subject.
+    fn prepare_batch(
+        &self,
+        all_indices: &[ResolvedIndices],
+        subjects: &[Subject<'_>],
+    ) -> (Vec<BatchMember>, Vec<Option<TargetError>>) {
+        let mut batch = Vec::with_capacity(subjects.len());
+        let mut failures = Vec::with_capacity(subjects.len());
+        for subject in subjects {
+            let rules = self.rules.iter().zip(all_indices);
+            let queries = rules
+                .map(|(rule, indices)| subject_query(rule, &indices.fields, subject.identifiers));
+            let validation = check_requirements(subject.identifiers, &self.requirements);
+            match validation
+                .and_then(|()| queries.collect::<Result<Vec<SubjectQuery>, TargetError>>())
+            {
+                Ok(queries) => {
+                    batch.push(BatchMember {
+                        queries,
+                        counts: Vec::new(),
+                        failure: None,
+                    });
+                    failures.push(None);
+                }
+                Err(failure) => failures.push(Some(failure)),
+            }
+        }
+        (batch, failures)
+    }
+
+    /// Refreshes the indices and counts each data subject's documents per rule.
+    async fn count_documents(
+        &self,
+        client: &OpenSearchClient,
+        all_indices: &[ResolvedIndices],
+        batch: &mut [BatchMember],
+    ) -> Result<(), TargetError> {
+        for (rule_index, (rule, indices)) in self.rules.iter().zip(all_indices).enumerate() {
+            client.refresh(&rule.index).await?;
+            let queries: Vec<&Value> = batch
+                .iter()
+                .filter_map(|p| Some(&p.queries.get(rule_index)?.filter))
+                .collect();
+            let counts = client
+                .count(&rule.index, &queries, None, indices.segment_replication)
+                .await?;
+            for (member, count) in batch.iter_mut().zip(counts) {
+                member.counts.push(count);
+            }
+        }
+        Ok(())
+    }
+
+    async fn erase_batch(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let client = self.client(&self.erase_client)?;
+        let all_indices = self.resolve_indices(&client).await?;
+        let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
+        self.count_documents(&client, &all_indices, &mut batch)
+            .await?;
+        let rules = self.rules.iter().zip(&all_indices).enumerate();
+        let (element_rules, document_rules): (Vec<_>, Vec<_>) =
+            rules.partition(|(_, (rule, _))| rule.take_out.is_some());
+        // Delete documents first: their rules may match on the arrays from which the other rules
+        // remove elements.
+        for (rule_index, (rule, indices)) in document_rules.into_iter().chain(element_rules) {
+            let pending = batch.iter().enumerate().filter_map(|(i, member)| {
+                let (query, count) = (
+                    member.queries.get(rule_index)?,
+                    *member.counts.get(rule_index)?,
+                );
+                (count > 0).then_some(PendingSubject {
+                    position: i,
+                    query,
+                    count,
+                })
+            });
+            let pending = pending.collect();
+            let limits = &self.limits;
+            let eraser = RuleEraser {
+                client: &client,
+                rule,
+                indices,
+                limits,
+            };
+            let failed = eraser
+                .run(pending)
+                .await
+                .map_err(TargetError::mark_maybe_applied)?;
+            for (position, failure) in failed {
+                if let Some(member) = batch.get_mut(position) {
+                    member.failure = Some(failure.mark_maybe_applied());
+                }
+            }
+        }
+        Ok(collect_results(batch, failures, |counts| {
+            self.evidence(counts)
+        }))
+    }
+
+    fn evidence(&self, counts: &[u64]) -> Evidence {
+        let mut documents: Map<String, Value> = Map::new();
+        for (rule, count) in self.rules.iter().zip(counts) {
+            // Several rules may name the same index.
+            let previous = documents.get(&rule.index).and_then(Value::as_u64);
+            documents.insert(rule.index.clone(), json!(count + previous.unwrap_or(0)));
+        }
+        let mut evidence = Map::new();
+        evidence.insert("documents".into(), documents.into());
+        let any_found = counts.iter().any(|count| *count > 0);
+        evidence.insert(Evidence::FOUND.into(), json!(any_found));
+        Evidence(evidence)
+    }
+
+    async fn probe_batch(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let client = self.client(&self.probe_client)?;
+        let all_indices = self.resolve_indices(&client).await?;
+        for (rule, indices) in self.rules.iter().zip(&all_indices) {
+            if indices.async_translog {
+                // With an asynchronous translog, a crash could undo acknowledged deletes.
+                client.flush(&rule.index).await?;
+            }
+        }
+        let (mut batch, failures) = self.prepare_batch(&all_indices, subjects);
+        self.count_documents(&client, &all_indices, &mut batch)
+            .await?;
+        let absent = self.absent_presence(&all_indices);
+        Ok(collect_results(batch, failures, |counts| {
+            if counts.iter().any(|count| *count > 0) {
+                Presence::Present
+            } else {
+                absent.clone()
+            }
+        }))
+    }
+
+    /// Returns the probe result for a data subject without matching documents.
+    fn absent_presence(&self, all_indices: &[ResolvedIndices]) -> Presence {
+        let now = Timestamp::now();
+        let shards = if all_indices
+            .iter()
+            .any(|indices| indices.segment_replication)
+        {
+            "primary shards"
+        } else {
+            "every shard"
+        };
+        let mut evidence = Map::new();
+        evidence.insert("readFrom".into(), json!(shards));
+        evidence.insert("readAt".into(), json!(now));
+        let Residue { days } = residue_or_default(self.residue, &mut evidence);
+        let retention_days = all_indices
+            .iter()
+            .map(|indices| indices.retention_lease_days)
+            .max();
+        let days = days.max(retention_days.unwrap_or(0));
+        Presence::Absent {
+            evidence: Evidence(evidence),
+            residue_until: Some(Residue { days }.expires_at(now)),
+        }
+    }
+}
+
+/// Returns one result per data subject, in input order.
+fn collect_results<T>(
+    batch: Vec<BatchMember>,
+    failures: Vec<Option<TargetError>>,
+    mut to_result: impl FnMut(&[u64]) -> T,
+) -> SubjectResults<T> {
+    let results = batch.into_iter().map(|member| match member.failure {
+        Some(failure) => Err(failure),
+        None => Ok(to_result(&member.counts)),
+    });
+    merge_results(failures, results)
+}
+
+impl Connector for OpenSearch {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.limits.with_timeout(self.erase_batch(subjects)).boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        _: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.limits.with_timeout(self.probe_batch(subjects)).boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        to: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.limits
+            .with_timeout(self.export_subject(subject, to))
+            .boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.limits.with_timeout(self.check_target()).boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}

@@ -1,0 +1,240 @@
+//! Connector for S3-compatible object stores. Covers every version and incomplete upload of a data
+//! subject's objects.
+//!
+//! Only objects that a listing has shown to belong to the data subject are deleted. The connector
+//! never bypasses Object Lock.
+
+mod bucket_config;
+mod checks;
+mod connection;
+mod erase;
+mod export;
+mod key_templates;
+mod listing;
+mod object_lock;
+mod probe;
+mod probe_result;
+mod replication;
+
+use std::path::{Path, PathBuf};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+use self::bucket_config::{read_noncurrent_expiration, read_replication};
+use self::connection::{CachedClient, open_bucket};
+use self::erase::{ErasureSummary, erase_objects};
+use self::export::{ExportSummary, export_objects};
+use self::key_templates::{ObjectKeyTemplate, expand_locations};
+use self::listing::SubjectObjects;
+use self::probe::{ProbeStop, probe_objects};
+use self::probe_result::BucketState;
+use self::replication::ReplicationStatus;
+use domicile_buckets::ObjectStoreClient;
+use domicile_erasure::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+    merge_results,
+};
+use domicile_erasure::export::ExportWriter;
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::{ObjectStore, Target};
+
+/// The connector for one bucket.
+pub struct S3 {
+    config: ObjectStore,
+    /// The directory that holds `access-key-id`, `secret-access-key` and optionally `ca.crt`.
+    credentials: PathBuf,
+    templates: Vec<ObjectKeyTemplate>,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_client: CachedClient,
+    probe_client: CachedClient,
+}
+
+impl S3 {
+    /// Creates the connector without connecting. Fails if a prefix or object template is invalid.
+    pub fn new(
+        target: &Target,
+        config: &ObjectStore,
+        credentials: &Path,
+        limits: ConnectorLimits,
+    ) -> anyhow::Result<Self> {
+        let prefixes = config
+            .prefixes
+            .iter()
+            .map(|text| ObjectKeyTemplate::parse(text, true));
+        let objects = config
+            .objects
+            .iter()
+            .map(|text| ObjectKeyTemplate::parse(text, false));
+        Ok(Self {
+            config: config.clone(),
+            credentials: credentials.join(&target.name),
+            templates: prefixes.chain(objects).collect::<anyhow::Result<_>>()?,
+            residue: declared_residue(target),
+            limits,
+            erase_client: CachedClient::default(),
+            probe_client: CachedClient::default(),
+        })
+    }
+
+    async fn open_store(&self, cache: &CachedClient) -> Result<ObjectStoreClient, TargetError> {
+        open_bucket(&self.config, &self.credentials, cache, &self.limits).await
+    }
+
+    /// Expands the templates for the data subjects with usable identifiers. Also returns one
+    /// optional failure per input subject.
+    fn prepare_batch(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> (Vec<SubjectObjects>, Vec<Option<TargetError>>) {
+        let mut batch = Vec::with_capacity(subjects.len());
+        let mut failures = Vec::with_capacity(subjects.len());
+        for subject in subjects {
+            match expand_locations(&self.templates, subject.identifiers) {
+                Ok(locations) => {
+                    batch.push(SubjectObjects { locations });
+                    failures.push(None);
+                }
+                Err(failure) => failures.push(Some(failure)),
+            }
+        }
+        (batch, failures)
+    }
+
+    async fn erase_batch(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let (batch, failures) = self.prepare_batch(subjects);
+        if batch.is_empty() {
+            return Ok(merge_results(failures, []));
+        }
+        let store = self.open_store(&self.erase_client).await?;
+        // Some objects may have been deleted before the failure.
+        let erased =
+            erase_objects(&store, &batch, self.templates.len(), self.limits.operation).await;
+        let erased = erased.map_err(TargetError::mark_maybe_applied)?;
+        let results = erased.into_iter().map(|erased| {
+            let erased = erased?;
+            let mut evidence = self.evidence(&erased);
+            // Only Amazon S3 is known to retain nothing else, so the replication status matters
+            // only there.
+            if store.is_aws {
+                evidence.0.extend([erased.replication.to_evidence()]);
+            }
+            Ok(evidence)
+        });
+        Ok(merge_results(failures, results))
+    }
+
+    fn evidence(&self, erased: &ErasureSummary) -> Evidence {
+        let found = erased.uploads + erased.locked + erased.versions.iter().sum::<u64>() > 0;
+        let mut evidence = Map::new();
+        evidence.insert("versions".into(), self.counts_by_template(&erased.versions));
+        evidence.insert("unfinishedUploads".into(), json!(erased.uploads));
+        evidence.insert(Evidence::FOUND.into(), json!(found));
+        Evidence(evidence)
+    }
+
+    fn counts_by_template(&self, counts: &[u64]) -> Value {
+        let counts = self.templates.iter().zip(counts);
+        let counts = counts.map(|(template, count)| (template.text.clone(), json!(count)));
+        Value::Object(counts.collect())
+    }
+
+    async fn export_subject(
+        &self,
+        subject: Subject<'_>,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<Evidence, TargetError> {
+        let locations = expand_locations(&self.templates, subject.identifiers)?;
+        let store = self.open_store(&self.probe_client).await?;
+        let ExportSummary { versions, bytes } =
+            export_objects(&store, &locations, self.templates.len(), writer).await?;
+        let mut evidence = Map::new();
+        evidence.insert("versions".into(), self.counts_by_template(&versions));
+        evidence.insert("bytes".into(), json!(bytes));
+        let found = versions.iter().any(|count| *count > 0);
+        evidence.insert(Evidence::FOUND.into(), json!(found));
+        Ok(Evidence(evidence))
+    }
+
+    async fn probe_batch(
+        &self,
+        subjects: &[Subject<'_>],
+        erased: &[Evidence],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let (batch, failures) = self.prepare_batch(subjects);
+        let valid_subjects = failures.iter().enumerate().filter(|(_, f)| f.is_none());
+        let replication = valid_subjects
+            .map(|(position, _)| ReplicationStatus::from_evidence(erased.get(position)));
+        let replication: Vec<ReplicationStatus> = replication.collect();
+        if batch.is_empty() {
+            return Ok(merge_results(failures, []));
+        }
+        let store = self.open_store(&self.probe_client).await?;
+        let read_at = Timestamp::now();
+        let probed = probe_objects(&store, &batch, self.limits.operation).await?;
+        let any_locked = probed
+            .iter()
+            .flatten()
+            .any(|remaining| remaining.until.is_some());
+        let bucket_state = BucketState {
+            read_at,
+            is_amazon: store.is_aws,
+            replication: read_replication(&store, &self.templates).await?,
+            noncurrent_expiration_days: if any_locked {
+                read_noncurrent_expiration(&store, &self.templates).await?
+            } else {
+                None
+            },
+            residue: self.residue,
+        };
+        let results = probed
+            .into_iter()
+            .zip(replication)
+            .map(|(remaining, replication)| match remaining {
+                Ok(remaining) => bucket_state.presence(remaining, replication),
+                Err(ProbeStop::Present) => Ok(Presence::Present),
+                Err(ProbeStop::Failed(failure)) => Err(failure),
+            });
+        Ok(merge_results(failures, results))
+    }
+}
+
+impl Connector for S3 {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase_batch(subjects).boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erased: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.probe_batch(subjects, erased).boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_subject(subject, writer).boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.check_target().boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}

@@ -1,0 +1,267 @@
+//! Connector for services that erase data themselves. The contract is documented in
+//! docs/targets/webhook.md.
+//!
+//! A data subject counts as erased only if the service confirms it under an ID that is unique to
+//! the message. Only the identifiers that the workflow lists are sent, and never in a URL.
+
+mod client;
+mod export;
+mod message;
+mod responses;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use serde_json::{Map, json};
+
+use self::client::{Endpoint, WebhookClient};
+use self::export::ExportReader;
+use self::message::SubjectIdentifiers;
+use self::responses::{EraseEntry, EraseState, ProbeEntry, ProbeState, ResponseEntry};
+use domicile_erasure::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+    residue_or_default,
+};
+use domicile_erasure::export::ExportWriter;
+use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_ledger::workflow_file::{Service, Target};
+
+const MAX_SUBJECTS_PER_MESSAGE: usize = 100;
+
+/// The connector for one webhook service.
+pub struct Webhook {
+    service: Service,
+    /// The directory that holds `signing-key` and optionally `ca.crt`.
+    credentials: PathBuf,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_client: WebhookClient,
+    probe_client: WebhookClient,
+}
+
+impl Webhook {
+    /// Creates the connector without connecting. Fails if the target lists no identifiers.
+    pub fn new(
+        target: &Target,
+        service: &Service,
+        credentials: &Path,
+        limits: ConnectorLimits,
+    ) -> anyhow::Result<Self> {
+        anyhow::ensure!(
+            !service.identifiers.is_empty(),
+            "the webhook target lists no identifiers, so the service cannot look up a data subject"
+        );
+        let seconds = u64::try_from(service.timeout_seconds).unwrap_or(0).max(1);
+        Ok(Self {
+            service: service.clone(),
+            credentials: credentials.join(&target.name),
+            residue: declared_residue(target),
+            limits: ConnectorLimits {
+                response: Duration::from_secs(seconds),
+                ..limits
+            },
+            erase_client: WebhookClient::default(),
+            probe_client: WebhookClient::default(),
+        })
+    }
+
+    fn erase_endpoint(&self) -> (&WebhookClient, Endpoint<'_>) {
+        let (field, url) = ("eraseURL", &self.service.erase_url);
+        (&self.erase_client, Endpoint { field, url })
+    }
+
+    fn probe_endpoint(&self) -> (&WebhookClient, Endpoint<'_>) {
+        let (field, url) = ("probeURL", &self.service.probe_url);
+        (&self.probe_client, Endpoint { field, url })
+    }
+
+    /// Calls the endpoint for all data subjects, in as many messages as needed, and returns one
+    /// result per data subject.
+    async fn call_in_batches<S: ResponseEntry>(
+        &self,
+        (client, endpoint): (&WebhookClient, Endpoint<'_>),
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<S>, TargetError> {
+        let names = &self.service.identifiers;
+        let batch = subjects
+            .iter()
+            .map(|s| SubjectIdentifiers::new(names, s.identifiers));
+        let batch: Vec<Result<SubjectIdentifiers<'_>, TargetError>> = batch.collect();
+        // Send duplicates only once.
+        let unique: BTreeSet<&SubjectIdentifiers<'_>> = batch.iter().flatten().collect();
+        let unique: Vec<&SubjectIdentifiers<'_>> = unique.into_iter().collect();
+        let mut entries: BTreeMap<&SubjectIdentifiers<'_>, S> = BTreeMap::new();
+        let mut abort_cause = None;
+        let started_at = Instant::now();
+        for chunk in unique.chunks(MAX_SUBJECTS_PER_MESSAGE) {
+            if started_at.elapsed() > self.limits.operation {
+                let message = format!(
+                    "timed out after {}s before all data subjects of the batch were sent to the webhook",
+                    self.limits.operation.as_secs()
+                );
+                abort_cause = Some(TargetError::new(FailureReason::Timeout, message));
+                break;
+            }
+            let response = client.call(&self.credentials, &self.limits, endpoint, chunk);
+            match response.await {
+                Ok(response) => entries.extend(chunk.iter().copied().zip(response)),
+                Err(failure) if entries.is_empty() => return Err(failure),
+                Err(failure) => {
+                    abort_cause = Some(failure);
+                    break;
+                }
+            }
+        }
+        let not_called = || {
+            let message = "the webhook was not called for this data subject";
+            TargetError::new(FailureReason::Protocol, message)
+        };
+        let results = batch.iter().map(|member| {
+            let member = member.as_ref().map_err(Clone::clone)?;
+            let entries = entries.get(member).cloned();
+            entries.ok_or_else(|| abort_cause.clone().unwrap_or_else(not_called))
+        });
+        Ok(results.collect())
+    }
+
+    async fn erase_batch(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Evidence>, TargetError> {
+        let results = self
+            .call_in_batches::<EraseEntry>(self.erase_endpoint(), subjects)
+            .await?;
+        let evidence = results.into_iter().map(|entry| {
+            let found = match entry?.state {
+                EraseState::Erased => Some(true),
+                EraseState::NotFound => Some(false),
+                EraseState::Started => None,
+                EraseState::Refused => {
+                    let message = "the webhook refused to erase this data subject (state: refused); check the service's logs";
+                    return Err(TargetError::new(FailureReason::Refused, message));
+                }
+            };
+            let mut details = Map::new();
+            details.extend(found.map(|found| (Evidence::FOUND.into(), json!(found))));
+            details.insert("answeredAt".into(), json!(Timestamp::now()));
+            Ok(Evidence(details))
+        });
+        Ok(evidence.collect())
+    }
+
+    async fn probe_batch(
+        &self,
+        subjects: &[Subject<'_>],
+    ) -> Result<SubjectResults<Presence>, TargetError> {
+        let results = self
+            .call_in_batches::<ProbeEntry>(self.probe_endpoint(), subjects)
+            .await?;
+        let now = Timestamp::now();
+        let presences = results.into_iter().map(|entry| {
+            let entry = entry?;
+            Ok(match entry.state {
+                ProbeState::Gone => self.absent_presence(entry.until, now),
+                ProbeState::StillThere => Presence::Present,
+            })
+        });
+        Ok(presences.collect())
+    }
+
+    /// Returns the probe result for a data subject whom the service reports as gone. An `until` in
+    /// the past means that the service retains no backup.
+    fn absent_presence(&self, until: Option<Timestamp>, now: Timestamp) -> Presence {
+        let mut evidence = Map::new();
+        evidence.insert("readAt".into(), json!(now));
+        evidence.insert("readFrom".into(), json!("the service's probeURL"));
+        let configured = self.residue.map(|residue| residue.expires_at(now));
+        let bounded = match until {
+            Some(until) => configured.max(Some(until)).filter(|until| *until > now),
+            None => Some(residue_or_default(self.residue, &mut evidence).expires_at(now)),
+        };
+        Presence::Absent {
+            evidence: Evidence(evidence),
+            residue_until: bounded,
+        }
+    }
+
+    async fn export_subject(
+        &self,
+        subject: Subject<'_>,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<Evidence, TargetError> {
+        let Some(url) = &self.service.export_url else {
+            let message = "failed to export from the webhook target: exportURL is not set. Set it to an endpoint that implements \
+                docs/targets/webhook.md, or export the data from the service manually";
+            return Err(TargetError::new(FailureReason::Refused, message));
+        };
+        let identifiers = SubjectIdentifiers::new(&self.service.identifiers, subject.identifiers)?;
+        let endpoint = Endpoint {
+            field: "exportURL",
+            url,
+        };
+        let request =
+            self.probe_client
+                .export(&self.credentials, &self.limits, endpoint, &identifiers);
+        let reader = ExportReader::new(writer);
+        reader.forward(request.await?, self.limits.operation).await
+    }
+
+    /// Sends empty erase and probe requests to check that the service is reachable, accepts the
+    /// signing key and responds correctly.
+    async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
+        let (credentials, limits) = (&self.credentials, &self.limits);
+        let (erase_client, endpoint) = self.erase_endpoint();
+        let erase_request = erase_client.call::<EraseEntry>(credentials, limits, endpoint, &[]);
+        let (probe_client, endpoint) = self.probe_endpoint();
+        let probe_request = probe_client.call::<ProbeEntry>(credentials, limits, endpoint, &[]);
+        let (erased, probed) = tokio::join!(erase_request, probe_request);
+        let mut findings = Vec::new();
+        for failure in [erased.err(), probed.err()].into_iter().flatten() {
+            match failure.reason {
+                FailureReason::Missing | FailureReason::Refused | FailureReason::Protocol => {
+                    findings.push(Finding::new(Severity::Blocking, failure.detail));
+                }
+                _ => return Err(failure),
+            }
+        }
+        Ok(findings)
+    }
+}
+
+impl Connector for Webhook {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.erase_batch(subjects).boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        _: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.probe_batch(subjects).boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_subject(subject, writer).boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.check_target().boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}

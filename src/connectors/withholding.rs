@@ -1,0 +1,210 @@
+//! Filters the exports of every connector: applies the target's `withhold` list and flags possible secrets.
+//!
+//! - [`selectors`]: parses the entries and validates them against the target
+//! - [`redaction`]: replaces the selected values in a record
+//! - [`secrets`]: recognizes names that suggest a secret
+//!
+//! The filter fails closed. An entry that cannot match fails the export, and a value that cannot be inspected is withheld whole.
+
+mod redaction;
+mod secrets;
+mod selectors;
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use serde_json::{Value, json};
+
+use self::redaction::{Redactor, covers};
+use self::secrets::{SecretScanner, unwithheld_secrets};
+use self::selectors::{Layout, Selector, cursors, resolve, table_names};
+use domicile_erasure::export::{ExportWriter, TableColumns};
+use domicile_erasure::{Connector, Presence, Residue, Subject, SubjectResults};
+use domicile_ledger::export_omissions::WITHHOLD_ALL;
+use domicile_ledger::failure::TargetError;
+use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_ledger::workflow_file::Target;
+
+/// A connector whose exports are filtered.
+pub struct WithholdingConnector {
+    inner: Box<dyn Connector>,
+    layout: Layout,
+    entries: Vec<String>,
+}
+
+impl WithholdingConnector {
+    /// Wraps the connector of `target`.
+    pub fn new(inner: Box<dyn Connector>, target: &Target) -> Self {
+        Self {
+            inner,
+            layout: Layout::from_system(&target.system),
+            entries: target.withhold.clone(),
+        }
+    }
+
+    fn withholds_all(&self) -> bool {
+        self.entries.iter().any(|entry| entry == WITHHOLD_ALL)
+    }
+
+    async fn read_catalog(&self) -> Result<Vec<TableColumns>, TargetError> {
+        self.inner.table_columns(&table_names(&self.entries)).await
+    }
+
+    async fn export_filtered(
+        &self,
+        subject: Subject<'_>,
+        writer: &mut dyn ExportWriter,
+    ) -> Result<Evidence, TargetError> {
+        // Read for every export, so that a renamed column is not disclosed under its new name.
+        let catalog = match self.entries.is_empty() {
+            true => Vec::new(),
+            false => self.read_catalog().await?,
+        };
+        let selectors = resolve(&self.entries, &self.layout, &catalog)?;
+        let mut filter = ExportFilter {
+            writer,
+            layout: &self.layout,
+            selectors: &selectors,
+            withholds_all: self.withholds_all(),
+            dropping_file: false,
+            redactor: Redactor::new(self.layout == Layout::Keys),
+            scanner: SecretScanner::new(&self.layout, subject.identifiers),
+        };
+        let mut evidence = self.inner.export(subject, &mut filter).await?;
+        let (withheld, secrets) = (filter.redactor.counts, filter.scanner.found);
+        if !withheld.is_empty() {
+            evidence
+                .0
+                .insert(Evidence::WITHHELD.into(), json!(withheld));
+        }
+        if !secrets.is_empty() {
+            evidence
+                .0
+                .insert(Evidence::POSSIBLE_SECRETS.into(), json!(secrets));
+        }
+        Ok(evidence)
+    }
+
+    async fn check_rules(&self) -> Result<Vec<Finding>, TargetError> {
+        let mut findings = self.inner.check().await?;
+        let catalog = self.read_catalog().await?;
+        match resolve(&self.entries, &self.layout, &catalog) {
+            Err(failure) => findings.insert(0, Finding::new(Severity::Blocking, failure.detail)),
+            Ok(_) if self.withholds_all() => {}
+            Ok(selectors) => findings.extend(unwithheld_secrets(&catalog, &selectors)),
+        }
+        Ok(findings)
+    }
+}
+
+impl Connector for WithholdingConnector {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        self.inner.erase(subjects)
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erased: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        self.inner.probe(subjects, erased)
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        self.export_filtered(subject, writer).boxed()
+    }
+
+    fn table_columns<'a>(
+        &'a self,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
+        self.inner.table_columns(tables)
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.check_rules().boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.inner.residue()
+    }
+}
+
+/// The writer between a connector and the archive, for one export.
+struct ExportFilter<'a> {
+    writer: &'a mut dyn ExportWriter,
+    layout: &'a Layout,
+    selectors: &'a [Selector<'a>],
+    withholds_all: bool,
+    /// Whether the file that began last is withheld.
+    dropping_file: bool,
+    redactor: Redactor<'a>,
+    scanner: SecretScanner<'a>,
+}
+
+fn discard<'a>() -> BoxFuture<'a, Result<(), TargetError>> {
+    std::future::ready(Ok(())).boxed()
+}
+
+impl ExportWriter for ExportFilter<'_> {
+    fn write_record<'a>(
+        &'a mut self,
+        collection: &'a str,
+        record: &'a Value,
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
+        if self.withholds_all {
+            self.redactor.count(WITHHOLD_ALL);
+            return discard();
+        }
+        let cursors = cursors(self.selectors, self.layout, collection);
+        let redacted = (!cursors.is_empty()).then(|| self.redactor.redact_record(record, &cursors));
+        self.scanner
+            .scan(collection, redacted.as_ref().unwrap_or(record));
+        async move {
+            self.writer
+                .write_record(collection, redacted.as_ref().unwrap_or(record))
+                .await
+        }
+        .boxed()
+    }
+
+    fn start_file<'a>(&'a mut self, name: &'a str) -> BoxFuture<'a, Result<(), TargetError>> {
+        self.dropping_file = self.withholds_all;
+        if self.dropping_file {
+            self.redactor.count(WITHHOLD_ALL);
+            return discard();
+        }
+        self.writer.start_file(name)
+    }
+
+    fn start_value_file<'a>(
+        &'a mut self,
+        collection: &'a str,
+        field: &'a [&'a str],
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(), TargetError>> {
+        // The value is counted with the record that follows.
+        self.dropping_file =
+            self.withholds_all || covers(cursors(self.selectors, self.layout, collection), field);
+        if self.dropping_file {
+            return discard();
+        }
+        self.writer.start_value_file(collection, field, name)
+    }
+
+    fn write_bytes<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TargetError>> {
+        if self.dropping_file {
+            return discard();
+        }
+        self.writer.write_bytes(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,489 @@
+//! The PostgreSQL connector, which erases, probes and exports rows according to a target's table
+//! rules.
+//!
+//! This module manages the connections, one for erasures and one for probes, and starts their
+//! transactions. [`erase`], [`probe`] and [`export`] implement the operations. For each of them,
+//! [`catalog`] reads the table definitions, [`rules`] resolves the workflow's rules against those,
+//! and [`queries`] generates the SQL.
+//!
+//! A table that the worker's role cannot fully read is never treated as empty. A connection in an
+//! unknown state is never reused, and every wait has a timeout.
+
+mod catalog;
+mod clear_columns;
+mod column_types;
+mod comparison;
+mod connection;
+mod coverage_scan;
+mod erase;
+mod erasure_journal;
+mod error;
+mod export;
+mod finding_kinds;
+mod keys;
+mod missing_indexes;
+mod parameters;
+mod probe;
+mod queries;
+mod replay;
+mod rules;
+mod statement_groups;
+mod statements;
+mod table_columns;
+mod table_joins;
+mod tenants;
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, join};
+use tokio::sync::Mutex;
+use tokio_postgres::types::Type;
+
+use self::catalog::{Catalog, split_tables};
+use self::connection::{Parameter, TargetConnection};
+use self::error::ConnectorError;
+pub use self::replay::ReplayableRules;
+use self::rules::{ResolvedRule, resolve_rules};
+use self::statement_groups::statement_groups;
+use crate::bisection::{BatchItem, PendingResults, finalize_results, validate_subjects};
+use crate::connector::{
+    Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
+};
+use crate::credentials::read_url_and_ca;
+use crate::export::{ExportWriter, TableColumns};
+use crate::tenants::{ExpandedRules, TenantSchemas};
+use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
+use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_ledger::model::{Evidence, Finding};
+use domicile_ledger::workflow_file::{System, Target};
+use domicile_shared::postgres::{PgConnector, StoreDatabase};
+
+/// The connector for one PostgreSQL database.
+pub struct PostgreSqlConnector {
+    source: ConnectionSource,
+    rules: Vec<TableErasure>,
+    /// Empty, except in the result of [`Self::with_expanded_rules`].
+    tenants: TenantSchemas,
+    requirements: IdentifierRequirements,
+    /// The identifier names of each rule.
+    rule_identifiers: Vec<Vec<String>>,
+    residue: Option<Residue>,
+    limits: ConnectorLimits,
+    erase_connection: Mutex<Option<TargetConnection>>,
+    probe_connection: Mutex<Option<TargetConnection>>,
+    /// Whether erasures process the tables in reverse order. See [`queries::erase_sql`].
+    reverse_order: AtomicBool,
+    scan_cache: Arc<coverage_scan::ScanCache>,
+    key_cache: keys::KeyCache,
+}
+
+/// Where the connector gets its address and credentials from.
+#[derive(Clone)]
+enum ConnectionSource {
+    Store {
+        database: StoreDatabase,
+        role: String,
+        tls_dir: PathBuf,
+        /// For a store other than the ledger's, the directory with a client certificate from that
+        /// store's CA. If the certificate exists, it replaces the one in `tls_dir`.
+        target_tls_dir: PathBuf,
+    },
+    /// A directory that contains `url` and optionally `ca.crt`.
+    Url(PathBuf),
+    /// A local server that is being restored and does not accept other clients yet.
+    Socket(SocketAddress),
+}
+
+/// The address of a database that is reached through a Unix socket.
+#[derive(Clone, Debug)]
+pub struct SocketAddress {
+    /// The directory that contains the server's socket.
+    pub dir: PathBuf,
+    pub port: u16,
+    pub database: String,
+    /// The role to connect as.
+    pub role: String,
+}
+
+/// An open transaction, and the rules as resolved within it.
+struct TransactionContext {
+    rules: Vec<ResolvedRule>,
+    /// What `rules` were resolved from, if a declared rule has a schema pattern.
+    expansion: Option<ExpandedRules>,
+    /// The indexes of the rules of each statement.
+    groups: Vec<Vec<usize>>,
+    /// The first column of the result of the transaction's initial query.
+    initial_value: String,
+    /// The public key with which journal entries are encrypted. Only a store with backups sets it.
+    journal_recipient: Option<String>,
+}
+
+impl PostgreSqlConnector {
+    /// Creates a connector, which connects on first use.
+    #[must_use]
+    pub fn new(
+        target: &Target,
+        store: Option<&StoreDatabase>,
+        rules: &[TableErasure],
+        tls_dir: &Path,
+        credentials_dir: &Path,
+        role: &str,
+        limits: ConnectorLimits,
+    ) -> Self {
+        let source = match store {
+            Some(database) => ConnectionSource::Store {
+                database: database.clone(),
+                role: role.to_owned(),
+                tls_dir: tls_dir.to_owned(),
+                target_tls_dir: credentials_dir.join(&target.name),
+            },
+            None => ConnectionSource::Url(credentials_dir.join(&target.name)),
+        };
+        Self::from_source(source, target, rules, limits)
+    }
+
+    /// Creates a connector for a local database, with which a restore replays erasures.
+    #[must_use]
+    pub fn over_socket(
+        socket: SocketAddress,
+        rules: &[TableErasure],
+        limits: ConnectorLimits,
+    ) -> Self {
+        let target = Target {
+            name: "restored".into(),
+            regions: Vec::new(),
+            settle_seconds: 0,
+            residue_days: None,
+            withhold: Vec::new(),
+            system: System::PostgreSql {
+                store: None,
+                erase: rules.to_vec(),
+            },
+        };
+        Self::from_source(ConnectionSource::Socket(socket), &target, rules, limits)
+    }
+
+    fn from_source(
+        source: ConnectionSource,
+        target: &Target,
+        rules: &[TableErasure],
+        limits: ConnectorLimits,
+    ) -> Self {
+        let requirements = match source {
+            // A restore drops rules that do not fit the backup. The remaining ones must still be replayed for a data subject who
+            // was erased by a dropped alternative.
+            ConnectionSource::Socket(_) => IdentifierRequirements::default(),
+            ConnectionSource::Store { .. } | ConnectionSource::Url(_) => {
+                target.system.requirements()
+            }
+        };
+        Self {
+            source,
+            rules: rules.to_vec(),
+            tenants: TenantSchemas::default(),
+            requirements,
+            rule_identifiers: target.system.needs(),
+            residue: declared_residue(target),
+            limits,
+            erase_connection: Mutex::new(None),
+            probe_connection: Mutex::new(None),
+            reverse_order: AtomicBool::new(false),
+            scan_cache: Arc::default(),
+            key_cache: keys::KeyCache::default(),
+        }
+    }
+
+    async fn connect(&self, application_name: &str) -> Result<TargetConnection, TargetError> {
+        // Read the credentials on every connect, because certificates and passwords are rotated at
+        // run time.
+        let address = match &self.source {
+            ConnectionSource::Store {
+                database,
+                role,
+                tls_dir,
+                target_tls_dir,
+            } => {
+                let target_tls_dir = Some(target_tls_dir)
+                    .filter(|target_tls_dir| target_tls_dir.join("tls.crt").exists());
+                PgConnector::for_store(
+                    database,
+                    role,
+                    target_tls_dir.unwrap_or(tls_dir),
+                    application_name,
+                )
+            }
+            ConnectionSource::Url(dir) => {
+                let (url, ca) = read_url_and_ca(dir)?;
+                PgConnector::from_url(&url, ca.as_deref(), application_name)
+            }
+            ConnectionSource::Socket(socket) => Ok(PgConnector::from_socket(
+                &socket.dir,
+                socket.port,
+                &socket.database,
+                &socket.role,
+                application_name,
+            )),
+        };
+        let address = address.map_err(|e| error::from_connect_error(&e))?;
+        let connecting = address.connect_primary(self.limits.connect);
+        let session = connecting
+            .await
+            .map_err(|e| error::from_connect_error(&e))?;
+        // A generic plan of the catalog queries assumes a few tables, and is ten times slower for hundreds of tenants.
+        let use_prepared = !matches!(self.source, ConnectionSource::Url(_)) && !self.has_patterns();
+        Ok(TargetConnection::new(session, use_prepared))
+    }
+
+    /// Takes the connection out of `slot`, or opens a new one, and returns it with whether it was
+    /// reused. The slot stays empty meanwhile, so that a canceled operation cannot leave a
+    /// connection with an open transaction in it.
+    async fn acquire_connection(
+        &self,
+        slot: &mut Option<TargetConnection>,
+        application_name: &str,
+    ) -> Result<(TargetConnection, bool), ConnectorError> {
+        match slot.take().filter(|idle| !idle.session.client.is_closed()) {
+            Some(connection) => Ok((connection, true)),
+            None => Ok((
+                self.connect(application_name)
+                    .await
+                    .map_err(ConnectorError::for_batch)?,
+                false,
+            )),
+        }
+    }
+
+    /// Returns the connection to `slot` if it is still usable, after a rollback if the operation
+    /// failed.
+    ///
+    /// Returns whether to retry immediately, which is the case if a reused connection was stale,
+    /// for example after a server restart. All operations are idempotent. An erasure that may have
+    /// been applied is not retried, because the retry would find nothing and report that there
+    /// never was any data.
+    async fn release_connection(
+        &self,
+        slot: &mut Option<TargetConnection>,
+        (connection, reused): (TargetConnection, bool),
+        error: Option<&ConnectorError>,
+    ) -> bool {
+        let Some(error) = error else {
+            *slot = Some(connection);
+            return false;
+        };
+        if error.connection_broken {
+            return reused
+                && error.failure.reason != FailureReason::Timeout
+                && !error.failure.maybe_applied;
+        }
+        let rollback = self.await_query(
+            connection.session.client.batch_execute("ROLLBACK"),
+            "roll back the transaction",
+        );
+        if rollback.await.is_ok() {
+            *slot = Some(connection);
+        }
+        false
+    }
+
+    /// Awaits a query under the response timeout, and classifies its error.
+    async fn await_query<T>(
+        &self,
+        query: impl Future<Output = Result<T, tokio_postgres::Error>>,
+        action: &str,
+    ) -> Result<T, ConnectorError> {
+        let query = with_timeout(self.limits.response, query, action).await?;
+        query.map_err(|e| ConnectorError::from_postgres(&e, action))
+    }
+
+    /// Starts a transaction, runs the query `initial`, and resolves the rules against the catalog.
+    /// The statements are pipelined in one round trip, except on a connection's first use.
+    async fn begin(
+        &self,
+        connection: &TargetConnection,
+        begin_sql: &str,
+        initial: &'static str,
+    ) -> Result<TransactionContext, ConnectorError> {
+        let expansion = Box::pin(self.expand_patterns(connection)).await?;
+        let listed = expansion.as_ref().map_or(&self.rules, |e| &e.rules);
+        let (schemas, tables) = split_tables(listed);
+        let columns: BTreeSet<&str> = listed
+            .iter()
+            .flat_map(|r| {
+                let matched = r.columns.keys().chain(r.only.keys());
+                matched.chain(r.follow.keys()).chain(&r.clear_columns)
+            })
+            .map(String::as_str)
+            .collect();
+        let columns = Vec::from_iter(columns);
+        let params: [Parameter<'_>; 3] = [
+            (&schemas, Type::TEXT_ARRAY),
+            (&tables, Type::TEXT_ARRAY),
+            (&columns, Type::TEXT_ARRAY),
+        ];
+        let constraints = async {
+            match keys::are_needed(listed) {
+                true => connection
+                    .query_one(keys::CONSTRAINTS_VERSION_SQL, &[])
+                    .await?
+                    .try_get::<_, Option<String>>(0),
+                false => Ok(None),
+            }
+        };
+        let (begin_result, initial, tables, columns, constraints) = self
+            .await_query(
+                // Boxed because the joined future is large.
+                Box::pin(async {
+                    // Pipelined in this order.
+                    Ok(join!(
+                        connection.session.client.batch_execute(begin_sql),
+                        connection.query_one(initial, &[]),
+                        connection.query(catalog::TABLES_SQL, &params[..2]),
+                        connection.query(catalog::COLUMNS_SQL, &params),
+                        constraints,
+                    ))
+                }),
+                "read the table definitions",
+            )
+            .await?;
+        let action = "read the table definitions";
+        let to_error = |e| ConnectorError::from_postgres(&e, action);
+        begin_result.map_err(to_error)?;
+        let initial_row = initial.map_err(to_error)?;
+        let initial = initial_row.try_get(0).map_err(to_error)?;
+        let journal_recipient = match initial_row.len() {
+            1 => None,
+            _ => initial_row.try_get(1).map_err(to_error)?,
+        };
+        let (tables, columns) = (tables.map_err(to_error)?, columns.map_err(to_error)?);
+        let mut catalog = Catalog::from_rows(&tables, &columns).map_err(to_error)?;
+        if let Some(version) = constraints.map_err(to_error)? {
+            // Renaming a schema can add a tenant without changing any constraint.
+            let oids: u64 = catalog.tables.values().map(|t| u64::from(t.oid)).sum();
+            let version = format!("{version} {oids}");
+            catalog.keys = self.join_keys(connection, listed, version).await?;
+        }
+        let rules = resolve_rules(listed, &catalog).map_err(ConnectorError::for_batch)?;
+        Ok(TransactionContext {
+            groups: statement_groups(listed, &rules, &catalog.keys),
+            expansion,
+            rules,
+            initial_value: initial,
+            journal_recipient,
+        })
+    }
+
+    /// Returns the timeout for a statement that erases or reads all tables: one response timeout
+    /// for each table, capped at the operation timeout. Beyond that the caller has given up, and
+    /// the statement would only keep rows locked.
+    fn statement_timeout(&self) -> Duration {
+        if self.has_patterns() {
+            return self.limits.operation;
+        }
+        let tables = u32::try_from(self.rules.len()).unwrap_or(1).max(1);
+        timeout_for_tables(&self.limits, tables)
+    }
+
+    /// Returns an abbreviated list of the table names, for error messages.
+    fn table_summary(&self) -> String {
+        const MAX_NAMES: usize = 3;
+        let mut names: Vec<&str> = self.rules.iter().map(|r| r.table.as_str()).collect();
+        names.dedup();
+        let more = names.len().saturating_sub(MAX_NAMES);
+        names.truncate(MAX_NAMES);
+        match more {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names.join(", ")),
+        }
+    }
+
+    /// Separates the subjects to process from those whose identifiers are invalid for this target.
+    fn validate_batch<'a, T>(
+        &self,
+        subjects: &'a [Subject<'a>],
+    ) -> (Vec<BatchItem<'a>>, PendingResults<T>) {
+        validate_subjects(subjects, &self.requirements, &self.rule_identifiers)
+    }
+}
+
+fn timeout_for_tables(limits: &ConnectorLimits, tables: u32) -> Duration {
+    (limits.response * tables).min(limits.operation)
+}
+
+/// Returns the server-side timeout, in milliseconds, for a client-side timeout. The server times
+/// out first, so that PostgreSQL reports the cause and the connection remains usable.
+fn server_timeout_ms(client_timeout: Duration) -> u128 {
+    (client_timeout * 4 / 5).as_millis()
+}
+
+/// Awaits a future under a timeout.
+async fn with_timeout<T>(
+    timeout: Duration,
+    future: impl Future<Output = T>,
+    action: &str,
+) -> Result<T, ConnectorError> {
+    let future = tokio::time::timeout(timeout, future).await;
+    future.map_err(|_| ConnectorError::timed_out(action, timeout))
+}
+
+impl Connector for PostgreSqlConnector {
+    fn erase<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+    ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
+        async move { self.explain_failures(self.erase_all(subjects).await).await }.boxed()
+    }
+
+    fn probe<'a>(
+        &'a self,
+        subjects: &'a [Subject<'a>],
+        erased: &'a [Evidence],
+    ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
+        async move {
+            self.add_residue_exceptions(self.probe_all(subjects, erased).await)
+                .await
+        }
+        .boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        subject: Subject<'a>,
+        writer: &'a mut dyn ExportWriter,
+    ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
+        let export = self.export_all(subject, writer);
+        async move { Ok(self.without_empty_tenants(export.await?)) }.boxed()
+    }
+
+    fn table_columns<'a>(
+        &'a self,
+        tables: &'a [String],
+    ) -> BoxFuture<'a, Result<Vec<TableColumns>, TargetError>> {
+        self.read_table_columns(tables).boxed()
+    }
+
+    fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
+        self.run_coverage_scan().boxed()
+    }
+
+    fn residue(&self) -> Option<Residue> {
+        self.residue
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statement_timeout_is_capped_at_operation_timeout() {
+        let limits = ConnectorLimits::default();
+        assert_eq!(timeout_for_tables(&limits, 2), Duration::from_secs(60));
+        assert_eq!(timeout_for_tables(&limits, 64), Duration::from_secs(300));
+    }
+}

@@ -1,0 +1,332 @@
+//! The failover agent: runs this instance's side of the failover protocol against PostgreSQL and
+//! the network.
+//!
+//! The agent translates its inputs into [`Event`]s, and applies the resulting
+//! [`Effect`](domicile_failover::Effect)s in order:
+//! - Inputs: `inputs`, `polls`, `requests`, `desired_configuration`
+//! - Actions: `effects`, `operations`, `outcomes`, [`postgres`], `enforce_quorum`,
+//!   `clean_shutdown`, `early_receiver`
+//! - Durable votes and the lease: `state_file`, `lease_guard`, [`witness`], `witness_link`
+//! - In-memory state: `upstream`, `peer_directory`, `shutdown_state`, `applied_quorum`,
+//!   `failover_tracker`
+//! - Status exchange with remote Kubernetes clusters: `cluster_link`
+//! - Suspension during a failover drill: `freeze`
+//! - State shared with the rest of the instance: `publish`, `view`
+//!
+//! The agent has its own task, so that a slow SQL statement in the manager's loop cannot delay a
+//! vote. [`domicile_failover`] makes all decisions, and the manager starts and clones PostgreSQL.
+//! No further effect is applied until a state change has reached the disk.
+
+mod applied_quorum;
+mod clean_shutdown;
+mod cluster_link;
+mod desired_configuration;
+mod early_receiver;
+mod effects;
+mod enforce_quorum;
+mod envelope;
+mod failover_tracker;
+mod freeze;
+mod inputs;
+mod lease_guard;
+mod operations;
+mod outcomes;
+mod peer_directory;
+mod polls;
+pub mod postgres;
+mod publish;
+mod requests;
+mod shutdown_state;
+mod state_file;
+mod upstream;
+mod view;
+pub mod voter_ids;
+pub mod witness;
+mod witness_link;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+
+use crate::apiserver::store_view::WitnessStorage;
+use crate::config::InstanceConfig;
+use crate::peers::{PeerEvent, Peers, PeersConfig};
+use crate::poolers::Poolers;
+use crate::postgres::process_state::PostgresProcess;
+use crate::postgres::reaper::ChildRegistry;
+use crate::postgres::volume::Volume;
+use crate::replication::relay::{Relay, RelayConfig};
+use applied_quorum::AppliedQuorum;
+pub use cluster_link::ClusterLink;
+use domicile_api::stand_still::StandStill;
+use domicile_failover::{Event, Node, Role, Timing};
+use domicile_shared::clock::boottime_ms;
+use domicile_shared::tls::Certificate;
+use failover_tracker::FailoverTracker;
+use lease_guard::LeaseGuard;
+use operations::{OperationQueue, TERMINATE_TIMEOUT};
+use peer_directory::PeerDirectory;
+use polls::PollState;
+use postgres::LocalPostgres;
+use requests::RequestState;
+use shutdown_state::ShutdownState;
+use state_file::StateFile;
+use upstream::UpstreamState;
+pub use view::{AgentInput, AgentView, FailoverMilestones, UpstreamSource};
+use witness::WitnessContext;
+use witness_link::WitnessLink;
+
+/// Loop interval while an election, a configuration change or an operation is pending.
+const BUSY_TICK_INTERVAL: Duration = Duration::from_millis(5);
+/// Maximum loop interval at all other times.
+const IDLE_TICK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Handle to a running agent. Dropping it aborts the agent's task.
+#[derive(Debug)]
+pub struct AgentHandle {
+    pub input: mpsc::UnboundedSender<AgentInput>,
+    pub view: watch::Receiver<AgentView>,
+    /// The PostgreSQL process, shared between the agent and the manager.
+    pub server: PostgresProcess,
+    /// The connection poolers to notify before a switchover.
+    pub poolers: Poolers,
+    task: JoinHandle<()>,
+}
+
+impl AgentHandle {
+    /// Stops the agent and waits until it has released its peer port. The wait has a timeout,
+    /// because the agent may be blocked on disk I/O.
+    pub async fn close(&mut self) {
+        self.input = mpsc::unbounded_channel().0;
+        let _ = tokio::time::timeout(TERMINATE_TIMEOUT, &mut self.task).await;
+    }
+}
+
+impl Drop for AgentHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// State of the agent's event loop.
+struct Agent {
+    config: InstanceConfig,
+    /// The failover protocol's state machine.
+    node: Node<String>,
+    /// The protocol's durable state.
+    state_file: StateFile,
+    peers: Peers,
+    witness: WitnessLink,
+    certificate: watch::Sender<Option<Certificate>>,
+    view: watch::Sender<AgentView>,
+    directory: PeerDirectory,
+    clusters: ClusterLink,
+    requests: RequestState,
+    postgres: LocalPostgres,
+    operations: OperationQueue,
+    polls: PollState,
+    following: UpstreamState,
+    applied_quorum: AppliedQuorum,
+    lease_guard: LeaseGuard,
+    failover_tracker: FailoverTracker,
+    shutdown_state: ShutdownState,
+    /// The last freeze request that ran to its end.
+    completed_freeze: Option<StandStill>,
+}
+
+/// Discards the promises stored in `dir`, so that the instance starts as a new voter. Its data does
+/// not count toward the quorum until it has caught up with a primary, or a user accepts the data
+/// loss.
+pub fn reset_votes(dir: &Path) -> anyhow::Result<()> {
+    let previous = StateFile::open(dir)?.1.unwrap_or_default();
+    StateFile::recreate(dir, &previous.for_new_volume())
+}
+
+/// Spawns the agent. Fails if the state file cannot be read or created, or if the peer port is in
+/// use.
+pub fn start(
+    config: &InstanceConfig,
+    volume: &Volume,
+    children: &ChildRegistry,
+    witness_storage: Arc<dyn WitnessStorage>,
+    clusters: ClusterLink,
+) -> anyhow::Result<AgentHandle> {
+    let identity = volume.ensure_identity()?;
+    let me = voter_ids::instance_voter_id(&config.instance, &identity.id);
+    let (state_file, durable) = StateFile::open(&volume.root().join("state"))?;
+    let server = PostgresProcess::default();
+    let detection = Duration::from_secs(3);
+    let (certificate, certificates) = watch::channel(None);
+    let relay = Relay::start(
+        RelayConfig {
+            voter_name: me.clone(),
+            run_dir: config.run_dir.clone(),
+            pgdata: volume.pgdata(),
+            port: config.port,
+            peer_port: config.peers.port(),
+            min_rtt: config.timing.relay_rtt_threshold,
+        },
+        certificates.clone(),
+    );
+    let (events, incoming) = mpsc::channel(256);
+    let peers = Peers::start(
+        PeersConfig {
+            store: config.store.clone(),
+            instance: config.instance.clone(),
+            listen: config.peers,
+            advertise: SocketAddr::new(config.address, config.peers.port()),
+            detection_timeout: detection,
+        },
+        certificates,
+        events,
+    )
+    .with_context(|| format!("failed to listen for peer connections on {}", config.peers))?;
+    let poolers = Poolers::default();
+    let postgres = LocalPostgres {
+        server: server.clone(),
+        me: me.clone(),
+        instance: config.instance.clone(),
+        run_dir: config.run_dir.clone(),
+        data_dir: volume.pgdata(),
+        port: config.port,
+        statement_timeout: config.timing.statement_timeout,
+        slots: Vec::new(),
+        session: Arc::default(),
+        relay: Arc::new(relay),
+        poolers: poolers.clone(),
+    };
+    let node = Node::new(
+        me.clone(),
+        durable.unwrap_or_default(),
+        Timing::new(3_000),
+        boottime_ms(),
+        rand::random(),
+    );
+    let (view_tx, view) = watch::channel(AgentView::from_node(&node, &me));
+    let (input, inputs) = mpsc::unbounded_channel();
+    let agent = Agent {
+        config: config.clone(),
+        node,
+        state_file,
+        peers,
+        witness: WitnessLink::start(me, witness_storage),
+        certificate,
+        view: view_tx,
+        directory: PeerDirectory::default(),
+        clusters,
+        requests: RequestState::default(),
+        postgres,
+        operations: OperationQueue::default(),
+        polls: PollState::new(),
+        following: UpstreamState::default(),
+        applied_quorum: AppliedQuorum::new(),
+        lease_guard: LeaseGuard::new(children.clone(), config.executable.clone()),
+        failover_tracker: FailoverTracker::default(),
+        shutdown_state: ShutdownState::default(),
+        completed_freeze: None,
+    };
+    let task = tokio::spawn(Box::pin(agent.run(inputs, incoming)));
+    Ok(AgentHandle {
+        input,
+        view,
+        server,
+        poolers,
+        task,
+    })
+}
+
+impl Agent {
+    async fn run(
+        mut self,
+        mut inputs: mpsc::UnboundedReceiver<AgentInput>,
+        mut incoming: mpsc::Receiver<PeerEvent>,
+    ) {
+        loop {
+            if let Some(freeze) = self.requested_freeze() {
+                Box::pin(self.run_freeze(freeze, &mut inputs, &mut incoming)).await;
+            }
+            self.poll_postgres();
+            self.witness.read_when_due(
+                self.node.serving_configuration().is_some(),
+                self.node.witness_to_read(boottime_ms()).is_some(),
+            );
+            self.operations.start_next(&self.postgres);
+            self.retry_pending_follow();
+            self.prepare_receiver();
+            self.prepare_relay_sessions();
+            self.sync_remote_timing();
+            self.broadcast_report_if_due();
+            self.refresh_desired_configuration().await;
+            self.publish();
+            let interval = self.tick_interval();
+            let event = tokio::select! {
+                biased;
+                input = inputs.recv() => match input {
+                    Some(input) => self.on_input(input).await,
+                    None => break,
+                },
+                outcome = self.operations.next_outcome() => self.on_outcome(outcome).await,
+                event = incoming.recv() => match event {
+                    Some(event) => self.on_peer(event),
+                    None => break,
+                },
+                event = self.lease_guard.next_event() => {
+                    self.lease_guard.on_event(event);
+                    None
+                }
+                witness_event = self.witness.next_event() => self.on_witness(witness_event),
+                () = tokio::time::sleep(interval) => self.process_requests(),
+            };
+            self.step(event.unwrap_or(Event::Tick)).await;
+        }
+        self.peers.shutdown().await;
+    }
+
+    /// Returns how long the loop sleeps if no event arrives.
+    fn tick_interval(&self) -> Duration {
+        if self.is_busy() {
+            return BUSY_TICK_INTERVAL;
+        }
+        let remaining_ms = self.node.time_until_next_action(boottime_ms());
+        remaining_ms.map_or(IDLE_TICK_INTERVAL, |ms| {
+            IDLE_TICK_INTERVAL.min(Duration::from_millis(ms))
+        })
+    }
+
+    /// Returns whether a latency-sensitive transition is in progress.
+    fn is_busy(&self) -> bool {
+        let settled = match self.node.role() {
+            Role::Primary(primary) => {
+                primary.reconfiguration.is_none()
+                    && primary.renewal.is_none()
+                    && primary.switchover.is_none()
+            }
+            // A voter without a configuration is only waiting for the manager or for a message from
+            // a primary.
+            Role::Voter => {
+                self.node.persistent_state().configuration.is_none()
+                    || self.node.primary(boottime_ms()).is_some()
+            }
+            Role::PreVoting { .. } | Role::Electing(_) => false,
+        };
+        !settled || self.operations.has_queued()
+    }
+
+    /// Passes an event to the state machine and applies the resulting effects.
+    async fn step(&mut self, event: Event<String>) {
+        let effects = self.node.step(boottime_ms(), event);
+        let term = self.node.persistent_state().term_version().0;
+        self.witness.set_context(WitnessContext {
+            detection: self.directory.timing().detection_timeout,
+            dead_term: self.node.is_known_dead(term).then_some(term),
+        });
+        for effect in effects {
+            self.apply_effect(effect).await;
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The instance's connection to the Kubernetes API server: watches the store, writes the instance's
+//! status, and accesses the witness ConfigMap.
+//!
+//! `writer` decides when to write the status and the two EndpointSlices, and `endpoint_slices`
+//! updates the slices. The content of the witness belongs to `agent::witness`. Every call has a
+//! timeout, and failures are retried with exponential backoff. PostgreSQL never waits for the API
+//! server, except when an election needs the witness's vote.
+
+mod endpoint_slices;
+pub mod store_view;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Client;
+use kube::api::{Api, PostParams};
+use kube::runtime::watcher;
+use rand::Rng as _;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use self::store_view::StatusPatch;
+use self::writer::StatusWriter;
+use super::config::InstanceConfig;
+use domicile_api::{PrivacyDataStore, names};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The watch is restarted at this interval. A dead connection is detected slightly later.
+const WATCH_TIMEOUT_SECONDS: u32 = 45;
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// Interval at which an unchanged EndpointSlice is read again, in case another client has emptied
+/// it.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Connects to the API server in the background. Dropping the returned set aborts the tasks.
+#[must_use]
+pub fn connect(config: &InstanceConfig) -> (store_view::ApiChannels, JoinSet<()>) {
+    let (store_tx, store_rx) = watch::channel(None);
+    let (desired_tx, desired_rx) = watch::channel(None);
+    let mut tasks = JoinSet::new();
+    let (client_tx, client) = watch::channel(None);
+    let witness = ConfigMapWitness {
+        client,
+        namespace: config.namespace.clone(),
+        name: names::witness(&config.store),
+    };
+    let run = run(
+        config.clone(),
+        client_tx,
+        store_tx,
+        store_rx.clone(),
+        desired_rx,
+    );
+    tasks.spawn(run);
+    let api = store_view::ApiChannels {
+        store: store_rx,
+        desired_status: desired_tx,
+        witness: Arc::new(witness),
+    };
+    (api, tasks)
+}
+
+/// The witness ConfigMap. The caller applies the timeout.
+struct ConfigMapWitness {
+    client: watch::Receiver<Option<Client>>,
+    namespace: String,
+    name: String,
+}
+
+impl std::fmt::Debug for ConfigMapWitness {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Witness").field("name", &self.name).finish()
+    }
+}
+
+impl ConfigMapWitness {
+    fn api(&self) -> anyhow::Result<Api<ConfigMap>> {
+        let client = self.client.borrow().clone();
+        let client = client.context("the API server client is not initialized yet")?;
+        Ok(Api::namespaced(client, &self.namespace))
+    }
+}
+
+impl store_view::WitnessStorage for ConfigMapWitness {
+    fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
+        async { Ok(self.api()?.get_opt(&self.name).await?) }.boxed()
+    }
+
+    fn replace(&self, object: ConfigMap) -> BoxFuture<'_, anyhow::Result<bool>> {
+        async move {
+            let params = PostParams::default();
+            match self.api()?.replace(&self.name, &params, &object).await {
+                Ok(_) => Ok(true),
+                Err(kube::Error::Api(status)) if status.is_conflict() || status.is_not_found() => {
+                    Ok(false)
+                }
+                Err(e) => Err(e.into()),
+            }
+        }
+        .boxed()
+    }
+}
+
+type StoreView = Option<Arc<PrivacyDataStore>>;
+
+async fn run(
+    config: InstanceConfig,
+    client_tx: watch::Sender<Option<Client>>,
+    store_tx: watch::Sender<StoreView>,
+    store_rx: watch::Receiver<StoreView>,
+    desired: watch::Receiver<Option<StatusPatch>>,
+) {
+    let mut backoff = Backoff::default();
+    let client = loop {
+        match create_client().await {
+            Ok(client) => break client,
+            Err(e) => warn!(
+                error = format!("{e:#}"),
+                "failed to create the API server client"
+            ),
+        }
+        backoff.wait().await;
+    };
+    client_tx.send_replace(Some(client.clone()));
+    let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), &config.namespace);
+    let writer = StatusWriter::new(client, config.clone());
+    tokio::join!(
+        watch_store(stores, &config.store, store_tx),
+        writer.run(desired, store_rx)
+    );
+}
+
+async fn create_client() -> anyhow::Result<Client> {
+    let mut config = if std::env::var_os("KUBECONFIG").is_some() {
+        kube::Config::from_kubeconfig(&kube::config::KubeConfigOptions::default()).await?
+    } else {
+        kube::Config::incluster()?
+    };
+    // This module does its own retries. The client's retries would delay a newer status behind an
+    // older one.
+    config.default_retry = false;
+    config.connect_timeout = Some(Duration::from_secs(5));
+    Ok(Client::try_from(config)?)
+}
+
+/// Watches this instance's store forever, and publishes each update.
+async fn watch_store(
+    stores: Api<PrivacyDataStore>,
+    name: &str,
+    store_tx: watch::Sender<StoreView>,
+) {
+    let selector = format!("metadata.name={name}");
+    let config = watcher::Config::default()
+        .fields(&selector)
+        .timeout(WATCH_TIMEOUT_SECONDS);
+    let mut backoff = Backoff::default();
+    loop {
+        let mut events = watcher(stores.clone(), config.clone()).boxed();
+        loop {
+            match events.try_next().await {
+                Ok(Some(watcher::Event::Apply(store) | watcher::Event::InitApply(store))) => {
+                    backoff.reset();
+                    let store = Arc::new(store_view::prune(store));
+                    store_tx.send_if_modified(|current| {
+                        match store_view::accept_unless_stale(current.as_ref(), &store) {
+                            Some(newer) => {
+                                *current = Some(newer);
+                                true
+                            }
+                            None => false,
+                        }
+                    });
+                }
+                Ok(Some(watcher::Event::Delete(_))) => {
+                    info!("the PrivacyDataStore was deleted; continuing with its last known state");
+                }
+                Ok(Some(watcher::Event::InitDone)) => backoff.reset(),
+                // The list request is only starting, so this does not show that the server
+                // responds.
+                Ok(Some(watcher::Event::Init)) => {}
+                Ok(None) => break,
+                Err(e) => {
+                    warn!(error = %truncate_error(&e), "failed to watch the PrivacyDataStore");
+                    // The watcher resumes where it left off.
+                    backoff.wait().await;
+                }
+            }
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Formats an error and truncates it, because it may embed a whole object.
+fn truncate_error(error: &impl std::fmt::Display) -> String {
+    error.to_string().chars().take(300).collect()
+}
+
+#[derive(Default)]
+struct Backoff(Duration);
+
+impl Backoff {
+    fn reset(&mut self) {
+        self.0 = Duration::ZERO;
+    }
+
+    fn next_delay(&mut self) -> Duration {
+        self.0 = (self.0 * 2).clamp(Duration::from_millis(250), MAX_BACKOFF);
+        // Add jitter, so that instances that lost the same API server do not all reconnect at once.
+        self.0.mul_f64(rand::rng().random_range(0.5..1.0))
+    }
+
+    async fn wait(&mut self) {
+        tokio::time::sleep(self.next_delay()).await;
+    }
+}

@@ -1,0 +1,288 @@
+//! `domicile archive`: a process next to PostgreSQL that uploads WAL and base backups to a bucket.
+//!
+//! - `control`: the files through which the instance manager and the archiver communicate
+//! - `lineage`: selects the backup lineage that this WAL continues, or starts a new one
+//! - `durable_lsn`: the LSN up to which WAL survives any failover
+//! - `wal_uploader`: uploads WAL from the primary
+//! - `standby`: retains unarchived WAL on a standby, which may have to upload it after a promotion
+//! - `base_backup`, `erasure_journal`: upload base backups and the erasure journal
+//! - `memory`: limits the archiver's share of the container's memory
+//!
+//! The archiver never blocks PostgreSQL, regardless of the bucket's state. It never uploads a
+//! commit that a later primary might lack, and it holds no private key.
+
+mod base_backup;
+pub mod control;
+mod durable_lsn;
+mod erasure_journal;
+mod lineage;
+mod memory;
+mod slot;
+mod standby;
+mod wal_uploader;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use self::control::{ArchiverDirective, ArchiverStatus, BaseBackupStatus};
+use self::erasure_journal::JournalUploader;
+use self::standby::ArchiveTracker;
+use self::wal_uploader::WalUploader;
+use crate::postgres::session::Session;
+use domicile_backup::mounted_secret::BackupSecret;
+
+pub use self::slot::ARCHIVE_SLOT_NAME;
+
+/// Archives WAL and uploads base backups to a bucket. Started by the instance manager.
+#[derive(clap::Args, Clone, Debug)]
+pub struct ArchiveArgs {
+    /// Directory for sockets and configuration files.
+    #[arg(long)]
+    pub run_dir: PathBuf,
+    /// Port that PostgreSQL listens on.
+    #[arg(long)]
+    pub port: u16,
+    /// PostgreSQL data directory (PGDATA).
+    #[arg(long)]
+    pub data: PathBuf,
+    /// Directory of the PostgreSQL binaries.
+    #[arg(long)]
+    pub bin: PathBuf,
+    /// Mount path of the Secret with the backup location and the public keys that encrypt backups.
+    #[arg(long)]
+    pub backup: PathBuf,
+}
+
+/// Loop interval while there are no errors.
+const TICK_INTERVAL: Duration = Duration::from_millis(200);
+/// Delay after the first failure. It doubles with each further failure.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// Delay after the first failed base backup. It doubles with each further failure.
+const BASE_BACKUP_INITIAL_BACKOFF: Duration = Duration::from_secs(60);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs the archiver until backups are disabled. Errors are reported to the manager and retried,
+/// not returned.
+pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
+    memory::apply_limits();
+    let mut archiver = Archiver {
+        args,
+        session: None,
+        assignment: None,
+        base_backup: None,
+        state: ArchiverStatus::default(),
+        failures: 0,
+    };
+    loop {
+        let destination = match BackupSecret::read(&archiver.args.backup) {
+            Ok(Some(destination)) => destination,
+            Ok(None) => return Ok(()),
+            Err(error) => {
+                archiver.record_failure_and_back_off(&error).await;
+                continue;
+            }
+        };
+        let directive = control::read_directive(&archiver.args.run_dir);
+        match directive {
+            None => {}
+            Some(directive) => match archiver.tick(&destination, &directive).await {
+                Ok(()) => archiver.record_success(),
+                Err(error) => {
+                    archiver
+                        .record_failure_and_back_off(&format!("{error:#}"))
+                        .await;
+                    continue;
+                }
+            },
+        }
+        archiver.write_status();
+        tokio::time::sleep(TICK_INTERVAL).await;
+    }
+}
+
+struct Archiver {
+    args: ArchiveArgs,
+    session: Option<Session>,
+    assignment: Option<Assignment>,
+    base_backup: Option<BaseBackupJob>,
+    state: ArchiverStatus,
+    failures: u32,
+}
+
+/// The archiver's current work, and the conditions under which it began. The work restarts when any
+/// of them changes.
+struct Assignment {
+    destination: BackupSecret,
+    is_primary: bool,
+    term: u64,
+    worker: RoleWorker,
+}
+
+enum RoleWorker {
+    Primary(Box<(WalUploader, JournalUploader)>),
+    Standby(ArchiveTracker),
+}
+
+/// A running or finished base backup.
+struct BaseBackupJob {
+    id: String,
+    task: Option<AbortOnDropHandle<Result<(), String>>>,
+    retry_at: Option<Instant>,
+    failures: u32,
+}
+
+impl Archiver {
+    async fn tick(
+        &mut self,
+        destination: &BackupSecret,
+        directive: &ArchiverDirective,
+    ) -> anyhow::Result<()> {
+        if self.session.as_ref().is_none_or(Session::is_closed) {
+            self.assignment = None;
+            let (run, port) = (&self.args.run_dir, self.args.port);
+            self.session = Some(Session::connect(run, port, "postgres", STATEMENT_TIMEOUT).await?);
+        }
+        let Some(session) = &self.session else {
+            return Ok(());
+        };
+        let is_current = |assignment: &Assignment| {
+            assignment.is_primary == directive.is_primary
+                && assignment.term == directive.term
+                && assignment.destination == *destination
+        };
+        if !self.assignment.as_ref().is_some_and(is_current) {
+            // Discard what the previous worker knew about the bucket, because another instance may
+            // have written to it since.
+            self.assignment = None;
+            let worker = if directive.is_primary {
+                let data = &self.args.data;
+                let uploader = WalUploader::new(session, destination, directive, data).await?;
+                let journal = JournalUploader::new(&uploader, directive.term).await?;
+                RoleWorker::Primary(Box::new((uploader, journal)))
+            } else {
+                RoleWorker::Standby(ArchiveTracker::default())
+            };
+            self.assignment = Some(Assignment {
+                destination: destination.clone(),
+                is_primary: directive.is_primary,
+                term: directive.term,
+                worker,
+            });
+        }
+        let Some(assignment) = &mut self.assignment else {
+            return Ok(());
+        };
+        match &mut assignment.worker {
+            RoleWorker::Primary(uploaders) => {
+                let (uploader, journal) = &mut **uploaders;
+                uploader.upload_pending(session, &mut self.state).await?;
+                let socket = (self.args.run_dir.as_path(), self.args.port);
+                let oldest_day = destination.destination.oldest_day.as_deref();
+                journal
+                    .upload_pending(uploader.bucket(), socket, &directive.database, oldest_day)
+                    .await?;
+            }
+            RoleWorker::Standby(tracker) => {
+                self.state.behind = 0;
+                tracker.poll_if_due(session, destination).await?;
+            }
+        }
+        self.reconcile_base_backup(destination, directive);
+        Ok(())
+    }
+
+    /// Starts the requested base backup, or collects its result.
+    fn reconcile_base_backup(&mut self, destination: &BackupSecret, directive: &ArchiverDirective) {
+        let Some(id) = &directive.backup else {
+            self.base_backup = None;
+            self.state.base = None;
+            return;
+        };
+        if self.base_backup.as_ref().is_none_or(|job| job.id != *id) {
+            self.base_backup = Some(BaseBackupJob {
+                id: id.clone(),
+                task: None,
+                retry_at: None,
+                failures: 0,
+            });
+            self.state.base = Some(BaseBackupStatus::Running { id: id.clone() });
+        }
+        let Some(job) = &mut self.base_backup else {
+            return;
+        };
+        if let Some(task) = job.task.take_if(|task| task.is_finished()) {
+            use futures::FutureExt as _;
+            let joined = task.now_or_never();
+            let result = match joined {
+                Some(Ok(result)) => result,
+                Some(Err(e)) => Err(format!("the base backup task exited unexpectedly: {e}")),
+                None => return,
+            };
+            self.state.base = Some(match result {
+                Ok(()) => {
+                    info!(backup = job.id, "base backup completed");
+                    BaseBackupStatus::Done { id: id.clone() }
+                }
+                Err(error) => {
+                    warn!(backup = job.id, error = %error, "base backup failed");
+                    // Each attempt uploads everything again, and some failures are permanent, such
+                    // as a corrupt page.
+                    let backoff =
+                        BASE_BACKUP_INITIAL_BACKOFF.saturating_mul(1 << job.failures.min(8));
+                    job.failures = job.failures.saturating_add(1);
+                    job.retry_at = Some(Instant::now() + backoff);
+                    let id = id.clone();
+                    BaseBackupStatus::Failed { id, error }
+                }
+            });
+        }
+        let done = matches!(self.state.base, Some(BaseBackupStatus::Done { .. }));
+        let backing_off = job.retry_at.is_some_and(|at| Instant::now() < at);
+        if job.task.is_none() && !done && !backing_off {
+            info!(backup = id, "starting base backup");
+            let backup =
+                base_backup::take_base_backup(self.args.clone(), destination.clone(), id.clone());
+            job.task = Some(AbortOnDropHandle::new(tokio::spawn(backup)));
+        }
+    }
+
+    fn record_success(&mut self) {
+        self.failures = 0;
+        self.state.error = None;
+    }
+
+    async fn record_failure_and_back_off(&mut self, error: &str) {
+        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(8));
+        let backoff = backoff.min(MAX_BACKOFF);
+        if self.state.error.as_deref() != Some(error) {
+            warn!(error = %error, "WAL archiving failed");
+        }
+        self.failures = self.failures.saturating_add(1);
+        self.state.error = Some(error.to_owned());
+        // The failed step may be half done, so the next attempt starts from scratch.
+        self.assignment = None;
+        self.session = None;
+        self.write_status();
+        tokio::time::sleep(backoff).await;
+    }
+
+    fn write_status(&self) {
+        if let Err(e) = control::write_status(&self.args.run_dir, &self.state) {
+            warn!(error = %e, "failed to report the archiver status to the instance manager");
+        }
+    }
+}
+
+/// Parses an LSN in PostgreSQL's text format.
+fn parse_lsn(text: &str) -> anyhow::Result<u64> {
+    crate::postgres::wal::parse_lsn(text)
+        .ok_or_else(|| anyhow::anyhow!("PostgreSQL did not report a valid LSN"))
+}
+
+fn wal_dir(data: &Path) -> PathBuf {
+    data.join("pg_wal")
+}

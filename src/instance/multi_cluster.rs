@@ -1,0 +1,273 @@
+//! Gives an instance a merged view of a store that spans several Kubernetes clusters.
+//!
+//! Each cluster's API server lists only the local instances. The instances exchange the rest as
+//! [`report`]s, and [`remote_clusters`] merges them into one store object that the other modules
+//! read. This module also resolves the DNS names of remote instances. It caches the reports on the
+//! volume, so that an instance that restarts while other clusters are unreachable does not forget
+//! them.
+//!
+//! A store in a single cluster is passed through unchanged.
+
+pub mod bucket_witness;
+pub mod disk_identity;
+pub mod remote_clusters;
+pub mod report;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::net::lookup_host;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{interval, timeout};
+use tracing::{info, warn};
+
+use self::remote_clusters::{PendingClusters, RemoteClusters};
+use self::report::ClusterReport;
+use crate::config::InstanceConfig;
+use crate::postgres::volume::{self, Volume};
+use domicile_api::{PrivacyDataStore, names};
+
+/// The file on the volume that caches the reports of other clusters.
+const CACHE_FILE: &str = "clusters.json";
+/// Interval at which the names of remote instances are resolved.
+const DNS_REFRESH_INTERVAL: Duration = Duration::from_secs(15);
+const DNS_TIMEOUT: Duration = Duration::from_secs(5);
+
+type StoreView = Option<Arc<PrivacyDataStore>>;
+
+/// Channels to the task that merges the clusters' views. Dropping this value aborts the task.
+pub struct MultiClusterView {
+    /// The store, with the instances of all clusters.
+    pub store: watch::Receiver<StoreView>,
+    /// The clusters that a new store is still waiting for.
+    pub pending: watch::Receiver<PendingClusters>,
+    /// `failover.detectionSeconds` of each remote cluster.
+    pub remote_detection_seconds: watch::Receiver<Vec<u32>>,
+    /// The encoded report to send to remote instances.
+    pub local_report: watch::Receiver<Option<Arc<Vec<u8>>>>,
+    /// Accepts the reports of remote instances, with the sender's name.
+    pub remote_reports: mpsc::Sender<(String, ClusterReport)>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for MultiClusterView {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Spawns the task that merges the local store with the reports of other clusters.
+#[must_use]
+pub fn start(
+    config: &InstanceConfig,
+    volume: &Volume,
+    local: watch::Receiver<StoreView>,
+) -> MultiClusterView {
+    let cached = volume.read_state(CACHE_FILE).unwrap_or_else(|e| {
+        warn!(
+            error = format!("{e:#}"),
+            "failed to load the cached state of the store's instances in other Kubernetes clusters"
+        );
+        None
+    });
+    let mut remotes: RemoteClusters = cached.unwrap_or_default();
+    let initial = local
+        .borrow()
+        .clone()
+        .map(|local| remotes.localize(&config.instance, local));
+    let (now, no_addresses) = (Instant::now(), BTreeMap::new());
+    // Compute the initial values here, so that a multi-cluster store never appears to be a
+    // single-cluster store, even briefly.
+    let pending = initial
+        .as_ref()
+        .map(|local| remotes.pending_clusters(local, now));
+    let (pending_tx, pending) = watch::channel(pending.unwrap_or_default());
+    let detections = initial
+        .as_ref()
+        .map(|local| remotes.detection_seconds(local, now));
+    let (detections_tx, detections) = watch::channel(detections.unwrap_or_default());
+    let initial = initial.map(|local| Arc::new(remotes.merge(&local, &no_addresses, now)));
+    let (store_tx, store) = watch::channel(initial);
+    let (report_tx, report) = watch::channel(None);
+    let (reports_tx, reports_rx) = mpsc::channel(64);
+    let merger = MergeTask {
+        config: config.clone(),
+        volume_root: volume.root().to_owned(),
+        remotes,
+        addresses: BTreeMap::new(),
+        store: store_tx,
+        pending: pending_tx,
+        remote_detection_seconds: detections_tx,
+        local_report: report_tx,
+        cache_write: None,
+        cache_dirty: false,
+    };
+    MultiClusterView {
+        store,
+        pending,
+        remote_detection_seconds: detections,
+        local_report: report,
+        remote_reports: reports_tx,
+        task: tokio::spawn(merger.run(local, reports_rx)),
+    }
+}
+
+struct MergeTask {
+    config: InstanceConfig,
+    volume_root: PathBuf,
+    remotes: RemoteClusters,
+    /// The resolved addresses of remote instances, by instance name.
+    addresses: BTreeMap<String, IpAddr>,
+    store: watch::Sender<StoreView>,
+    pending: watch::Sender<PendingClusters>,
+    remote_detection_seconds: watch::Sender<Vec<u32>>,
+    local_report: watch::Sender<Option<Arc<Vec<u8>>>>,
+    cache_write: Option<JoinHandle<anyhow::Result<()>>>,
+    /// Whether the latest reports still have to be written to the volume.
+    cache_dirty: bool,
+}
+
+impl MergeTask {
+    async fn run(
+        mut self,
+        mut local: watch::Receiver<StoreView>,
+        mut reports_rx: mpsc::Receiver<(String, ClusterReport)>,
+    ) {
+        let mut tick = interval(DNS_REFRESH_INTERVAL);
+        let mut lookups: JoinSet<(String, Vec<IpAddr>)> = JoinSet::new();
+        loop {
+            self.publish(&local.borrow_and_update().clone());
+            self.persist_if_dirty();
+            tokio::select! {
+                () = wait_for_change(&mut local) => {}
+                received = reports_rx.recv() => match received {
+                    Some((from, report)) => self.cache_dirty |= self.remotes.record_report(&from, report, Instant::now()),
+                    None => return,
+                },
+                Some(found) = lookups.join_next(), if !lookups.is_empty() => if let Ok(found) = found {
+                    self.update_address(found);
+                },
+                _ = tick.tick() => {
+                    let local = local.borrow().clone();
+                    let local = local.map(|local| self.remotes.localize(&self.config.instance, local));
+                    for (instance, name) in local.iter().flat_map(|local| self.remotes.hosts_to_resolve(local)) {
+                        let static_address = self.config.hosts.get(&name).copied();
+                        lookups.spawn(async move {
+                            let found = match static_address {
+                                Some(static_address) => vec![static_address],
+                                None => resolve(&name).await,
+                            };
+                            (instance, found)
+                        });
+                    }
+                }
+            }
+        }
+    }
+
+    fn publish(&mut self, local: &StoreView) {
+        let Some(local) = local.clone() else {
+            return;
+        };
+        let previous_list = self.remotes.last_cluster_list.clone();
+        let local = self.remotes.localize(&self.config.instance, local);
+        self.cache_dirty |= self.remotes.last_cluster_list != previous_list;
+        let now = Instant::now();
+        let report = ClusterReport::from_store(&local).and_then(|report| report.encode().ok());
+        let Some(report) = report else {
+            // This also covers a store that used to span several clusters: the other clusters no
+            // longer count.
+            self.local_report.send_replace(None);
+            self.pending.send_replace(PendingClusters::default());
+            send_if_changed(&self.remote_detection_seconds, Vec::new());
+            send_store_if_changed(&self.store, local);
+            return;
+        };
+        self.local_report.send_if_modified(|current| {
+            let changed = current.as_deref() != Some(&report);
+            if changed {
+                *current = Some(Arc::new(report));
+            }
+            changed
+        });
+        send_if_changed(&self.pending, self.remotes.pending_clusters(&local, now));
+        send_if_changed(
+            &self.remote_detection_seconds,
+            self.remotes.detection_seconds(&local, now),
+        );
+        send_store_if_changed(
+            &self.store,
+            Arc::new(self.remotes.merge(&local, &self.addresses, now)),
+        );
+    }
+
+    /// Records the resolved address of a remote instance. The current address is kept if it is
+    /// still among the results, because each change restarts replication.
+    fn update_address(&mut self, (instance, found): (String, Vec<IpAddr>)) {
+        let current = self.addresses.get(&instance);
+        if current.is_some_and(|current| found.contains(current)) {
+            return;
+        }
+        if let Some(address) = found.first() {
+            info!(instance, %address, "resolved the address of an instance in a remote cluster");
+            self.addresses.insert(instance, *address);
+        }
+    }
+
+    /// Starts writing the cache to the volume, if it is dirty and no write is in progress.
+    fn persist_if_dirty(&mut self) {
+        if self
+            .cache_write
+            .as_ref()
+            .is_some_and(|task| !task.is_finished())
+            || !self.cache_dirty
+        {
+            return;
+        }
+        self.cache_dirty = false;
+        let (root, snapshot) = (self.volume_root.clone(), self.remotes.clone());
+        let write = move || volume::write_state(&root, CACHE_FILE, &snapshot);
+        self.cache_write = Some(tokio::task::spawn_blocking(write));
+    }
+}
+
+/// Updates the channel, and notifies receivers only if the value differs.
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| {
+        let changed = *current != value;
+        *current = value;
+        changed
+    });
+}
+
+fn send_store_if_changed(sender: &watch::Sender<StoreView>, store: Arc<PrivacyDataStore>) {
+    sender.send_if_modified(|current| {
+        let same = current.as_ref().is_some_and(|current| {
+            Arc::ptr_eq(current, &store) || current.as_ref() == store.as_ref()
+        });
+        *current = Some(store);
+        !same
+    });
+}
+
+async fn wait_for_change(local: &mut watch::Receiver<StoreView>) {
+    if local.changed().await.is_err() {
+        // The API server watch has ended, so its last value remains valid.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Resolves a host name. Returns no addresses on failure or timeout.
+async fn resolve(name: &str) -> Vec<IpAddr> {
+    let found = timeout(DNS_TIMEOUT, lookup_host((name, names::PEER_PORT))).await;
+    let found = found.ok().and_then(Result::ok);
+    found
+        .into_iter()
+        .flatten()
+        .map(|address| address.ip())
+        .collect()
+}

@@ -1,0 +1,465 @@
+//! Implements `domicile restore`, which creates a store's first data directory from a backup.
+//!
+//! It runs in an init container of the first primary, and only that container has the private keys.
+//! The steps are:
+//!
+//! 1. `provenance`: refuse a restore that would discard newer data.
+//! 2. `selection`: choose the lineage and base backup for the recovery target.
+//! 3. `base_backup`: download and extract the base backup.
+//! 4. `recovery`: let PostgreSQL replay the WAL, which `wal_server` provides.
+//! 5. `subscriptions`: disable logical replication subscriptions.
+//! 6. `erasure_replay`: re-apply later erasures, with the rules that `schema` adapts to the backup.
+//! 7. `ledgers`: bring the workflow ledgers to their latest state.
+//!
+//! Throughout, PostgreSQL listens only on a Unix socket. A final rename makes the directory the
+//! store's PGDATA, so a restore that crashes starts over. Existing data is never modified, and the
+//! erasure replay cannot be disabled.
+
+mod base_backup;
+mod download;
+mod erasure_replay;
+mod ledgers;
+pub(crate) mod provenance;
+mod recovery;
+mod schema;
+mod selection;
+mod subscriptions;
+mod tenants;
+mod wal_server;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use self::erasure_replay::ErasureReplay;
+use self::recovery::RecoveredPostgres;
+use self::selection::SelectedBackup;
+use crate::postgres::jobs::{self, JobContext};
+use crate::postgres::session::{LocalConnection, redact_error};
+use crate::postgres::volume::{self, Volume};
+use crate::postgres::{binaries, reaper};
+use domicile_api::names::{POSTGRES_PORT, paths};
+use domicile_api::store_backup::RestoreRecord;
+use domicile_backup::base_backup::RecoveryTarget;
+use domicile_backup::bucket::BackupBucket;
+use domicile_backup::layout::{LineageMetadata, Lsn, format_lsn};
+use domicile_backup::mounted_secret::BackupSecret;
+use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_shared::encryption::Keyring;
+use domicile_shared::files::read_bounded;
+
+/// Restores a store's data directory from a backup. Runs as an init container of the first primary.
+#[derive(clap::Args, Clone, Debug)]
+pub struct RestoreArgs {
+    /// Mount path of the data volume.
+    #[arg(long, default_value = paths::VOLUME)]
+    pub volume: PathBuf,
+    /// In-memory directory for sockets and configuration files.
+    #[arg(long, default_value = paths::RUN)]
+    pub run_dir: PathBuf,
+    /// Mount path of the Secret with the backup location and the restore request.
+    #[arg(long, default_value = paths::RESTORE)]
+    pub restore: PathBuf,
+    /// Mount path of the Secret with the private keys that decrypt the backups.
+    #[arg(long, default_value = paths::BACKUP_KEYS)]
+    pub keys: PathBuf,
+    /// Directory of the PostgreSQL binaries. Detected automatically if unset.
+    #[arg(long)]
+    pub bin: Option<PathBuf>,
+    /// File to write the result to: a JSON record on success, or the error message.
+    #[arg(long, default_value = "/dev/termination-log")]
+    pub report: PathBuf,
+    /// Run a restore test: the restored data does not become a store's data directory.
+    #[arg(long)]
+    pub drill: bool,
+}
+
+/// The state file with the restore record, so that a restarted container reports the same result.
+const RECORD_FILE: &str = "restored.json";
+/// How long to wait for in-flight uploads to close a gap in the WAL archive.
+const WAL_GAP_GRACE_PERIOD: Duration = Duration::from_secs(10);
+const WAL_GAP_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Limits the error message in the report file.
+const MAX_ERROR_CHARS: usize = 1000;
+/// The record travels in the container's termination message, which holds 4 KiB.
+const MAX_REPORTED_RULES: usize = 8;
+/// Timeout for connections and short statements.
+const SQL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Runs the restore, and writes its record or error message to the report file. After a failure,
+/// the next attempt starts over.
+pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<()> {
+    let children = reaper::ChildRegistry::default();
+    if std::process::id() == 1 {
+        tokio::spawn(reaper::run(children.clone()));
+    }
+    let restoring = Box::pin(restore(&args, &children));
+    let result = tokio::select! {
+        result = restoring => result,
+        () = stop.cancelled() => Err("the restore was interrupted by a shutdown signal and will start over".to_owned()),
+    };
+    let report = match &result {
+        Ok(record) => serde_json::to_string(record)?,
+        Err(message) => message.chars().take(MAX_ERROR_CHARS).collect(),
+    };
+    std::fs::write(&args.report, report)
+        .with_context(|| format!("failed to write {}", args.report.display()))?;
+    result.map(|_| ()).map_err(anyhow::Error::msg)
+}
+
+async fn restore(
+    args: &RestoreArgs,
+    children: &reaper::ChildRegistry,
+) -> Result<RestoreRecord, String> {
+    let format_error = |e: anyhow::Error| format!("{e:#}");
+    let volume = Volume::open(&args.volume).map_err(format_error)?;
+    let (mounted, request) = read_request(&args.restore)?;
+    if volume.pgdata().exists() {
+        info!("skipping the restore: the volume already contains data");
+        return provenance::existing_record(&volume, &request);
+    }
+    // Read these now: erasures from this point on are also applied to this store.
+    let unarchived = erasure_replay::read_unarchived_entries(&args.restore)?;
+    let keys = Arc::new(read_keys(&args.keys)?);
+    jobs::remove_leftovers(&args.volume).await?;
+    let started = Instant::now();
+    provenance::ensure_no_newer_backups(&mounted, &request).await?;
+    let selected = select_restorable_backup(&mounted, &keys, request.recovery_target).await?;
+    check_database_matches(&selected.lineage, &request)?;
+    let major = selected.lineage.postgres;
+    let programs = binaries::find(args.bin.as_deref(), Some(major), children).await?;
+    if programs.major != major {
+        return Err(format!(
+            "the backup was taken with PostgreSQL {major}, but the image has PostgreSQL {}; set spec.postgres.image to a PostgreSQL \
+             {major} image",
+            programs.major
+        ));
+    }
+    let tools = JobContext {
+        binaries: programs,
+        volume_root: args.volume.clone(),
+        run_dir: args.run_dir.clone(),
+        children: children.clone(),
+    };
+    info!(backup = selected.base_backup.id, "restoring base backup");
+    let context = RestoreContext {
+        tools: &tools,
+        volume: &volume,
+        mounted: &mounted,
+        keys: &keys,
+    };
+    let (mut server, fetch_time) = context
+        .restore_into(
+            &selected,
+            request.recovery_target,
+            &volume.staging_dir(),
+            "restore",
+        )
+        .await?;
+    let recovery_time = started.elapsed();
+    check_owner_exists(&server, &request).await?;
+    subscriptions::disable_all(&server).await?;
+    let replay = ErasureReplay {
+        server: &server,
+        database: &request.database,
+        keys: &keys,
+        request: &request,
+        is_restore_test: args.drill,
+    };
+    let mut journals = erasure_replay::read_journals(&mounted, &selected).await?;
+    journals.extend(unarchived);
+    let summary = replay.run(journals).await?;
+    info!(
+        listed = summary.listed,
+        erased = summary.erased,
+        skipped_rules = summary.skipped_rules.len(),
+        "replayed the erasures made since the backup"
+    );
+    let is_latest = request.recovery_target == RecoveryTarget::Latest;
+    if !is_latest && !args.drill && ledgers::source_had_ledgers(&mounted, &selected).await? {
+        ledgers::replace_with_latest(&context, &selected, &server).await?;
+    }
+    erasure_replay::run_checks(&server, &request.database, &request.checks).await?;
+    erasure_replay::drop_role(&server, &request.database).await?;
+    server.stop().await?;
+    let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
+    let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+    let record = RestoreRecord {
+        store: request.store.clone(),
+        backup: selected.base_backup.id.clone(),
+        last_commit: server.last_commit.map(MicroTime),
+        lsn: server.lsn.clone(),
+        listed: count(summary.listed),
+        erased: count(summary.erased),
+        left: 0,
+        skipped_rules: summary
+            .skipped_rules
+            .into_iter()
+            .take(MAX_REPORTED_RULES)
+            .collect(),
+        fetch_seconds: seconds(fetch_time),
+        replay_seconds: seconds(recovery_time.saturating_sub(fetch_time)),
+        erase_seconds: seconds(started.elapsed().saturating_sub(recovery_time)),
+        finished_at: MicroTime(Timestamp::now()),
+    };
+    if !args.drill {
+        provenance::write_provenance(&volume.staging_dir(), &request, &record)?;
+        volume
+            .write_state(RECORD_FILE, &record)
+            .map_err(format_error)?;
+        let root = args.volume.clone();
+        let published = tokio::task::spawn_blocking(move || sync_and_publish(&root)).await;
+        let published = published
+            .map_err(std::io::Error::other)
+            .and_then(|result| result);
+        published.map_err(|e| format!("failed to finalize the restored data directory: {e}"))?;
+    }
+    Ok(record)
+}
+
+/// Selects the base backup for `target`.
+///
+/// A restore to the latest commit fails if the WAL archive has a gap or a newer lineage has no base
+/// backup, because it would silently lose the later commits.
+async fn select_restorable_backup(
+    mounted: &BackupSecret,
+    keys: &Keyring,
+    target: RecoveryTarget,
+) -> Result<SelectedBackup, String> {
+    let started = Instant::now();
+    loop {
+        let selected = selection::select_backup(mounted, keys, target, None).await?;
+        if target == RecoveryTarget::Latest
+            && let Some(at) = selected.superseded_at
+        {
+            return Err(format!(
+                "the source store began a new backup lineage (a separate series of backups) at {at}. That lineage has no completed \
+                 base backup, so commits after that time cannot be restored. To restore without them, set spec.restore.to.time to a \
+                 time before {at}"
+            ));
+        }
+        let Some((from, to)) = selected.gap.filter(|_| target == RecoveryTarget::Latest) else {
+            return Ok(selected);
+        };
+        // A running store uploads several segments concurrently, so the gap may be temporary.
+        if started.elapsed() < WAL_GAP_GRACE_PERIOD {
+            tokio::time::sleep(WAL_GAP_POLL_INTERVAL).await;
+            continue;
+        }
+        let gap_time = selected.wal.last_write_time_before(from);
+        let gap_time = gap_time.map(|at| at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)"));
+        let gap_time = gap_time.map_or_else(String::new, |gap_time| gap_time.to_string());
+        let (from, to) = (format_lsn(from), format_lsn(to));
+        return Err(format!(
+            "the WAL archive has a gap from {from} to {to}, so commits after the start of the gap cannot be recovered; restore the \
+             missing objects from object versions or a copy of the bucket. To discard those commits instead, set spec.restore.to to \
+             {{type: LSN, lsn: {from}}}{gap_time}"
+        ));
+    }
+}
+
+/// Verifies that the new store's database name and owner match the backup's metadata.
+fn check_database_matches(
+    lineage: &LineageMetadata,
+    request: &RestoreRequest,
+) -> Result<(), String> {
+    let owners = lineage.owner.as_ref().zip(request.owner.as_ref());
+    if lineage.database == request.database
+        && owners.is_none_or(|(backup_owner, requested_owner)| backup_owner == requested_owner)
+    {
+        return Ok(());
+    }
+    let backup_owner = lineage
+        .owner
+        .as_ref()
+        .map_or_else(String::new, |owner| format!(", owner: {owner}"));
+    Err(format!(
+        "spec.database does not match the database in the backup; set it to {{name: {}{backup_owner}}} (the field can be changed until the restore \
+         completes)",
+        lineage.database
+    ))
+}
+
+/// Verifies that the requested owner exists in the restored database cluster, for backups whose
+/// metadata does not record the owner. With a different owner, the tables would not belong to the
+/// application.
+async fn check_owner_exists(
+    server: &RecoveredPostgres,
+    request: &RestoreRequest,
+) -> Result<(), String> {
+    let Some(owner) = &request.owner else {
+        return Ok(());
+    };
+    let read_error = |e| format!("failed to read the owner of the restored database: {e:#}");
+    let connection =
+        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT);
+    let connection = connection.await.map_err(read_error)?;
+    let sql = "SELECT pg_get_userbyid(datdba)::text, EXISTS (SELECT FROM pg_roles WHERE rolname = $2::text::name) \
+        FROM pg_database WHERE datname = $1::text::name";
+    let found = connection
+        .client
+        .query_opt(sql, &[&request.database, owner])
+        .await;
+    let found = found.map_err(|e| read_error(redact_error(&e)))?;
+    let Some(row) = found else {
+        return Err(format!(
+            "database {} does not exist in the backup",
+            request.database
+        ));
+    };
+    let role_exists = row.try_get(1).map_err(|e| read_error(redact_error(&e)))?;
+    let actual_owner: String = row.try_get(0).map_err(|e| read_error(redact_error(&e)))?;
+    match role_exists {
+        true => Ok(()),
+        false => Err(format!(
+            "role {owner} does not exist in the backup, where the database is owned by {actual_owner}; set spec.database.owner to {actual_owner} (the field \
+             can be changed until the restore completes)"
+        )),
+    }
+}
+
+/// Syncs the volume, because recovery ran with `fsync` off, and makes the restored directory the
+/// PGDATA.
+fn sync_and_publish(root: &Path) -> std::io::Result<()> {
+    nix::unistd::syncfs(std::fs::File::open(root)?)?;
+    volume::publish_staged(root)
+}
+
+/// The resources needed to restore a data directory.
+struct RestoreContext<'a> {
+    tools: &'a JobContext,
+    volume: &'a Volume,
+    mounted: &'a BackupSecret,
+    keys: &'a Arc<Keyring>,
+}
+
+impl RestoreContext<'_> {
+    /// Extracts a base backup into `pgdata`, and recovers it up to `target`. Returns the running
+    /// server and the time that the extraction took.
+    async fn restore_into(
+        &self,
+        selected: &SelectedBackup,
+        target: RecoveryTarget,
+        pgdata: &Path,
+        name: &str,
+    ) -> Result<(RecoveredPostgres, Duration), String> {
+        let started = Instant::now();
+        self.check_free_space(selected.base_backup.unpacked_bytes)?;
+        let bucket = open_lineage(self.mounted, &selected.lineage_dir)?;
+        base_backup::download_and_extract(
+            self.tools,
+            &bucket,
+            &selected.base_backup,
+            self.keys,
+            pgdata,
+        )
+        .await?;
+        let fetch_time = started.elapsed();
+        let wal_source = wal_server::WalSource {
+            bucket: Arc::new(bucket),
+            wal: selected.wal.clone(),
+            segment_bytes: selected.lineage.segment_bytes,
+            keys: self.keys.clone(),
+        };
+        let run_dir = self.tools.run_dir.join(name);
+        let server = recovery::recover(self.tools, pgdata, &run_dir, wal_source, target).await?;
+        if server.ended_early
+            && let Some((from, to)) = selected.gap
+            && is_after_gap(target, from, server.last_commit)
+        {
+            return Err(format!(
+                "the recovery target cannot be reached, because the WAL archive has a gap from {} to {}; choose the last commit before \
+                 the gap (spec.restore.to.time: {}) or a time after the next base backup",
+                format_lsn(from),
+                format_lsn(to),
+                server
+                    .last_commit
+                    .map_or_else(|| "none".to_owned(), |at| at.to_string()),
+            ));
+        }
+        if server.ended_early
+            && let Some(at) = selected.superseded_at
+        {
+            return Err(format!(
+                "the source store began a new backup lineage (a separate series of backups) at {at}. That lineage had no completed \
+                 base backup by the recovery target; choose a time before {at} or after the first base backup of the new lineage",
+            ));
+        }
+        Ok((server, fetch_time))
+    }
+
+    fn check_free_space(&self, bytes: u64) -> Result<(), String> {
+        let (free, _) = self
+            .volume
+            .space()
+            .map_err(|e| format!("failed to read the free space of the volume: {e}"))?;
+        // Allow for the WAL, whose size is bounded during recovery.
+        let needed = bytes + bytes / 20 + (512 << 20).min(bytes);
+        if free < needed {
+            return Err(format!(
+                "the volume has {} MiB free, but the restore needs {} MiB; increase spec.storage.size",
+                free >> 20,
+                needed >> 20
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether `target` lies after the start of a gap in the WAL archive. The last commit
+/// before the gap is a valid target.
+fn is_after_gap(target: RecoveryTarget, gap_start: Lsn, last_commit: Option<Timestamp>) -> bool {
+    match target {
+        // The user has already chosen a recovery target, and this copy only provides the ledgers.
+        RecoveryTarget::Latest => false,
+        RecoveryTarget::Time(at) => last_commit.is_none_or(|last| last < at),
+        RecoveryTarget::Position(at) => at > gap_start,
+    }
+}
+
+/// Opens the bucket, scoped to the lineage directory `dir`.
+fn open_lineage(mounted: &BackupSecret, dir: &str) -> Result<BackupBucket, String> {
+    let bucket = BackupBucket::open(&mounted.destination, &mounted.credentials);
+    let bucket = bucket.map_err(|e| format!("failed to open the bucket: {e}"))?;
+    Ok(bucket.with_subdir(dir))
+}
+
+fn read_request(dir: &Path) -> Result<(BackupSecret, RestoreRequest), String> {
+    let mounted = BackupSecret::read(dir)?
+        .ok_or("the mounted restore Secret does not specify a backup location")?;
+    let request = read_bounded(&dir.join(RESTORE_REQUEST_FILE), 1 << 20);
+    let request = request.map_err(|e| format!("failed to read {RESTORE_REQUEST_FILE}: {e}"))?;
+    let request = request.ok_or_else(|| {
+        format!("{RESTORE_REQUEST_FILE} is missing from the mounted restore Secret")
+    })?;
+    let request = serde_json::from_slice(&request)
+        .map_err(|e| format!("failed to parse {RESTORE_REQUEST_FILE}: {e}"))?;
+    Ok((mounted, request))
+}
+
+fn read_keys(dir: &Path) -> Result<Keyring, String> {
+    let read_error = |e: std::io::Error| format!("failed to read the backup keys: {e}");
+    let mut keys = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(read_error)? {
+        let path = entry.map_err(read_error)?.path();
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        // Skip the kubelet's hidden entries in the Secret volume.
+        if name.starts_with('.') || !path.is_file() {
+            continue;
+        }
+        let text = read_bounded(&path, 64 << 10).map_err(read_error)?;
+        let text = String::from_utf8(text.unwrap_or_default());
+        keys.push(text.map_err(|_| format!("backup key {name} is not valid UTF-8"))?);
+    }
+    if keys.is_empty() {
+        return Err("no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
+             spec.restore.keysSecretRef".to_owned());
+    }
+    Keyring::new(keys)
+}

@@ -1,0 +1,390 @@
+//! Provisions the databases, roles and privileges that privacy workflows need in this store. Runs
+//! on the primary.
+//!
+//! The SQL for the ledger databases and roles comes from `domicile_ledger`, and [`grants`] manages
+//! the workers' privileges on the application's tables. Reconciliation runs in a background task,
+//! so a tick only starts it or collects its result. It runs when the desired state changes, and
+//! periodically because tables can be created later. If nothing has changed, it costs a few
+//! queries.
+//!
+//! The sessions commit locally and never wait for a standby. A ledger is never dropped, and
+//! messages never contain row content.
+
+pub mod grants;
+mod privileges;
+mod related_tables;
+pub mod tenants;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use futures::FutureExt as _;
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+use tokio_postgres::Client;
+use tokio_util::task::AbortOnDropHandle;
+use tracing::{info, warn};
+
+use super::postgres::session::{LocalConnection, redact_error};
+use domicile_api::PrivacyDataStore;
+use domicile_api::names::rights::{GROUP_ROLE, Role, database, role};
+use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
+use domicile_ledger::{MigrationOutcome, migrate, roles};
+
+/// Interval between reconciliations if nothing has changed. A table that was dropped and recreated
+/// has lost its grants.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval while there are warnings, such as a missing table that may be created at any time.
+const INCOMPLETE_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// The interval while a workflow has a schema pattern. Its erasures fail until a new tenant's
+/// tables are granted.
+const TENANT_POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay after the first failure. It doubles with each further failure.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// Number of consecutive failures after which the error is reported to the workflows. A single
+/// failure may be due to a failover.
+const REPORT_AFTER_FAILURES: u32 = 3;
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(180);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The CRD schema's limit for a status message.
+const MAX_MESSAGE_CHARS: usize = 512;
+/// Server-side timeouts, so that a statement that the client has abandoned ends too.
+const SESSION_OPTIONS: &str = "-c statement_timeout=60s -c idle_in_transaction_session_timeout=60s";
+
+/// The access that workflows need in this store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DesiredAccess {
+    /// The application's database.
+    pub database: String,
+    /// What each workflow needs.
+    pub workflows: Vec<RightsAccess>,
+}
+
+impl DesiredAccess {
+    /// Reads the desired access from the store's status.
+    #[must_use]
+    pub fn from_store(store: &PrivacyDataStore) -> Self {
+        let status = store.status.as_ref();
+        let mut workflows = status.map(|s| s.rights.clone()).unwrap_or_default();
+        // A drill's shadow workflow has no tables in the application's database and no ledger of
+        // its own. See `drills`.
+        workflows.retain(|w| is_valid_workflow_name(&w.workflow) && !w.drill);
+        // The API server keeps entries in insertion order. Sort them, so that the order does not
+        // count as a change.
+        workflows.sort_by(|a, b| a.workflow.cmp(&b.workflow));
+        Self {
+            database: store.spec.database.name.clone(),
+            workflows,
+        }
+    }
+}
+
+/// Validates a workflow name, from which role names are derived. The CRD schema rejects invalid
+/// names, but an object may predate the schema.
+fn is_valid_workflow_name(workflow: &str) -> bool {
+    let starts_with_letter = workflow
+        .bytes()
+        .next()
+        .is_some_and(|b| b.is_ascii_lowercase());
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    starts_with_letter && workflow.len() <= 40 && workflow.bytes().all(is_allowed)
+}
+
+/// The address of the local PostgreSQL server's Unix socket.
+#[derive(Clone, Debug)]
+pub struct PostgresSocket {
+    /// The directory that contains the socket.
+    pub run_dir: PathBuf,
+    pub port: u16,
+}
+
+/// Reconciles [`DesiredAccess`] in the background. The state is discarded when PostgreSQL stops, so
+/// a new primary reconciles everything again.
+#[derive(Debug, Default)]
+pub struct WorkflowProvisioner {
+    last_applied: Option<(DesiredAccess, Instant)>,
+    task: Option<(
+        DesiredAccess,
+        AbortOnDropHandle<anyhow::Result<ReconcileReport>>,
+    )>,
+    failures: u32,
+    not_before: Option<Instant>,
+    warnings: Vec<String>,
+    problems: Vec<RightsTrouble>,
+}
+
+/// The warnings and problems that remain after a successful reconciliation.
+#[derive(Debug, Default)]
+struct ReconcileReport {
+    /// Messages for the administrator, in addition to `problems`.
+    warnings: Vec<String>,
+    /// What is missing, by workflow.
+    problems: Vec<RightsTrouble>,
+}
+
+/// Builds a problem entry for the status, and truncates `message` to the schema's limit.
+fn workflow_problem(workflow: &str, blocks: bool, message: &str) -> RightsTrouble {
+    RightsTrouble {
+        workflow: workflow.to_owned(),
+        message: message.chars().take(MAX_MESSAGE_CHARS).collect(),
+        blocks,
+    }
+}
+
+impl WorkflowProvisioner {
+    /// Returns the messages for the administrator.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Returns the problems to report, by workflow.
+    #[must_use]
+    pub fn problems(&self) -> &[RightsTrouble] {
+        &self.problems
+    }
+
+    /// Collects a finished reconciliation, and starts a new one if it is due.
+    pub fn tick(&mut self, desired: &DesiredAccess, socket: &PostgresSocket, now: Instant) {
+        self.collect_finished(now);
+        if self.task.is_none() && self.is_due(desired, now) {
+            let (desired, socket) = (desired.clone(), socket.clone());
+            let task = reconcile(desired.clone(), socket);
+            let task = async move {
+                let timed = tokio::time::timeout(RECONCILE_TIMEOUT, task).await;
+                timed
+                    .with_context(|| format!("timed out after {RECONCILE_TIMEOUT:?}"))
+                    .and_then(|result| result)
+            };
+            self.task = Some((desired, AbortOnDropHandle::new(tokio::spawn(task))));
+        }
+    }
+
+    fn is_due(&self, desired: &DesiredAccess, now: Instant) -> bool {
+        if self.not_before.is_some_and(|at| now < at) {
+            return false;
+        }
+        match &self.last_applied {
+            None => true,
+            Some((applied, _)) if applied != desired => true,
+            // No workflow needs access, and the earlier access has been revoked.
+            Some(_) if desired.workflows.is_empty() => false,
+            Some((_, at)) => {
+                let mut tables = desired.workflows.iter().flat_map(|w| &w.tables);
+                let interval = if tables.any(tenants::has_pattern) {
+                    TENANT_POLL_INTERVAL
+                } else if self.warnings.is_empty() {
+                    RESYNC_INTERVAL
+                } else {
+                    INCOMPLETE_RESYNC_INTERVAL
+                };
+                now.saturating_duration_since(*at) >= interval
+            }
+        }
+    }
+
+    fn collect_finished(&mut self, now: Instant) {
+        let Some((desired, task)) = self.task.take_if(|(_, task)| task.is_finished()) else {
+            return;
+        };
+        let outcome = match task.now_or_never() {
+            Some(Ok(outcome)) => outcome,
+            _ => Err(anyhow::anyhow!("the background task exited unexpectedly")),
+        };
+        match outcome {
+            Ok(report) => {
+                let describe =
+                    |t: &RightsTrouble| format!("workflow {}: {}", t.workflow, t.message);
+                let mut messages = report.warnings;
+                messages.extend(report.problems.iter().map(describe));
+                self.problems = report.problems;
+                if messages != self.warnings {
+                    messages.iter().for_each(|w| warn!("{w}"));
+                }
+                self.warnings = messages;
+                self.last_applied = Some((desired, now));
+                (self.failures, self.not_before) = (0, None);
+            }
+            Err(e) => {
+                let messages = format!("failed to prepare the store for privacy requests: {e:#}");
+                if self.warnings.first() != Some(&messages) {
+                    warn!("{messages}");
+                }
+                if self.failures.saturating_add(1) >= REPORT_AFTER_FAILURES {
+                    let message =
+                        format!("failed to prepare the store for privacy requests: {e:#}");
+                    let workflows = desired.workflows.iter();
+                    self.problems = workflows
+                        .map(|w| workflow_problem(&w.workflow, true, &message))
+                        .collect();
+                }
+                self.warnings = vec![messages];
+                let backoff = INITIAL_BACKOFF
+                    .saturating_mul(1 << self.failures.min(8))
+                    .min(MAX_BACKOFF);
+                self.failures = self.failures.saturating_add(1);
+                self.not_before = Some(now + backoff);
+            }
+        }
+    }
+}
+
+async fn connect(socket: &PostgresSocket, database: &str) -> anyhow::Result<LocalConnection> {
+    LocalConnection::connect(
+        &socket.run_dir,
+        socket.port,
+        database,
+        SESSION_OPTIONS,
+        CONNECT_TIMEOUT,
+    )
+    .await
+    .with_context(|| format!("failed to connect to database {database}"))
+}
+
+/// Sets up the roles and ledgers, disables unused roles, and reconciles the privileges.
+async fn reconcile(
+    desired: DesiredAccess,
+    socket: PostgresSocket,
+) -> anyhow::Result<ReconcileReport> {
+    let mut report = ReconcileReport::default();
+    let connection = connect(&socket, "postgres").await?;
+    for workflow in &desired.workflows {
+        let name = &workflow.workflow;
+        if workflow.ledger {
+            roles::ensure_roles_and_database(&connection.client, name)
+                .await
+                .with_context(|| format!("failed to set up the roles of workflow {name}"))?;
+        } else {
+            execute(&connection.client, &roles::ensure_roles_sql(name))
+                .await
+                .with_context(|| format!("failed to set up the roles of workflow {name}"))?;
+        }
+    }
+    let members = disable_unused_roles(&connection.client, &desired).await?;
+    drop(connection);
+    for workflow in desired.workflows.iter().filter(|w| w.ledger) {
+        let name = &workflow.workflow;
+        let mut connection = connect(&socket, &database(name)).await?;
+        let migrated = migrate(&mut connection.client, name).await;
+        match migrated.with_context(|| format!("failed to migrate the ledger of workflow {name}"))? {
+            MigrationOutcome::UpToDate => {}
+            MigrationOutcome::UpgradedFrom(version) => {
+                info!(workflow = %name, from = version, "migrated the ledger schema");
+            }
+            MigrationOutcome::Newer(version) => report.warnings.push(format!(
+                "the ledger of workflow {name} has schema version {version}, which comes from a newer Domicile release but is \
+                 compatible with this one"
+            )),
+        }
+    }
+    // This also runs if no workflow needs access, to revoke earlier grants.
+    if !members.is_empty() {
+        let mut connection = connect(&socket, &desired.database).await?;
+        let problems = grants::reconcile(&mut connection.client, &desired, &members).await;
+        report.problems =
+            problems.context("failed to grant privileges on the application's tables")?;
+    }
+    Ok(report)
+}
+
+/// Disables login for the workflow roles that are no longer needed, and terminates their sessions.
+/// Returns all existing workflow roles.
+async fn disable_unused_roles(
+    client: &Client,
+    desired: &DesiredAccess,
+) -> anyhow::Result<BTreeSet<String>> {
+    let rows = client
+        .query(
+            "SELECT m.rolname::text, m.rolcanlogin FROM pg_auth_members a \
+             JOIN pg_roles g ON g.oid = a.roleid JOIN pg_roles m ON m.oid = a.member WHERE g.rolname = $1::text::name",
+            &[&GROUP_ROLE],
+        )
+        .await
+        .map_err(|e| redact_error(&e))?;
+    let needed: BTreeSet<String> = desired
+        .workflows
+        .iter()
+        .flat_map(|w| Role::ALL.map(|kind| role(&w.workflow, kind)))
+        .collect();
+    let mut members = BTreeSet::new();
+    for row in rows {
+        let name: String = row.try_get(0).map_err(|e| redact_error(&e))?;
+        let can_log_in: bool = row.try_get(1).map_err(|e| redact_error(&e))?;
+        if can_log_in && !needed.contains(&name) {
+            info!(role = %name, "disabling login for a role that no workflow needs");
+            let (quoted, literal) = (escape_identifier(&name), escape_literal(&name));
+            let sql = format!(
+                "ALTER ROLE {quoted} NOLOGIN; \
+                 SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = {literal}::name"
+            );
+            execute(client, &sql).await?;
+        }
+        members.insert(name);
+    }
+    Ok(members)
+}
+
+/// Runs statements that return nothing.
+async fn execute(client: &Client, sql: &str) -> anyhow::Result<()> {
+    client
+        .batch_execute(sql)
+        .await
+        .map_err(|e| redact_error(&e))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn desired_access(workflows: &[&str]) -> DesiredAccess {
+        DesiredAccess {
+            database: "app".into(),
+            workflows: workflows
+                .iter()
+                .map(|w| RightsAccess {
+                    workflow: (*w).into(),
+                    ..RightsAccess::default()
+                })
+                .collect(),
+        }
+    }
+
+    #[test]
+    fn rejects_names_that_are_invalid_in_role_names() {
+        for good in ["a", "consumers", "a-1"] {
+            assert!(is_valid_workflow_name(good), "{good}");
+        }
+        for bad in ["", "A", "1a", "a\"b", "a'b", "a.b", &"a".repeat(41)] {
+            assert!(!is_valid_workflow_name(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn reconciles_on_change_or_after_resync_interval() {
+        let start = Instant::now();
+        let single = desired_access(&["a"]);
+        let mut provisioner = WorkflowProvisioner::default();
+        assert!(
+            provisioner.is_due(&single, start) && provisioner.is_due(&desired_access(&[]), start)
+        );
+        provisioner.last_applied = Some((single.clone(), start));
+        assert!(!provisioner.is_due(&single, start + RESYNC_INTERVAL / 2));
+        assert!(provisioner.is_due(&single, start + RESYNC_INTERVAL));
+        assert!(provisioner.is_due(&desired_access(&["a", "b"]), start));
+        provisioner.warnings = vec!["a table is missing".into()];
+        assert!(provisioner.is_due(&single, start + INCOMPLETE_RESYNC_INTERVAL));
+        provisioner.not_before = Some(start + INCOMPLETE_RESYNC_INTERVAL * 2);
+        assert!(!provisioner.is_due(&single, start + INCOMPLETE_RESYNC_INTERVAL));
+        let empty = desired_access(&[]);
+        let provisioner = WorkflowProvisioner {
+            last_applied: Some((empty.clone(), start)),
+            ..WorkflowProvisioner::default()
+        };
+        assert!(
+            !provisioner.is_due(&empty, start + RESYNC_INTERVAL * 2),
+            "no resync without workflows"
+        );
+    }
+}

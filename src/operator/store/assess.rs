@@ -1,0 +1,169 @@
+//! Computes the operator's part of a store's status: conditions, instance counts and instance
+//! locations.
+//!
+//! - `ready`: the `Ready`, `Reconciling` and `Stalled` conditions
+//! - `available`: the `Available` and `Durable` conditions
+//! - `on_hold`: the status of a store whose reconciliation is on hold
+//! - `instance_statuses`: the entries of `status.instances`
+//!
+//! All of this is pure, and messages contain no timestamps, so an unchanged cluster produces an
+//! unchanged status. An instance's own report is trusted only while its pod is ready, because a
+//! dead instance leaves a stale report.
+
+pub mod available;
+mod instance_statuses;
+mod on_hold;
+mod ready;
+
+use jiff::Timestamp;
+
+use super::declared;
+use super::instances::Instance;
+use super::lifecycle::instance_status;
+use super::observe::ObservedState;
+use super::pending_changes::{PendingChange, pending_change};
+use super::pool_capacity;
+use super::primary::Leader;
+use super::remote_clusters;
+use super::removal::InstanceRemovals;
+use super::residency_violations::ResidencyViolations;
+use super::retained_volumes::retained_volumes;
+use super::storage;
+use super::validate::ValidatedSpec;
+use crate::common::pods::is_pod_ready;
+use crate::common::settings::Settings;
+use available::{available_condition, durable_condition};
+use domicile_api::conditions::ConditionDraft;
+use domicile_api::privacy_data_store::{InstanceStatus, RefusedImage};
+use domicile_rules::placement::Placement;
+
+pub use on_hold::{
+    deleting, paused, set_deletion_blocked, stalled, waiting_for_node, waiting_for_predecessor,
+};
+
+/// The operator's part of the store status, without timestamps.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StatusDraft {
+    /// The conditions, in the order in which they appear in the status.
+    pub conditions: Vec<ConditionDraft>,
+    /// The instance count as `READY/DESIRED`.
+    pub summary: Option<String>,
+    /// The term of the primary.
+    pub term: Option<i64>,
+    pub primary: Option<String>,
+    /// The size of the largest volume.
+    pub volume_size: Option<String>,
+    /// The retained PVCs of removed instances.
+    pub retained_volumes: Vec<String>,
+    /// The image in the spec, if it has the wrong PostgreSQL major version.
+    pub refused_image: Option<RefusedImage>,
+    /// The PostgreSQL system identifier, once known.
+    pub system_identifier: Option<String>,
+    /// The location of each instance, whether it may be primary, and whether it is being removed.
+    pub instances: Vec<InstanceStatus>,
+}
+
+/// The inputs for assessing a store that has, or is about to have, a primary.
+#[derive(Clone, Copy)]
+pub struct AssessmentInput<'a> {
+    pub observed: &'a ObservedState,
+    pub validated: &'a ValidatedSpec,
+    pub placement: &'a Placement,
+    pub instances: &'a [Instance<'a>],
+    pub violations: &'a ResidencyViolations,
+    /// The instances that are being removed.
+    pub departures: &'a InstanceRemovals,
+    /// The primary.
+    pub leader: Leader<'a>,
+    pub settings: &'a Settings,
+    /// The time of the observation.
+    pub now: Timestamp,
+}
+
+impl AssessmentInput<'_> {
+    /// Returns whether both the pod and the instance's own report are ready.
+    fn is_ready(&self, instance: &Instance<'_>) -> bool {
+        is_pod_ready(instance.pod)
+            && instance_status(self.observed, &instance.name).is_some_and(|e| e.ready == Some(true))
+    }
+
+    fn ready_count(&self) -> usize {
+        self.instances.iter().filter(|i| self.is_ready(i)).count()
+    }
+
+    /// Returns the instance count as `READY/DESIRED`.
+    fn summary(&self) -> String {
+        format!(
+            "{}/{}",
+            self.ready_count(),
+            desired_instances(self.observed)
+        )
+    }
+
+    /// Returns whether the primary has yet to pick up the image or parameters in the spec.
+    fn primary_update_pending(&self) -> bool {
+        let mut instances = self.instances.iter();
+        let leader = instances.find(|i| i.name == self.leader.name);
+        let pending = leader.and_then(|i| pending_change(self.observed, i, self.settings));
+        pending.is_some_and(|pending| !matches!(pending, PendingChange::Rejected(_)))
+    }
+
+    /// Returns the operator's fields of each entry in `status.instances`.
+    #[must_use]
+    pub fn instance_statuses(&self) -> Vec<InstanceStatus> {
+        instance_statuses::instance_statuses(self)
+    }
+}
+
+/// Computes the status of a store that has, or is about to have, a primary.
+#[must_use]
+pub fn assess(input: &AssessmentInput<'_>) -> StatusDraft {
+    let (observed, leader) = (input.observed, input.leader);
+    let primary = Some(leader.name);
+    let identifier = observed
+        .store
+        .status
+        .as_ref()
+        .and_then(|s| s.system_identifier.clone());
+    let mut conditions = ready::ready_conditions(input, &ready::collect_issues(input)).to_vec();
+    conditions.extend([
+        available_condition(observed, primary),
+        input
+            .violations
+            .resident_condition(observed, input.validated),
+        durable_condition(observed, primary),
+    ]);
+    conditions.extend(declared::declared_condition(
+        observed,
+        leader,
+        input.primary_update_pending(),
+    ));
+    conditions.extend(pool_capacity::condition(&observed.store));
+    StatusDraft {
+        conditions,
+        summary: Some(input.summary()),
+        term: Some(leader.term),
+        primary: Some(leader.name.to_owned()),
+        volume_size: storage::largest_size(observed).map(str::to_owned),
+        retained_volumes: retained_volumes(observed, input.validated, input.instances, leader),
+        refused_image: observed.refused_image.clone(),
+        system_identifier: identifier
+            .or_else(|| {
+                instance_status(observed, leader.name)?
+                    .system_identifier
+                    .clone()
+            })
+            .or_else(|| {
+                remote_clusters::remote_status(&observed.store, leader.name)?
+                    .system_identifier
+                    .clone()
+            })
+            .or_else(|| remote_clusters::bootstrap_system_identifier(&observed.store)),
+        instances: input.instance_statuses(),
+    }
+}
+
+/// Returns the desired number of instances in this cluster.
+pub(super) fn desired_instances(observed: &ObservedState) -> i32 {
+    observed.store.spec.instances()
+}

@@ -1,0 +1,256 @@
+//! Writes a signed residency attestation when a store's observed state changes, and at least
+//! hourly.
+//!
+//! Attestations form a chain in the ConfigMap `STORE-attestations`; `residency::attestation`
+//! defines their content.
+//!
+//! - A failure never blocks or fails reconciliation. It is reported in the `Attested` condition and
+//!   retried in the next reconciliation.
+//! - Every write is conditional on the resource version, so another operator's write is never
+//!   overwritten.
+//! - If the stored chain was modified externally, its entries are discarded and the next
+//!   attestation records that.
+
+pub(super) mod evidence;
+mod status_client;
+mod stored_chain;
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use jiff::Timestamp;
+use kube::runtime::events::{Event, EventType};
+use kube::{Api, Resource, ResourceExt};
+
+use super::controller_state::StoreControllerState;
+use super::observe::ObservedState;
+use crate::common::context::{Context, call_api, format_error};
+use crate::common::envelopes::{
+    EnvelopeConfigMap, ForeignConfigMapError, StoredEnvelopes, entry_key, is_concurrent_write,
+};
+use crate::common::keyring::{self, Keyring};
+use crate::common::owned_objects::truncate_note;
+use domicile_api::conditions::{self, ConditionDraft, event_reasons, reasons};
+use domicile_api::{labels, names};
+use domicile_rules::residency::attestation::chain::{self, ChainTail, StatementMetadata};
+use domicile_rules::residency::attestation::signing::{Envelope, NamedKey, PublicKey};
+use domicile_rules::residency::attestation::{AttestationContent, StoreRef};
+use stored_chain::{ResumePoint, append_patch, find_resume_point};
+
+/// The in-memory state of the attestation chains.
+#[derive(Default)]
+pub struct Attestor {
+    /// The last known tail of each chain, by store namespace and name.
+    tails: Mutex<HashMap<(String, String), ChainTail>>,
+}
+
+impl Attestor {
+    fn with_tails<T>(&self, f: impl FnOnce(&mut HashMap<(String, String), ChainTail>) -> T) -> T {
+        f(&mut self.tails.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Writes an attestation if one is due, and returns the `Attested` condition. Returns `None` in a
+/// terminating namespace.
+pub async fn attest(
+    stores: &StoreControllerState,
+    observed: &ObservedState,
+    now: Timestamp,
+) -> Option<ConditionDraft> {
+    if observed.namespace_terminating {
+        // No objects can be created, and the ConfigMap is deleted with the namespace.
+        return None;
+    }
+    let writer = AttestationWriter::new(stores, observed);
+    Some(match writer.attest(now).await {
+        Ok(()) => ConditionDraft::new(
+            conditions::ATTESTED,
+            true,
+            reasons::AS_SPECIFIED,
+            format!(
+                "signed attestations are stored in ConfigMap {}",
+                writer.config_map.name
+            ),
+        ),
+        Err(error) => {
+            let message = format_error(&error);
+            tracing::warn!(store = %writer.name, namespace = %writer.namespace, error = message, "failed to write a residency attestation");
+            let reason = if error.is::<ForeignConfigMapError>() {
+                reasons::NAME_TAKEN
+            } else {
+                reasons::NOT_ATTESTED
+            };
+            ConditionDraft::new(conditions::ATTESTED, false, reason, message)
+        }
+    })
+}
+
+/// Writes the attestation of one store during one reconciliation.
+struct AttestationWriter<'a> {
+    ctx: &'a Context,
+    attestor: &'a Attestor,
+    observed: &'a ObservedState,
+    namespace: String,
+    name: String,
+    config_map: EnvelopeConfigMap,
+}
+
+impl<'a> AttestationWriter<'a> {
+    fn new(stores: &'a StoreControllerState, observed: &'a ObservedState) -> Self {
+        let name = observed.store.name_any();
+        let namespace = observed.store.namespace().unwrap_or_default();
+        Self {
+            ctx: &stores.ctx,
+            attestor: &stores.attestor,
+            observed,
+            config_map: EnvelopeConfigMap {
+                api: Api::namespaced(stores.ctx.client.clone(), &namespace),
+                name: names::attestations(&name),
+                owner_label: (labels::ATTESTATIONS_OF, name.clone()),
+            },
+            namespace,
+            name,
+        }
+    }
+
+    fn key(&self) -> (String, String) {
+        (self.namespace.clone(), self.name.clone())
+    }
+
+    async fn attest(&self, now: Timestamp) -> anyhow::Result<()> {
+        let reports = evidence::fetch_reports(self.observed).await;
+        let content = evidence::attestation_content(self.observed, reports);
+        // The cached tail lets most reconciliations skip reading the ConfigMap and the keys.
+        let last = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
+        if last.is_some() && !chain::is_entry_due(last.as_ref(), &content, now) {
+            return Ok(());
+        }
+        let keyring = keyring::load_or_create(&self.ctx.client, &self.ctx.namespace).await?;
+        match self.append(&keyring, &content, now).await {
+            Err(error) if is_concurrent_write(&error) => self.append(&keyring, &content, now).await,
+            result => result,
+        }
+    }
+
+    /// Appends an entry if one is due according to the stored chain.
+    async fn append(
+        &self,
+        keyring: &Keyring,
+        content: &AttestationContent,
+        now: Timestamp,
+    ) -> anyhow::Result<()> {
+        let stored = self.config_map.read("store").await?;
+        let remembered = self.attestor.with_tails(|t| t.get(&self.key()).cloned());
+        let ResumePoint {
+            tail,
+            note,
+            discard_stored,
+            warn: warning,
+        } = find_resume_point(stored.as_ref(), remembered, keyring);
+        if note.is_none() && !chain::is_entry_due(tail.as_ref(), content, now) {
+            // Another operator process, usually the previous leader, has already written this
+            // attestation.
+            if let Some(tail) = tail {
+                self.attestor.with_tails(|t| t.insert(self.key(), tail));
+            }
+            return Ok(());
+        }
+        let (signer, missing_key_note) = match tail.as_ref().map(|t| t.next_key_id.as_str()) {
+            Some(key) => match keyring.get(key) {
+                Some(signer) => (signer, None),
+                None => (
+                    keyring.current(),
+                    Some(format!(
+                        "the next attestation must be signed with key {key} to continue the chain, but the operator does not have that \
+                         key"
+                    )),
+                ),
+            },
+            None => (keyring.current(), None),
+        };
+        let next_key = (signer.public_key() != keyring.current().public_key())
+            .then(|| NamedKey::from(&keyring.current().public_key()));
+        let warnings: Vec<String> = [
+            warning.then(|| note.clone()).flatten(),
+            missing_key_note.clone(),
+        ]
+        .into_iter()
+        .flatten()
+        .collect();
+        let notes: Vec<String> = [note, missing_key_note].into_iter().flatten().collect();
+        let metadata = StatementMetadata {
+            program: concat!("domicile ", env!("CARGO_PKG_VERSION")).to_owned(),
+            operator: self.ctx.identity.clone(),
+            store: StoreRef {
+                namespace: self.namespace.clone(),
+                name: self.name.clone(),
+                uid: self.observed.store.uid().unwrap_or_default(),
+            },
+            observed_at: now,
+        };
+        let note = (!notes.is_empty()).then(|| notes.join("; "));
+        let statement =
+            chain::next_statement(tail.as_ref(), content.clone(), metadata, note, next_key);
+        let envelope = signer.sign(&statement)?;
+        let tail = ChainTail::from_entry(tail.as_ref(), &envelope, &statement)?;
+        self.write_entry(
+            stored.as_ref(),
+            discard_stored,
+            &envelope,
+            &signer.public_key(),
+            &tail,
+        )
+        .await?;
+        // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
+        // Auditors filter the log by this exact message (docs/attestations.md): do not reword it.
+        tracing::info!(
+            store = %self.name, namespace = %self.namespace, sequence = tail.sequence, hash = %tail.hash,
+            verdict = %content.verdict, "attested"
+        );
+        self.attestor.with_tails(|t| t.insert(self.key(), tail));
+        for warning in warnings {
+            self.warn_chain_broken(warning).await;
+        }
+        Ok(())
+    }
+
+    async fn write_entry(
+        &self,
+        stored: Option<&StoredEnvelopes>,
+        discard_stored: bool,
+        envelope: &Envelope,
+        key: &PublicKey,
+        tail: &ChainTail,
+    ) -> anyhow::Result<()> {
+        let text = serde_json::to_string(envelope)?;
+        let data = append_patch(
+            stored,
+            discard_stored,
+            (entry_key(tail.sequence), text),
+            key,
+        );
+        self.config_map.write(stored, data).await
+    }
+
+    /// Logs a broken chain and emits a warning event.
+    async fn warn_chain_broken(&self, message: String) {
+        tracing::warn!(store = %self.name, namespace = %self.namespace, error = message, "the attestation chain is broken");
+        let event = Event {
+            type_: EventType::Warning,
+            reason: event_reasons::ATTESTATIONS_BROKEN.to_owned(),
+            note: Some(truncate_note(&message)),
+            action: "Attest".to_owned(),
+            secondary: None,
+        };
+        let reference = self.observed.store.object_ref(&());
+        let result = call_api(
+            "create the event",
+            self.ctx.recorder.publish(&event, &reference),
+        )
+        .await;
+        if let Err(error) = result {
+            tracing::warn!(store = %self.name, namespace = %self.namespace, error = format_error(&error), "failed to record a \
+                 Kubernetes event");
+        }
+    }
+}

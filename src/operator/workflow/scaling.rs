@@ -1,0 +1,349 @@
+//! Scales each workflow's workers to meet the request deadlines.
+//!
+//! - [`ledger_client`]: reads the backlog and receives notifications of new requests
+//! - [`domicile_rules::scaling`]: computes the desired worker counts, without I/O
+//! - [`pools`]: observes the worker Deployments
+//! - [`scale`]: protects busy workers and writes the replica count
+//! - [`state`]: caches the latest decisions for conditions, status and metrics
+//! - [`reasons`]: explains a decision
+//!
+//! Each workflow has its own scaling loop, separate from reconciliation: a reconciliation makes a
+//! dozen list requests, whereas the replica count must be written within a second of a burst.
+//!
+//! The loop never scales down because the ledger is unreachable, and does not override a replica
+//! count that another field manager has set.
+
+pub mod ledger_client;
+pub mod pools;
+pub mod reasons;
+pub mod scale;
+pub mod state;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::channel::mpsc;
+use k8s_openapi::api::apps::v1::Deployment;
+use kube::ResourceExt;
+use kube::runtime::reflector::{ObjectRef, Store};
+use tokio::task::AbortHandle;
+
+use self::ledger_client::LedgerClient;
+use self::pools::ObservedPool;
+use self::scale::ScaleOutcome;
+use self::state::{PoolScalingState, WorkflowScalingState};
+use super::backlog::WorkflowRef;
+use crate::topology::ReferenceCaches;
+use crate::workflow::controller_state::WorkflowControllerState;
+use domicile_api::rights_workflow::Scaling;
+use domicile_api::{RightsWorkflow, labels};
+use domicile_ledger::demand::STATEMENT_TIMED_OUT;
+use domicile_rules::scaling::{
+    Autoscaler, BacklogError, BacklogSample, DesiredWorkers, ScalingDecision, ScalingDriver,
+    ScalingReason, ScalingSettings, StartupTimeEstimator,
+};
+
+/// How often the supervisor checks for created and deleted workflows.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a ledger is read if it sends no notification.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The minimum cooldown after a read. A burst sends thousands of notifications.
+const MIN_COOLDOWN: Duration = Duration::from_millis(250);
+/// The cooldown as a multiple of the last query's duration, because counting a million steps takes
+/// a while.
+const COOLDOWN_FACTOR: u32 = 10;
+/// The maximum cooldown. An older result would be stale.
+const MAX_COOLDOWN: Duration = Duration::from_secs(15);
+/// The maximum number of a worker's connections to the ledger, including the one that listens for
+/// notifications.
+const LEDGER_CONNECTIONS: u32 = 7;
+/// A worker's connections to each target in the ledger's store: for erasing, reading and coverage
+/// scans.
+const CONNECTIONS_PER_TARGET: u32 = 3;
+
+/// Runs a scaling loop for each workflow until the process exits. Status updates are requested
+/// through `reconcile_tx`.
+pub async fn run(
+    controller_state: Arc<WorkflowControllerState>,
+    references: Arc<ReferenceCaches>,
+    deployments: Store<Deployment>,
+    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
+) {
+    let mut running: HashMap<String, AbortHandle> = HashMap::new();
+    // Until the cache is synced, every workflow would appear to have no workers. This fails only at
+    // shutdown.
+    if deployments.wait_until_ready().await.is_err() {
+        return;
+    }
+    loop {
+        let existing: HashMap<String, _> = references
+            .workflows
+            .state()
+            .iter()
+            .filter_map(|w| Some((w.uid()?, ObjectRef::from(&**w))))
+            .collect();
+        running.retain(|uid, task| {
+            let exists = existing.contains_key(uid);
+            if !exists {
+                task.abort();
+                controller_state.scaling.remove(uid);
+            }
+            exists && !task.is_finished()
+        });
+        for (uid, reference) in existing {
+            running.entry(uid.clone()).or_insert_with(|| {
+                let scaler = WorkflowScaler {
+                    controller_state: controller_state.clone(),
+                    references: references.clone(),
+                    deployments: deployments.clone(),
+                    reconcile_tx: reconcile_tx.clone(),
+                    reference,
+                    uid,
+                    started_at: Instant::now(),
+                    ledger: LedgerClient::default(),
+                    autoscaler: Autoscaler::default(),
+                    startup_time: StartupTimeEstimator::default(),
+                    pending_scale_ups: HashMap::new(),
+                    last_recommended: HashMap::new(),
+                    consecutive_failures: 0,
+                };
+                tokio::spawn(scaler.run()).abort_handle()
+            });
+        }
+        tokio::time::sleep(TICK_INTERVAL).await;
+    }
+}
+
+/// The scaling loop of one workflow.
+struct WorkflowScaler {
+    controller_state: Arc<WorkflowControllerState>,
+    references: Arc<ReferenceCaches>,
+    deployments: Store<Deployment>,
+    reconcile_tx: mpsc::UnboundedSender<WorkflowRef>,
+    reference: ObjectRef<RightsWorkflow>,
+    uid: String,
+    started_at: Instant,
+    ledger: LedgerClient,
+    autoscaler: Autoscaler,
+    startup_time: StartupTimeEstimator,
+    /// The time and the target count of each region's unfinished scale-up.
+    pending_scale_ups: HashMap<String, (Instant, u32)>,
+    /// The last recommended worker count of each region, for pools that are scaled externally.
+    last_recommended: HashMap<String, u32>,
+    /// The number of consecutive failed reads.
+    consecutive_failures: u32,
+}
+
+impl WorkflowScaler {
+    async fn run(mut self) {
+        loop {
+            let Some(workflow) = self.workflow() else {
+                return;
+            };
+            let mut cooldown = MIN_COOLDOWN;
+            if is_paused(&workflow) {
+                self.controller_state.scaling.remove(&self.uid);
+            } else {
+                let sample = self.read(&workflow).await;
+                cooldown = self.next_cooldown(self.ledger.last_latency(), sample.as_ref().err());
+                self.scale_pools(&workflow, sample).await;
+            }
+            tokio::time::sleep(cooldown).await;
+            // Poll sooner after a failure, because no notifications arrive without a connection.
+            let poll_interval = if self.consecutive_failures > 0 {
+                MIN_COOLDOWN
+            } else {
+                POLL_INTERVAL
+            };
+            tokio::select! {
+                () = self.ledger.wait_for_notification() => {}
+                () = tokio::time::sleep(poll_interval.saturating_sub(cooldown)) => {}
+            }
+        }
+    }
+
+    /// Returns the cooldown after a read, from its latency and its error.
+    fn next_cooldown(&mut self, latency: Duration, error: Option<&BacklogError>) -> Duration {
+        match error {
+            // The primary may return at any moment, so retry quickly, with exponential backoff.
+            Some(BacklogError::Unavailable(cause)) if *cause != STATEMENT_TIMED_OUT => {
+                let cooldown = MIN_COOLDOWN * 2u32.pow(self.consecutive_failures.min(4));
+                self.consecutive_failures = self.consecutive_failures.saturating_add(1);
+                cooldown
+            }
+            _ => {
+                self.consecutive_failures = 0;
+                (latency * COOLDOWN_FACTOR).clamp(MIN_COOLDOWN, MAX_COOLDOWN)
+            }
+        }
+    }
+
+    fn workflow(&self) -> Option<Arc<RightsWorkflow>> {
+        let cached = self.references.workflows.get(&self.reference)?;
+        (cached.uid().as_deref() == Some(&self.uid)).then_some(cached)
+    }
+
+    async fn read(&mut self, workflow: &RightsWorkflow) -> Result<BacklogSample, BacklogError> {
+        let store = self.references.ledger_store(workflow);
+        let store = store.ok_or(BacklogError::Unavailable("the store does not exist"))?;
+        self.ledger
+            .read(&self.controller_state, workflow, &store)
+            .await
+    }
+
+    /// Computes the desired worker counts, applies them, and updates the scaling cache.
+    async fn scale_pools(
+        &mut self,
+        workflow: &RightsWorkflow,
+        sample: Result<BacklogSample, BacklogError>,
+    ) {
+        let busy = sample.as_ref().map(|r| r.busy_workers.clone());
+        let busy = busy.unwrap_or_default();
+        let observed = pools::observe_pools(workflow, &self.deployments.state(), &busy);
+        self.record_startup_times(&observed);
+        let recommend_only = workflow.spec.workers.scaling == Scaling::Recommend;
+        let backlog = self.controller_state.backlogs.ledger_state(Some(&self.uid));
+        let omission_regions = backlog
+            .summary()
+            .and_then(|summary| summary.omission_regions.as_ref());
+        let adjusted = pools::with_omission_watchers(&observed, omission_regions);
+        let inputs = observed.iter().zip(&adjusted).map(|(observed, pool)| {
+            let mut pool = pool.clone();
+            if recommend_only || observed.external_manager.is_some() {
+                // Start from the last recommendation, so that it is stabilized like an applied
+                // count.
+                let reported = self.last_recommended.get(&pool.region);
+                pool.workers = reported.copied().unwrap_or(pool.workers);
+            }
+            pool
+        });
+        let inputs: Vec<_> = inputs.collect();
+        let settings = ScalingSettings {
+            startup_time: self.startup_time.estimate_secs(),
+            promptness: f64::from(workflow.spec.promptness_seconds),
+            connections_per_worker: connections_per_worker(workflow),
+        };
+        let now = self.started_at.elapsed().as_secs_f64();
+        let ScalingDecision {
+            desired: desired_counts,
+            forecast,
+            error: backlog_error,
+        } = self.autoscaler.decide(now, sample, &inputs, settings);
+        let mut state = Vec::new();
+        for ((observed, adjusted), mut desired) in observed.iter().zip(adjusted).zip(desired_counts)
+        {
+            let idle = matches!(
+                desired.reason,
+                ScalingReason::PoolLimit(ScalingDriver::Idle)
+            );
+            if idle && adjusted.min > observed.pool.min {
+                desired.reason = ScalingReason::WatchingBlockers;
+            }
+            self.last_recommended
+                .insert(desired.region.clone(), desired.workers);
+            let outcome = if recommend_only {
+                ScaleOutcome::RecommendOnly
+            } else {
+                self.scale_pool(workflow, observed, &desired, &busy).await
+            };
+            state.push(PoolScalingState {
+                observed: observed.pool.clone(),
+                desired,
+                outcome,
+            });
+        }
+        let state = WorkflowScalingState {
+            pools: state,
+            forecast,
+            backlog_error,
+        };
+        if self
+            .controller_state
+            .scaling
+            .update(&self.uid, workflow, state)
+        {
+            let reference = ObjectRef::new(&workflow.name_any())
+                .within(&workflow.namespace().unwrap_or_default());
+            let _ = self.reconcile_tx.unbounded_send(reference);
+        }
+    }
+
+    /// Sets a region's worker count if it differs and the operator manages it.
+    async fn scale_pool(
+        &mut self,
+        workflow: &RightsWorkflow,
+        observed: &ObservedPool,
+        desired: &DesiredWorkers,
+        busy: &std::collections::BTreeSet<String>,
+    ) -> ScaleOutcome {
+        let take_over = workflow
+            .annotations()
+            .get(labels::TAKE_REPLICAS)
+            .is_some_and(|regions| regions.split(',').any(|r| r.trim() == observed.pool.region));
+        let take_over = take_over && observed.external_manager.is_some();
+        if let Some(owner) = observed.external_manager.as_ref().filter(|_| !take_over) {
+            return ScaleOutcome::ManagedBy(owner.clone());
+        }
+        if desired.workers == observed.pool.workers && !take_over {
+            return ScaleOutcome::Applied;
+        }
+        let change = scale::ScaleRequest {
+            workflow,
+            observed,
+            desired,
+            busy,
+            take_over,
+        };
+        let ctx = &self.controller_state.ctx;
+        let outcome = scale::scale(&ctx.client, &ctx.recorder, &change).await;
+        if matches!(outcome, ScaleOutcome::Applied) && desired.workers > observed.pool.workers {
+            let region = observed.pool.region.clone();
+            self.pending_scale_ups
+                .insert(region, (Instant::now(), desired.workers));
+        }
+        outcome
+    }
+
+    /// Measures the startup time of workers whenever a scale-up has become fully ready.
+    fn record_startup_times(&mut self, observed: &[ObservedPool]) {
+        for observed in observed {
+            let pending = self.pending_scale_ups.get(&observed.pool.region).copied();
+            let Some((at, workers)) = pending else {
+                continue;
+            };
+            if observed.pool.ready >= workers {
+                self.startup_time.record(at.elapsed().as_secs_f64());
+            }
+            if observed.pool.ready >= workers || observed.pool.workers != workers {
+                // A different replica count invalidates the measurement, unless the cache may not
+                // have caught up with the scale-up yet.
+                let cache_synced = observed.pool.workers == workers || at.elapsed() > POLL_INTERVAL;
+                if cache_synced {
+                    self.pending_scale_ups.remove(&observed.pool.region);
+                }
+            }
+        }
+    }
+}
+
+/// Returns the maximum number of connections from one worker to the ledger's store.
+fn connections_per_worker(workflow: &RightsWorkflow) -> u32 {
+    let ledger = &workflow.spec.ledger_ref.name;
+    let colocated_targets = workflow.spec.targets.iter().filter(|target| {
+        let store = target
+            .postgresql
+            .as_ref()
+            .and_then(|p| p.store_ref.as_ref());
+        store.is_some_and(|store| store.name == *ledger)
+    });
+    LEDGER_CONNECTIONS
+        + CONNECTIONS_PER_TARGET
+            * u32::try_from(colocated_targets.count())
+                .unwrap_or(u32::MAX / CONNECTIONS_PER_TARGET / 2)
+}
+
+fn is_paused(workflow: &RightsWorkflow) -> bool {
+    let paused = workflow.annotations().get(labels::PAUSE);
+    paused.is_some_and(|v| v == "true")
+}

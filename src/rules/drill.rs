@@ -1,0 +1,36 @@
+//! The decision logic of failover drills. The operator's drill controller calls these functions and
+//! acts on the results.
+//!
+//! In the order of a run:
+//!
+//! - [`next_due`]: when the next run is due
+//! - [`start_blockers`]: what prevents the run from starting, and [`end_after_start_timeout`] if it
+//!   never can
+//! - [`forecast()`]: whether the store would survive the fault
+//! - [`affected_instances()`]: which instances the fault hits
+//! - [`abort_reason`]: whether the run must end early
+//! - [`is_failover_complete`]: whether the store has recovered
+//! - [`verdict()`]: the result
+//! - [`reports`]: the signed chain of reports
+//!
+//! Unknown state is never treated as healthy.
+
+mod affected_instances;
+mod due;
+mod erasure_load;
+mod forecast;
+mod preconditions;
+pub mod reports;
+mod running;
+mod store_status;
+mod verdict;
+
+pub use affected_instances::affected_instances;
+pub use due::next_due;
+pub use forecast::{end_after_start_timeout, forecast};
+pub use preconditions::{StartContext, start_blockers};
+pub use running::{InjectedFault, RunSnapshot, abort_reason, is_failover_complete};
+pub use verdict::{DrillOutcome, RunEnd, verdict};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! The worker autoscaler: computes how many workers each region needs to meet the request
+//! deadlines, and which steps will be late regardless.
+//!
+//! The operator polls the ledger and applies the result. All times are passed in, and deadlines use
+//! the ledger's clock.
+//!
+//! # Algorithm
+//! Queue length alone says little: 100,000 steps of 30 seconds that are due in 25 days need three
+//! workers, whereas 40 steps of 20 minutes that are due in an hour need one worker each. Workers
+//! take the earliest deadline first, so for each deadline, all work that is due by then must fit
+//! into the remaining time. The tightest deadline determines the pool size ([`workers_needed()`]).
+//!
+//! The pool also keeps up with new arrivals, so that new requests do not wait. For that purpose, a
+//! worker is added only if the time saved exceeds the cost of starting it.
+//!
+//! # Invariants
+//! - A failed, stale, partial or inconsistent sample ([`BacklogError`]) never scales a pool down.
+//! - A pool shrinks only to the highest need within the stabilization window, and never below the
+//!   number of workers that are or will soon be busy, because their work would only have to be done
+//!   later.
+//! - After a failover, a pool grows gradually. It never grows beyond the connection capacity of the
+//!   ledger's server.
+//!
+//! `make bench-scaling` runs the algorithm on thousands of simulated days.
+
+mod autoscaler;
+mod backlog;
+mod estimates;
+mod reason;
+mod sample_filter;
+mod startup_time;
+mod workers_by_region;
+mod workers_needed;
+
+pub use autoscaler::{
+    Autoscaler, DeadlineForecast, DesiredWorkers, MissedDeadline, PoolState, ScalingDecision,
+    ScalingSettings,
+};
+pub use backlog::{BacklogError, BacklogSample, DueSteps, StepDuration, TargetQueue};
+pub use reason::{ScalingDriver, ScalingReason};
+pub use startup_time::StartupTimeEstimator;
+pub use workers_needed::{LateSteps, WorkerCapacity, WorkersNeeded, late_steps, workers_needed};
+
+/// Seconds since the Unix epoch, by the ledger's clock.
+pub type LedgerTime = f64;
+
+#[cfg(test)]
+mod tests;
