@@ -13,7 +13,7 @@ use domicile_buckets::http::HttpClient;
 use domicile_buckets::{
     ListCursor, ObjectPath, ObjectStoreClient, ObjectVersion, S3Error, S3Request, XmlElement,
 };
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 use crate::mounted_secret::{self, BucketCredentials};
 

@@ -7,7 +7,7 @@
 use domicile_api::backup_location::BucketSeen;
 use domicile_api::region::BucketCriteria;
 use domicile_buckets::{ObjectStoreClient, S3Request, XmlElement, parse_bucket_location};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The result of inspecting a bucket's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

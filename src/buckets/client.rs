@@ -9,7 +9,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use domicile_ledger::workflow_file::ObjectStore;
+use domicile_api::rights_targets::ObjectStore;
 use jiff::Timestamp;
 use md5::{Digest as _, Md5};
 use reqwest::header::{CONTENT_TYPE, RANGE};
@@ -22,7 +22,7 @@ use crate::http::{HttpClient, StreamingResponse};
 use crate::objects::ObjectVersion;
 use crate::response::validate_response;
 use crate::xml::XmlElement;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Validity of a signature. Object stores tolerate the same amount of clock skew.
 const SIGNATURE_TTL_SECONDS: u64 = 900;

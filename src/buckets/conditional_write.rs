@@ -13,7 +13,7 @@ use rusty_s3::Method;
 
 use crate::client::{ObjectStoreClient, S3Request};
 use crate::error::S3Error;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Size limit of an object that is read with its ETag.
 const MAX_OBJECT_BYTES: usize = 1 << 20;

@@ -6,7 +6,7 @@ use reqwest::StatusCode;
 
 use crate::region::validate_region_name;
 use crate::xml::XmlElement;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A failed S3 request.
 #[derive(Clone, Debug)]

@@ -11,7 +11,7 @@ use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 
 use crate::tls::{CA_FROM_REMEDY, tls_failure};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Size limit of a buffered response. A listing of 1,000 objects takes about a tenth of it.
 pub const MAX_RESPONSE_BYTES: usize = 16 << 20;

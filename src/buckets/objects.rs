@@ -10,7 +10,7 @@ use rusty_s3::Method;
 use crate::client::{ObjectStoreClient, S3Request};
 use crate::error::S3Error;
 use crate::xml::{XmlElement, escape};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of versions per delete request and per listing page.
 pub const MAX_KEYS_PER_REQUEST: usize = 1000;

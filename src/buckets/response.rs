@@ -5,7 +5,7 @@
 
 use crate::error::S3Error;
 use crate::xml::XmlElement;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Root element of an object listing.
 const OBJECT_LIST_ROOT: &str = "ListBucketResult";

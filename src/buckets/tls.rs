@@ -5,7 +5,7 @@
 
 use domicile_shared::tls_error::TlsHandshakeError;
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Remedy for an unknown CA, for targets that have a `caFrom` field.
 pub const CA_FROM_REMEDY: &str =

@@ -36,10 +36,10 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::credentials::read_secret;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{KafkaCluster, Target};
 use domicile_shared::postgres::tls_client_config;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The connector for the topics of one Kafka cluster.
 pub struct KafkaConnector {

@@ -30,7 +30,7 @@ pub use domicile_erasure::{
     Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
     check_combination_limit,
 };
-pub use domicile_ledger::failure::{FailureReason, TargetError};
+pub use domicile_shared::target_error::{FailureReason, TargetError};
 
 use std::path::Path;
 

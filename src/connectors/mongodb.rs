@@ -39,9 +39,9 @@ use domicile_erasure::connector::{
 };
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::identifiers::check_requirements;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
+use domicile_shared::target_error::TargetError;
 
 /// Minimum residue period if a secondary is unavailable or lagging. A longer `residueDays` takes
 /// precedence.

@@ -45,9 +45,9 @@ use domicile_erasure::connector::{
     Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults, declared_residue,
 };
 use domicile_erasure::export::{ExportWriter, TableColumns};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of data subjects per transaction. It limits the impact of a poison item and the
 /// length of conditions.

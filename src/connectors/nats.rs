@@ -33,9 +33,9 @@ use domicile_erasure::connector::{
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of data subjects that are processed concurrently. Each may hold one message in
 /// memory.

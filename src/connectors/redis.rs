@@ -34,9 +34,9 @@ use domicile_erasure::connector::{
     merge_results, residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::Target;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The evidence key that holds the server's `run_id`.
 const RUN_ID_KEY: &str = "server";

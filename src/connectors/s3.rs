@@ -38,9 +38,9 @@ use domicile_erasure::connector::{
     merge_results,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{ObjectStore, Target};
+use domicile_shared::target_error::TargetError;
 
 /// The connector for one bucket.
 pub struct S3 {

@@ -15,9 +15,9 @@ use uuid::Uuid;
 
 use domicile_erasure::identifiers::check_combination_limit;
 use domicile_erasure::identifiers::required_value;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::identifier_variants;
 use domicile_ledger::model::Identifiers;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 pub use self::overmatch::prefix_overlap_warning;
 

@@ -27,9 +27,9 @@ use domicile_erasure::connector::{
     residue_or_default,
 };
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding, Severity};
 use domicile_ledger::workflow_file::{Service, Target};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MAX_SUBJECTS_PER_MESSAGE: usize = 100;
 

@@ -407,7 +407,7 @@ fn join_names(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::FailureReason;
+    use domicile_shared::target_error::FailureReason;
 
     #[test]
     fn every_failure_code_has_description() {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use crate::connector::{ConnectorLimits, Subject, SubjectResults, missing_result_error};
 use crate::identifiers::{check_combination_limit, check_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::TargetError;
 
 /// A data subject in a batch.
 #[derive(Clone, Copy)]
@@ -217,8 +217,8 @@ impl<'p> BatchBisection<'p> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::FailureReason;
     use domicile_ledger::model::Identifiers;
+    use domicile_shared::target_error::FailureReason;
 
     #[test]
     fn subject_without_result_gets_an_error() {

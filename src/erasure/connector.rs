@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::export::{ExportWriter, TableColumns};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding, Identifiers};
 use domicile_ledger::workflow_file::Target;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The data subject of a request.
 #[derive(Clone, Copy, Debug)]

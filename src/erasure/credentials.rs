@@ -8,7 +8,7 @@ use std::path::Path;
 
 use domicile_api::rights_targets::files;
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Reads the target's URL, and its CA bundle if it has one.
 pub fn read_url_and_ca(dir: &Path) -> Result<(String, Option<Vec<u8>>), TargetError> {

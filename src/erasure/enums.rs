@@ -1,6 +1,6 @@
 //! Validates the value that `clearWith` writes into an enum column.
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Requires `value` to be exactly one of `labels`. MySQL also accepts another letter case or a
 /// label's position, but stores the label, which the probe would then report as not cleared.

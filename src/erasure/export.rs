@@ -6,7 +6,7 @@
 use futures::future::BoxFuture;
 use serde_json::Value;
 
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// Receives the data that a connector exports.
 ///

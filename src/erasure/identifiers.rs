@@ -4,9 +4,9 @@
 //! searches for.
 
 use domicile_api::rights_targets::IdentifierRequirements;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::identifier_variants::trim;
 use domicile_ledger::model::Identifiers;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Returns the first value of a required identifier.
 ///

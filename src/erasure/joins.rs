@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::shared_rows::Referrer;
 use crate::rule_graph::{ForeignKey, RuleGraph, TableRule, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The evidence key for the tables in which an erasure kept rows that other data subjects share.
 pub const SHARED_ROWS_KEPT_KEY: &str = "sharedRowsKeptIn";

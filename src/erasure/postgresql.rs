@@ -59,10 +59,10 @@ use crate::credentials::read_url_and_ca;
 use crate::export::{ExportWriter, TableColumns};
 use crate::tenants::{ExpandedRules, TenantSchemas};
 use domicile_api::rights_targets::{IdentifierRequirements, TableErasure};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding};
 use domicile_ledger::workflow_file::{System, Target};
 use domicile_shared::postgres::{PgConnector, StoreDatabase};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The connector for one PostgreSQL database.
 pub struct PostgreSqlConnector {

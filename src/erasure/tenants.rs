@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use domicile_api::rights_targets::TableErasure;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};
 use domicile_api::table_name;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Table names by schema. Has every schema that contains a table, with at least the tables that the
 /// rules name.

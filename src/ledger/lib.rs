@@ -52,7 +52,6 @@ pub mod erasure_journal;
 pub mod error;
 pub mod evidence_labels;
 pub mod export_omissions;
-pub mod failure;
 pub mod identifier_variants;
 pub mod migrate;
 pub mod model;

@@ -8,6 +8,7 @@
 //! - [`http`]: HTTP servers for probes, metrics and commands
 //! - [`log_format`]: the JSON log format
 //! - [`postgres`]: connections to the primary of a PostgreSQL cluster
+//! - [`target_error`]: errors of external systems, without personal data
 //! - [`telemetry`]: logging setup and metrics responses
 //! - [`tls`]: certificates and credentials from mounted Secrets
 //! - [`tls_error`]: explanations of TLS handshake failures
@@ -22,6 +23,7 @@ pub mod html;
 pub mod http;
 pub mod log_format;
 pub mod postgres;
+pub mod target_error;
 pub mod telemetry;
 pub mod tls;
 pub mod tls_error;

@@ -7,8 +7,8 @@ use super::topic_rule::TopicRule;
 use super::{KafkaConnector, release_client, validate_cleanup_policy};
 use crate::legacy_text;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl KafkaConnector {
     /// Checks each topic separately, so that a missing or forbidden topic does not hide the

@@ -28,7 +28,7 @@ use super::connection::{BrokerConnection, SecurityConfig};
 use super::error::check_error_code;
 use super::topic_config::{CONFIG_KEYS, TopicConfig};
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A connection that has been idle for this long is replaced, because brokers close idle
 /// connections after a few minutes.

@@ -21,7 +21,7 @@ use tokio_rustls::TlsConnector;
 use super::sasl::{SaslCredentials, authenticate};
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum size of a response. A fetch response contains at least one whole record batch, even if
 /// that exceeds the requested size.

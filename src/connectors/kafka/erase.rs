@@ -19,8 +19,8 @@ use super::client::{KafkaClient, TopicMetadata};
 use super::reader::{KeyStates, scan_keys};
 use super::{KafkaConnector, SubjectKeys, keys_for_rule, release_client};
 use domicile_erasure::connector::{Presence, Subject, SubjectResults, residue_or_default};
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::TargetError;
 
 /// Evidence keys, each mapping topic names to a value: the number of tombstones written, and the
 /// partitions' end offsets before that.

@@ -4,7 +4,7 @@
 
 use kafka_protocol::ResponseError;
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Converts the error code in a response about `topic` to a result.
 pub fn check_error_code(code: i16, topic: &str) -> Result<(), TargetError> {

@@ -16,8 +16,8 @@ use super::{KafkaConnector, release_client};
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, decode_payload, text_or_bytes};
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::TargetError;
 
 impl KafkaConnector {
     /// Exports the data subject's records from every topic that has a key rule.

@@ -19,7 +19,7 @@ use kafka_protocol::records::{Record, RecordBatchDecoder};
 
 use super::client::{KafkaClient, TopicMetadata, topic_name};
 use super::error::check_error_code;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Fetch size limits, per request and per partition.
 const FETCH_MAX_BYTES: i32 = 4 << 20;

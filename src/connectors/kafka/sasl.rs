@@ -18,7 +18,7 @@ use ring::{digest, hmac, pbkdf2};
 
 use super::connection::BrokerConnection;
 use domicile_api::rights_targets::SaslMechanism;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Upper limit on the iteration count that a broker may request. It is above any real
 /// configuration, and bounds the worker's CPU time.

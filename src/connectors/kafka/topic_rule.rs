@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::templates::{IdentifierGuard, Template, expand_templates, spellings};
 use domicile_api::rights_targets::Topic;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
+use domicile_shared::target_error::TargetError;
 
 /// The rule that selects a data subject's records in one topic.
 #[derive(Clone, Debug)]
@@ -92,7 +92,7 @@ fn json_escape_identifiers(identifiers: &Identifiers) -> Identifiers {
 mod tests {
     use super::*;
     use domicile_api::rights_targets::TopicErasure;
-    use domicile_ledger::failure::FailureReason;
+    use domicile_shared::target_error::FailureReason;
 
     fn keys_for_template(key: &str, values: &[(&str, &str)]) -> Result<Vec<Bytes>, FailureReason> {
         let rule = TopicRule::new(&Topic {

@@ -12,8 +12,8 @@ use super::collections::{CollectionInfos, validate_collection};
 use super::queries::{SubjectQuery, erase_statements, only_filter_values};
 use crate::legacy_text;
 use domicile_api::rights_targets::CollectionErasure;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Smaller collections are quick to scan, so no index is recommended for them.
 const MIN_DOCUMENTS_FOR_INDEX_ADVICE: u64 = 10_000;

@@ -17,7 +17,7 @@ use super::error::map_driver_error;
 use domicile_api::rights_targets::files;
 use domicile_erasure::connector::{ConnectorLimits, DEFAULT_RESIDUE_DAYS};
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The client of the previous operation, with its connection pool.
 pub type ClientCache = Mutex<Option<MongoClient>>;

@@ -10,7 +10,7 @@ use mongodb::bson::{Document, doc};
 use super::client::{MongoClient, with_timeout};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The `listCollections` entries, by collection name.
 pub type CollectionInfos = BTreeMap<String, Document>;

@@ -15,7 +15,7 @@ use super::client::{MongoClient, Topology, with_timeout};
 use super::queries::{SubjectQuery, batch_filter, group_by_fields, restrict_to_unerased};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// Selects the member to read from, and how fresh its data must be.
 #[derive(Clone, Default)]

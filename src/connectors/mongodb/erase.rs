@@ -11,7 +11,7 @@ use super::error::{check_write_concern, map_error_code};
 use super::queries::{SubjectQuery, erase_statements};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// The number of documents that a server is expected to erase within one response timeout. Larger
 /// writes get more time.
@@ -144,7 +144,7 @@ fn parse_write_result(response: &Document, owners: &[usize], action: &str) -> Wr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::FailureReason;
+    use domicile_shared::target_error::FailureReason;
 
     #[test]
     fn write_error_is_attributed_to_its_subject() {

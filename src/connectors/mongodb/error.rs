@@ -6,7 +6,7 @@ use mongodb::bson::Document;
 use mongodb::error::{Error, ErrorKind};
 
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure_from_message};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 pub fn map_driver_error(error: &Error, action: &str) -> TargetError {

@@ -12,7 +12,7 @@ use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::CHUNK_SIZE;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl MongoClient {
     /// Exports a data subject's documents, and returns the number exported by each rule. `queries`

@@ -9,8 +9,8 @@ use super::array_elements::{ElementSelector, FieldConditions, one_of};
 use super::values::{candidate_values, matches_any};
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::identifiers::optional_values;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Identifiers;
+use domicile_shared::target_error::TargetError;
 
 /// The conditions by which one rule selects one data subject's documents.
 #[derive(Clone)]
@@ -208,7 +208,7 @@ fn outermost_fields(fields: &[String]) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::failure::FailureReason;
+    use domicile_shared::target_error::FailureReason;
 
     fn rule(fields: &[(&str, &str)], clear_fields: &[&str]) -> CollectionErasure {
         CollectionErasure {

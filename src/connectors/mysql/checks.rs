@@ -13,8 +13,8 @@ use domicile_api::rights_targets::TableErasure;
 use domicile_erasure::cascading_deletes::multi_party_warnings;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
 use domicile_erasure::polymorphic_columns::{discriminator_column, missing_filter_finding};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl MySqlConnector {
     /// Returns the findings for all rules and for the server.

@@ -16,7 +16,7 @@ use super::url::parse_url;
 use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Selects UTC, enables foreign key checks, lifts row limits, and makes the server reject values
 /// instead of adjusting them. The fixed `sql_mode` also keeps strings as they are. `wait_timeout`

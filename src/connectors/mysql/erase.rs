@@ -23,8 +23,8 @@ use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
 use domicile_erasure::bisection::{BatchBisection, BatchItem, ConnectorError};
 use domicile_erasure::connector::{Subject, SubjectResults};
 use domicile_erasure::joins::SHARED_ROWS_KEPT_KEY;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of rows held in memory. A table with more matching rows is erased in several
 /// rounds.

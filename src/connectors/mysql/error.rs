@@ -9,7 +9,7 @@ use mysql_async::{DriverError, Error, ServerError};
 
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::bisection::ConnectorError;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Converts a driver error. `action` completes the phrase "failed to ...".
 #[must_use]

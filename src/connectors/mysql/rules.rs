@@ -15,7 +15,7 @@ use domicile_erasure::cascade_export::CascadeRule;
 use domicile_erasure::enums::check_enum_label;
 use domicile_erasure::joins::{self, Exclusions, Join, RuleJoins};
 use domicile_erasure::rule_graph::{RuleGraph, TableRule};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The storage engines that can roll back a partial erasure.
 const TRANSACTIONAL_ENGINES: [&str; 4] = ["InnoDB", "ROCKSDB", "TokuDB", "ndbcluster"];

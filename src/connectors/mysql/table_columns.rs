@@ -10,7 +10,7 @@ use super::connection::MySqlConnection;
 use super::related_tables::FOREIGN_KEYS_MAX_AGE;
 use super::rules::{qualified_name, rule_graph};
 use domicile_erasure::export::TableColumns;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 impl MySqlConnector {
     pub(super) async fn read_table_columns(

@@ -8,8 +8,8 @@ use super::connection::NatsConnection;
 use super::stream::StreamInfo;
 use crate::legacy_text;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl NatsConnector {
     /// Runs all checks on a dedicated connection.

@@ -24,7 +24,7 @@ use super::NatsConnector;
 use super::url::{NatsCredentials, NatsUrl};
 use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A connection to a NATS server. Clones share the connection.
 #[derive(Clone)]

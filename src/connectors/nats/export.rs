@@ -14,8 +14,8 @@ use super::subjects::matches;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, decode_payload, text_or_bytes};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl NatsConnector {
     pub(super) async fn export_subject(

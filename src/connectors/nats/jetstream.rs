@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::connection::{JetStreamApiError, NatsConnection, parse_response};
 use super::stream::{ErasureMethods, StreamInfo};
 use super::subjects::matches;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 const ERR_STREAM_NOT_FOUND: u32 = 10059;
 const ERR_MESSAGE_NOT_FOUND: u32 = 10037;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Time after which a write is on disk regardless of the server's `sync_interval`. Linux delays
 /// writeback for at most half as long.

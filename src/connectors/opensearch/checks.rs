@@ -14,8 +14,8 @@ use super::indices::ResolvedIndices;
 use crate::legacy_text;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum number of index names in a finding.
 const MAX_LISTED_NAMES: usize = 3;

@@ -15,7 +15,7 @@ use super::responses::{
 };
 use domicile_buckets::http::{BufferedResponse, HttpClient};
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Expands patterns to hidden and closed indices too, so that a search fails instead of silently
 /// skipping an index.

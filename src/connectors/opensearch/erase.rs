@@ -16,7 +16,7 @@ use super::queries::{SubjectQuery, any_of, subjects_per_query};
 use super::responses::ByQueryResult;
 use domicile_api::rights_targets::IndexErasure;
 use domicile_erasure::connector::ConnectorLimits;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Keeps each request within the response timeout.
 const MAX_DOCS_PER_REQUEST: u64 = 10_000;

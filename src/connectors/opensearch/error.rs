@@ -5,7 +5,7 @@
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Returns the JSON object of a successful response, or the failure that the response describes.
 pub fn parse_response(status: StatusCode, body: &[u8], index: &str) -> Result<Value, TargetError> {

@@ -13,7 +13,7 @@ use super::mappings::{FieldMapping, lookup_field, merge_across_indices};
 use super::queries::only_filter_query;
 use crate::shared_documents::relative_path;
 use domicile_api::rights_targets::IndexErasure;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The combined settings and mappings of the indices that a rule covers.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::error::is_plain_name;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Maximum length of a Lucene term. Indexing a longer value fails.
 const MAX_TERM_BYTES: usize = 32766;

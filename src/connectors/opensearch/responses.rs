@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::client::OPAQUE_ID_HEADER;
 use super::error::{classify_error, parse_response, unexpected_response};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The result of a delete or update by query.
 #[derive(Debug, PartialEq, Eq)]

@@ -11,8 +11,8 @@ use super::error::classify_error;
 use super::remnants::MAX_RECHECK_DELAY;
 use super::server_info::ServerInfo;
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::TargetError;
 
 /// The commands that access requests need to read each value type, with the arguments that follow
 /// the key.

@@ -10,7 +10,7 @@ use super::Redis;
 use super::error::{classify_error, connect_timeout};
 use super::server_info::ServerInfo;
 use domicile_erasure::credentials::read_url_and_ca;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A Redis connection and what is known about its user's permissions.
 pub struct Connection {

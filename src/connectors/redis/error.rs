@@ -7,7 +7,7 @@ use std::time::Duration;
 use redis::{ErrorKind, RedisError, ServerErrorKind};
 
 use domicile_buckets::tls::{URL_SECRET_REMEDY, tls_failure};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Converts a Redis error to a failure with the message "failed to `operation`: ...".
 pub fn classify_error(error: &RedisError, operation: &str) -> TargetError {

@@ -18,8 +18,8 @@ use crate::templates::expand_templates;
 use domicile_erasure::connector::Subject;
 use domicile_erasure::export::ExportWriter;
 use domicile_erasure::export_values::{CHUNK_SIZE, file_reference, text_or_bytes};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The collection name of exported records.
 const COLLECTION_NAME: &str = "keys";

@@ -13,7 +13,7 @@ use redis::aio::MultiplexedConnection;
 use super::Redis;
 use super::error::classify_error;
 use crate::templates::{KeyPattern, PatternIndex};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The `COUNT` of one `SCAN` call. The server serves no other client during the call.
 const SCAN_COUNT: usize = 1000;

@@ -4,7 +4,7 @@
 
 use jiff::Timestamp;
 
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The state of a Redis primary.
 #[derive(Clone, Debug, PartialEq, Eq)]

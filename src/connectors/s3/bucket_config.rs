@@ -4,7 +4,7 @@
 
 use super::key_templates::ObjectKeyTemplate;
 use domicile_buckets::{ObjectStoreClient, S3Error, S3Request, XmlElement};
-use domicile_ledger::failure::FailureReason;
+use domicile_shared::target_error::FailureReason;
 
 /// Where the object store replicates the bucket's objects.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use domicile_buckets::{
     parse_bucket_location,
 };
 use domicile_erasure::connector::DEFAULT_RESIDUE_DAYS;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The lifecycle rule that findings recommend for deleting noncurrent versions.
 const RECOMMENDED_LIFECYCLE_RULE: &str =

@@ -9,8 +9,8 @@ use domicile_buckets::ObjectStoreClient;
 use domicile_buckets::http::HttpClient;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::{read_ca_bundle, read_secret};
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::workflow_file::ObjectStore;
+use domicile_shared::target_error::TargetError;
 use tokio::sync::Mutex;
 
 /// An HTTP client and the CA bundle with which it was built.

@@ -10,7 +10,7 @@ use super::listing::{ListedVersion, SubjectObjects, VersionLister, record_error}
 use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
 use super::replication::{ReplicationStatus, record_replication_status};
 use domicile_buckets::{ObjectStoreClient, ObjectVersion, is_not_found_code, is_retryable_code};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The result of erasing one data subject.
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use super::key_templates::ObjectLocation;
 use domicile_buckets::http::StreamingResponse;
 use domicile_buckets::{Method, ObjectStoreClient, ObjectVersion, S3Request, VersionEntry};
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 pub struct ExportSummary {
     /// Number of exported versions per template.

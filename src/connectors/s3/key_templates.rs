@@ -10,8 +10,8 @@ use uuid::Uuid;
 
 use crate::templates::{identifier_combinations, prefix_overlap_warning};
 use domicile_buckets::ObjectPath;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Identifiers;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A template for a key prefix or a complete object key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use super::key_templates::ObjectLocation;
 use domicile_buckets::{ListCursor, MultipartUpload, ObjectStoreClient, VersionEntry};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 pub const MAX_CONCURRENT_REQUESTS: usize = 16;
 

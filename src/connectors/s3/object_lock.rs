@@ -5,7 +5,7 @@ use jiff::Timestamp;
 
 use super::listing::MAX_CONCURRENT_REQUESTS;
 use domicile_buckets::{Method, ObjectStoreClient, ObjectVersion, S3Error, S3Request, XmlElement};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The Object Lock status of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

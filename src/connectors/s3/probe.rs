@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use super::listing::{ListedVersion, SubjectObjects, VersionLister, record_error};
 use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
 use domicile_buckets::{ObjectStoreClient, ObjectVersion};
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// The versions of a data subject that remain after an erasure because of Object Lock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

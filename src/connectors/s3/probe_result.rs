@@ -13,8 +13,8 @@ use super::bucket_config::BucketReplication;
 use super::probe::LockedVersions;
 use super::replication::ReplicationStatus;
 use domicile_erasure::connector::{Presence, Residue, residue_or_default};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// A retention period that ends within this many days is waited out, so that the erasure completes
 /// without intervention.

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use super::erase::ErasureResults;
 use super::listing::{ListedVersion, MAX_CONCURRENT_REQUESTS};
 use domicile_buckets::ObjectStoreClient;
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::TargetError;
 
 /// Maximum number of versions per data subject whose status is read in one call. Each takes one
 /// request.

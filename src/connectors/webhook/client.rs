@@ -15,7 +15,7 @@ use domicile_api::rights_targets::files;
 use domicile_buckets::http::HttpClient;
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_erasure::credentials::{read_ca_bundle, read_secret};
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// One of the service's URLs.
 #[derive(Clone, Copy)]

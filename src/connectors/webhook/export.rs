@@ -13,8 +13,8 @@ use serde_json::{Map, Value, json};
 use super::responses::invalid_response;
 use domicile_buckets::http::StreamingResponse;
 use domicile_erasure::export::ExportWriter;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MAX_LINE_BYTES: usize = 1 << 20;
 

@@ -16,7 +16,7 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use domicile_erasure::identifiers::required_value;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 const KEY_PREFIX: &str = "whsec_";
 /// Shorter keys could be guessed.

@@ -25,8 +25,8 @@ use super::{BatchItem, PostgreSqlConnector, server_timeout_ms, statements, with_
 use crate::bisection::BatchBisection;
 use crate::connector::{Subject, SubjectResults};
 use crate::joins::SHARED_ROWS_KEPT_KEY;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The SQLSTATE for a row that a trigger modified before the statement reached it.
 const TRIGGERED_DATA_CHANGE_VIOLATION: &str = "27000";

@@ -18,8 +18,8 @@ use super::error::ConnectorError;
 use super::{BatchItem, PostgreSqlConnector, statements};
 use crate::connector::Presence;
 use domicile_ledger::erasure_journal::ErasureJournalEntry;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The evidence key for the ID of the journal entry.
 pub(super) const JOURNAL_ENTRY_KEY: &str = "notedForRestores";

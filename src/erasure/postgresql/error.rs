@@ -9,8 +9,8 @@ use tokio_postgres::error::DbError;
 
 use super::finding_kinds as kinds;
 pub use crate::bisection::ConnectorError;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_shared::postgres::ConnectError;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 const MISSING_OBJECT: &str = "a table, column or other database object does not exist";
 const INSUFFICIENT_PRIVILEGE: &str = "the worker's role lacks a privilege (often one that a trigger needs), or row-level security hides rows from it";

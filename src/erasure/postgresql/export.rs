@@ -27,8 +27,8 @@ use crate::connector::Subject;
 use crate::export::ExportWriter;
 use crate::export_values;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::{Evidence, Finding, Severity};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 impl PostgreSqlConnector {
     pub(super) async fn export_all(

@@ -22,8 +22,8 @@ use super::{
     server_timeout_ms, statements, with_timeout,
 };
 use crate::connector::{Presence, Residue, Subject, SubjectResults};
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::model::Evidence;
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The days for which a store's files may still contain erased rows. Its instances vacuum the
 /// tables and recycle the WAL well within this time.

@@ -11,7 +11,7 @@ use super::error::ConnectorError;
 use super::{PostgreSqlConnector, table_joins};
 use crate::joins;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// A target's rules, divided by whether they are safe to run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

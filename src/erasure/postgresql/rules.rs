@@ -14,7 +14,7 @@ use super::statements::quote_ident;
 use super::table_joins::{ReferencingTable, TableJoin, add_joins};
 use crate::enums::check_enum_label;
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::{FailureReason, TargetError};
+use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The length in bytes to which PostgreSQL truncates names.
 const MAX_NAME_LEN: usize = 63;

@@ -7,7 +7,7 @@ use super::catalog::split_tables;
 use super::connection::Parameter;
 use super::error::ConnectorError;
 use crate::export::TableColumns;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// Selects the columns of the exported tables. Parameters: the schemas and tables of the rules,
 /// whether each rule deletes rows, and additional table names.

@@ -8,7 +8,7 @@ use super::statements::quote_ident;
 use crate::joins::{self, Join, RuleJoins};
 use crate::rule_graph::{RuleGraph, TableRule};
 use domicile_api::rights_targets::TableErasure;
-use domicile_ledger::failure::TargetError;
+use domicile_shared::target_error::TargetError;
 
 /// A join to the data subject's rows in another table.
 #[derive(Clone, Debug, PartialEq, Eq)]

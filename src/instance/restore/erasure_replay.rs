@@ -41,11 +41,11 @@ use domicile_erasure::tenants::expand_rules;
 use domicile_erasure::{
     Connector, ConnectorLimits, PostgreSqlConnector, Presence, SocketAddress, Subject,
 };
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::{Evidence, Identifiers};
 use domicile_shared::encryption::Keyring;
 use domicile_shared::files::read_bounded;
 use domicile_shared::postgres::PgConnector;
+use domicile_shared::target_error::TargetError;
 
 /// The role that re-applies the erasures.
 pub const RESTORE_ROLE: &str = "domicile_restore";

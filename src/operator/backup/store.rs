@@ -60,8 +60,8 @@ use domicile_api::{PrivacyDataStore, labels, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::mounted_secret::{RECIPIENTS_FILE, format_recipients};
 use domicile_backup::retention;
-use domicile_ledger::failure::TargetError;
 use domicile_rules::schedule::longest_interval_days;
+use domicile_shared::target_error::TargetError;
 use inventory::InventoryParams;
 use key_escrow::WorkflowKeySet;
 use keys::{BackupKeys, PrivateKeys};
@@ -374,7 +374,7 @@ async fn reconcile_enabled_backups(
             BUCKET_TIMEOUT.as_secs()
         );
         Err(TargetError::new(
-            domicile_ledger::failure::FailureReason::Timeout,
+            domicile_shared::target_error::FailureReason::Timeout,
             message,
         ))
     });

@@ -14,8 +14,8 @@ use super::snapshot::SimilarTables;
 use crate::connector::{Presence, SubjectResults};
 use crate::postgresql::error::{self, ConnectorError};
 use crate::postgresql::{ConnectionSource, PostgreSqlConnector};
-use domicile_ledger::failure::TargetError;
 use domicile_ledger::model::Finding;
+use domicile_shared::target_error::TargetError;
 
 /// The evidence key for tables that are too large to be rewritten after an erasure.
 const FREE_SPACE_KEY: &str = "mayStayInFreeSpaceOf";

@@ -7,7 +7,7 @@ use domicile_api::backup_location::BucketSeen;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::{BackupLocation, Region};
 use domicile_backup::bucket_location::{BucketInspection, BucketLocationError, check_location};
-use domicile_ledger::failure::FailureReason;
+use domicile_shared::target_error::FailureReason;
 
 use super::probe::ProbeResult;
 use crate::common::progress::Progress;
@@ -82,7 +82,7 @@ type NotReady = (Progress, &'static str, String);
 
 fn classify_bucket_failure(
     location: &BackupLocation,
-    failure: &domicile_ledger::failure::TargetError,
+    failure: &domicile_shared::target_error::TargetError,
 ) -> NotReady {
     let is_transient = matches!(
         failure.reason,
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
     use crate::common::effective_policy::Problem;
     use domicile_api::backup_location::BackupLocationStatus;
-    use domicile_ledger::failure::TargetError;
+    use domicile_shared::target_error::TargetError;
     use serde_json::json;
 
     fn location() -> BackupLocation {

@@ -12,8 +12,8 @@ use domicile_api::{BackupLocation, Region};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::bucket_location::{self, BucketInspection};
 use domicile_backup::mounted_secret::BackupDestination;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::workflow_file::ObjectStore;
+use domicile_shared::target_error::{FailureReason, TargetError};
 use kube::ResourceExt;
 
 use crate::backup::credentials::{self, ResolvedCredentials};

@@ -18,8 +18,8 @@ use domicile_backup::layout::{
 use domicile_backup::mounted_secret::BackupDestination;
 use domicile_backup::retention::PrunePlan;
 use domicile_backup::wal_summary::WalSummary;
-use domicile_ledger::failure::{FailureReason, TargetError};
 use domicile_ledger::workflow_file::ObjectStore;
+use domicile_shared::target_error::{FailureReason, TargetError};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 
