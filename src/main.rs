@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use domicile::cli::gateway_session::GatewaySession;
 use domicile::cli::output::{OutputArgs, print_text as show};
 use domicile::shared::{log_format, telemetry};
-use domicile::{api, cli, desk, drill, instance, operator, pooler, rights};
+use domicile::{api, cli, desk, drill, gateway, instance, operator, pooler, worker};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tokio::signal::unix::{SignalKind, signal};
@@ -267,7 +267,7 @@ enum Command {
     Instance(Box<instance::InstanceArgs>),
     /// Run the gateway, which accepts privacy requests for a RightsWorkflow (in a gateway pod).
     #[command(hide = true)]
-    Gateway(Box<rights::gateway::Args>),
+    Gateway(Box<gateway::Args>),
     /// Upload a store's WAL and base backups to a bucket (started by the instance manager).
     #[command(hide = true)]
     Archive(instance::archiving::ArchiveArgs),
@@ -279,7 +279,7 @@ enum Command {
     Watchdog,
     /// Run a worker, which executes privacy requests against the targets of one region (in a worker pod).
     #[command(hide = true)]
-    Worker(rights::worker::Args),
+    Worker(worker::Args),
     /// Write rows during a failover drill, and verify that no acknowledged commit is lost (in the pod of a FailoverDrill).
     #[command(hide = true)]
     DrillClient(drill::Args),
@@ -651,11 +651,11 @@ async fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         Command::Gateway(args) => {
             telemetry::init();
-            Box::pin(rights::gateway::run(*args, shutdown_token()?)).await
+            Box::pin(gateway::run(*args, shutdown_token()?)).await
         }
         Command::Worker(args) => {
             telemetry::init();
-            Box::pin(rights::worker::run(args, shutdown_token()?)).await
+            Box::pin(worker::run(args, shutdown_token()?)).await
         }
         Command::Pooler(args) => {
             init_store_logging();

@@ -25,7 +25,7 @@ use super::output::{OutputArgs, OutputFormat, json_text};
 use super::{ClusterArgs, requests};
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
-use domicile_rights::gateway::validate::MAX_RECEIPT_AGE;
+use domicile_gateway::validate::MAX_RECEIPT_AGE;
 use domicile_rules::deadlines::PrivacyRequestKind;
 use domicile_table::file_format::file_too_large;
 use domicile_table::grid::MAX_FILE_BYTES;

@@ -30,7 +30,7 @@ use super::gateway_session::GatewaySession;
 use super::output::OutputFormat;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels, names};
-use domicile_rights::gateway::api_types::{Request, Tally};
+use domicile_gateway::api_types::{Request, Tally};
 pub(super) use workflow_details::format_deadline;
 pub use workflow_details::render;
 

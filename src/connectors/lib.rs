@@ -28,7 +28,6 @@ mod withholding;
 
 pub use domicile_erasure::{
     Connector, ConnectorLimits, ExportWriter, Presence, Residue, Subject, SubjectResults,
-    check_combination_limit,
 };
 pub use domicile_shared::target_error::{FailureReason, TargetError};
 

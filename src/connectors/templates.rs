@@ -13,8 +13,8 @@ use std::fmt;
 
 use uuid::Uuid;
 
-use domicile_erasure::identifiers::check_combination_limit;
 use domicile_erasure::identifiers::required_value;
+use domicile_ledger::combinations::check_combination_limit;
 use domicile_ledger::identifier_variants;
 use domicile_ledger::model::Identifiers;
 use domicile_shared::target_error::{FailureReason, TargetError};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use domicile_rights::gateway::ListenAddresses;
-use domicile_rights::gateway::auth::review_client::ReviewScope;
-use domicile_rights::gateway::server::{ConnectionLimits, HttpServer, ServerPhase};
-use domicile_rights::gateway::tls;
+use domicile_gateway::ListenAddresses;
+use domicile_gateway::auth::review_client::ReviewScope;
+use domicile_gateway::server::{ConnectionLimits, HttpServer, ServerPhase};
+use domicile_gateway::tls;
 use domicile_shared::log_format::set_process_field;
 use kube::{Client, Config};
 use tokio::net::TcpListener;

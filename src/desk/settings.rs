@@ -10,8 +10,8 @@ use anyhow::Context as _;
 
 use domicile_api::names::rights::{DESK_PORT, desk_service, paths};
 use domicile_api::rights_desk::{DeskSpec, files};
+use domicile_gateway::tls::TlsFiles;
 use domicile_ledger::workflow_file::{self, Workflow};
-use domicile_rights::gateway::tls::TlsFiles;
 
 /// Options of the desk (web console).
 #[derive(Clone, Debug, clap::Args)]

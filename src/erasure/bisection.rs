@@ -7,8 +7,9 @@
 use std::time::{Duration, Instant};
 
 use crate::connector::{ConnectorLimits, Subject, SubjectResults, missing_result_error};
-use crate::identifiers::{check_combination_limit, check_requirements, optional_values};
+use crate::identifiers::{check_requirements, optional_values};
 use domicile_api::rights_targets::IdentifierRequirements;
+use domicile_ledger::combinations::check_combination_limit;
 use domicile_ledger::model::Evidence;
 use domicile_shared::target_error::TargetError;
 

@@ -58,32 +58,10 @@ fn missing_error(names: &str) -> TargetError {
     )
 }
 
-/// The maximum number of combinations of identifier values that one rule searches for.
-const MAX_COMBINATIONS: usize = 100;
-
-/// Fails if the values of the identifiers in `names` form too many combinations for one rule.
-pub fn check_combination_limit(
-    identifiers: &Identifiers,
-    names: &[String],
-) -> Result<(), TargetError> {
-    let counts = names.iter().map(|name| identifiers.values(name).len());
-    let combinations = counts.fold(1_usize, usize::saturating_mul);
-    if combinations <= MAX_COMBINATIONS {
-        return Ok(());
-    }
-    Err(TargetError::new(
-        FailureReason::Identifier,
-        format!(
-            "the request has {combinations} combinations of {} values, and the limit is {MAX_COMBINATIONS}: split it into several \
-             requests",
-            names.join(" and ")
-        ),
-    ))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use domicile_ledger::combinations::check_combination_limit;
 
     #[test]
     fn rejects_empty_and_missing_identifiers() {

@@ -36,5 +36,4 @@ mod postgresql;
 
 pub use connector::{Connector, ConnectorLimits, Presence, Residue, Subject, SubjectResults};
 pub use export::ExportWriter;
-pub use identifiers::check_combination_limit;
 pub use postgresql::{PostgreSqlConnector, ReplayableRules, SocketAddress};

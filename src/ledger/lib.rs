@@ -42,6 +42,7 @@
 
 pub mod actions;
 pub mod audit_log;
+pub mod combinations;
 pub mod compliance_metrics;
 pub mod data_access;
 pub mod deadline_extension;
@@ -51,8 +52,10 @@ pub mod encryption;
 pub mod erasure_journal;
 pub mod error;
 pub mod evidence_labels;
+pub mod export_format;
 pub mod export_omissions;
 pub mod identifier_variants;
+pub mod log_fields;
 pub mod migrate;
 pub mod model;
 pub mod notify;

@@ -300,8 +300,8 @@ fn add_peer_messages(names: &mut Names) {
 
 fn current_names() -> Names {
     let mut names = Names::new();
-    let gateway = serde_json::to_value(domicile::rights::gateway::api::openapi_document())
-        .expect("valid JSON");
+    let gateway =
+        serde_json::to_value(domicile::gateway::api::openapi_document()).expect("valid JSON");
     add_openapi(&mut names, "gateway", &gateway);
     let webhook =
         serde_yaml::from_str(&read_repo_file("docs/webhook/openapi.yaml")).expect("valid YAML");

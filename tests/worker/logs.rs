@@ -233,7 +233,7 @@ async fn logs_trace_request_by_id_without_identifiers() {
         &fixture,
         &id,
         "request accepted",
-        "domicile_rights::gateway::group_commit",
+        "domicile_gateway::group_commit",
     )
     .await;
     wait_for_log_line(&fixture, &id, "step failed", "shop").await;
@@ -267,7 +267,7 @@ async fn logs_trace_request_by_id_without_identifiers() {
         &fixture,
         &export_id,
         "export archive downloaded",
-        "domicile_rights::gateway::api::archive",
+        "domicile_gateway::api::archive",
     )
     .await;
     let is_rejected_withdrawal = |line: &Value| {

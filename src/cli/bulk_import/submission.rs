@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
 use domicile_api::rights_workflow::Regime;
-use domicile_rights::gateway::api::MAX_BULK_REQUESTS;
+use domicile_gateway::api::MAX_BULK_REQUESTS;
 use domicile_table::requests::ImportedRequest;
 use domicile_table::results::{RowOutcome, SubmissionOutcomes};
 

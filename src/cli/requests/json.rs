@@ -8,7 +8,7 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::{RequestsSnapshot, unhealthy_conditions, workflow_list};
-use domicile_rights::gateway::api_types::{Request, Step, Tally, TargetTally};
+use domicile_gateway::api_types::{Request, Step, Tally, TargetTally};
 
 /// Returns one summary per workflow.
 pub(super) fn list(snapshots: &[RequestsSnapshot]) -> Value {

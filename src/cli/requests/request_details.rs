@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::terminal_text::TerminalText;
 use super::{evidence, format_deadline};
-use domicile_rights::gateway::api_types::{Acceptance, Omission, Request, Step};
+use domicile_gateway::api_types::{Acceptance, Omission, Request, Step};
 
 /// Renders the request as text.
 #[must_use]

@@ -8,7 +8,7 @@ use super::request_details::format_acceptance;
 use super::terminal_text::TerminalText;
 use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
 use domicile_api::names;
-use domicile_rights::gateway::api_types::{HeldUp, Tally, TargetTally};
+use domicile_gateway::api_types::{HeldUp, Tally, TargetTally};
 
 /// Renders the snapshot as text. Falls back to the workflow's status if no gateway responded.
 #[must_use]

@@ -5,7 +5,7 @@ use kube::ResourceExt;
 
 use super::terminal_text::TerminalText;
 use super::{RequestsSnapshot, unhealthy_conditions};
-use domicile_rights::gateway::api_types::Tally;
+use domicile_gateway::api_types::Tally;
 
 /// Renders the table. If `namespace` is `None`, workflow names are prefixed with their namespace.
 #[must_use]
@@ -78,7 +78,7 @@ pub(super) fn summary_counts(snapshot: &RequestsSnapshot) -> [Option<u64>; 4] {
 }
 
 /// Returns the number of steps that cannot make progress at a target.
-fn failing_steps(target: &domicile_rights::gateway::api_types::TargetTally) -> u64 {
+fn failing_steps(target: &domicile_gateway::api_types::TargetTally) -> u64 {
     if target.retired {
         target.pending_steps()
     } else {

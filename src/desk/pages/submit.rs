@@ -17,14 +17,14 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Path, Query, RawForm, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use domicile_ledger::desk::RequestDetails;
-use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
-use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult, retry_while_unavailable};
-use domicile_rights::gateway::preparation::{
+use domicile_gateway::preparation::{
     PreparedSubmission, prepare_submission, scoped_idempotency_key,
 };
-use domicile_rights::gateway::validate::SubmissionMode;
-use domicile_rights::log_fields::RequestIds;
+use domicile_gateway::validate::SubmissionMode;
+use domicile_ledger::desk::RequestDetails;
+use domicile_ledger::log_fields::RequestIds;
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
+use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult, retry_while_unavailable};
 use domicile_rules::deadlines::rules;
 use domicile_table::rows::MAX_MESSAGE_CHARS;
 use jiff::Timestamp;

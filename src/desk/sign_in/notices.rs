@@ -4,7 +4,7 @@
 
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use domicile_rights::gateway::auth::review_client::ReviewScope;
+use domicile_gateway::auth::review_client::ReviewScope;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 

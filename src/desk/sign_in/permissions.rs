@@ -6,10 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use domicile_rights::gateway::auth::cache::{
-    AccessCache, AccessDecision, CacheTtls, get_or_review,
-};
-use domicile_rights::gateway::auth::review_client::ReviewClient;
+use domicile_gateway::auth::cache::{AccessCache, AccessDecision, CacheTtls, get_or_review};
+use domicile_gateway::auth::review_client::ReviewClient;
 use futures::future::try_join_all;
 use k8s_openapi::api::authentication::v1::UserInfo;
 use tokio::sync::Semaphore;

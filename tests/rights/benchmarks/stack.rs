@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use domicile::api::names::rights::{Role, role};
 use domicile::ledger::model::Identifiers;
-use domicile::rights::worker;
+use domicile::worker;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;

@@ -1,10 +1,10 @@
 //! Tests the actions that users perform on requests through the desk's forms.
 
+use domicile::ledger::export_format::{self, FrameTag};
 use domicile::ledger::model::{
     Identifiers, PrivacyRequestKind, RequestState, SubjectMessage, Submission,
 };
 use domicile::ledger::{ActionOutcome, RequestAction};
-use domicile::rights::export_format::{self, FrameTag};
 
 use super::canary_submission;
 use super::fixture::{CANARY, DeskFixture, PageResponse, read_only_user, team_lead};

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use domicile::ledger::Ledger;
 use domicile::ledger::encryption::Keyring;
+use domicile::ledger::export_format::{self, CHUNK_BYTES, FrameTag};
 use domicile::ledger::model::Evidence;
-use domicile::rights::export_format::{self, CHUNK_BYTES, FrameTag};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 

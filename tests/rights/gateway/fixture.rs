@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use domicile::api::names::rights::{Role, database, role};
+use domicile::gateway::{self, ListenAddresses};
 use domicile::ledger::workflow_file::{Target, Workflow};
 use domicile::ledger::{Ledger, migrate, roles};
-use domicile::rights::gateway::{self, ListenAddresses};
 use domicile::shared::postgres::StoreDatabase;
 use jiff::{Timestamp, ToSpan as _, tz::TimeZone};
 use serde_json::json;

@@ -12,15 +12,15 @@ use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::Response;
 use domicile_api::names::rights::FRONT_DESK;
+use domicile_gateway::delivery::DeliveryTracker;
+use domicile_gateway::preparation::{
+    PreparedSubmission, prepare_submission, scoped_idempotency_key,
+};
+use domicile_gateway::problem::Problem;
+use domicile_gateway::validate::SubmissionMode as Way;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::{EncryptedSubmission, LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
-use domicile_rights::gateway::delivery::DeliveryTracker;
-use domicile_rights::gateway::preparation::{
-    PreparedSubmission, prepare_submission, scoped_idempotency_key,
-};
-use domicile_rights::gateway::problem::Problem;
-use domicile_rights::gateway::validate::SubmissionMode as Way;
 use domicile_table::ParsedSpreadsheet;
 use domicile_table::requests::ImportedRequest;
 use domicile_table::results::{self, RowOutcome, SubmissionOutcomes};

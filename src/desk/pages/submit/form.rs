@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_api::rights_workflow::Regime;
+use domicile_gateway::problem::{Fault, ProblemKind};
 use domicile_ledger::RequestView;
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::workflow_file::Workflow;
-use domicile_rights::gateway::problem::{Fault, ProblemKind};
 use domicile_rules::deadlines::receipt_date;
 use domicile_table::column_names::IdentifierFormat;
 use domicile_table::dates::ReceiptTime;

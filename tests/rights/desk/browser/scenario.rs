@@ -7,12 +7,12 @@ use std::time::Duration;
 use domicile::desk::http_security::{AllowedHosts, with_security_layer};
 use domicile::desk::pages;
 use domicile::desk::state::Desk;
+use domicile::ledger::export_format::{self, FrameTag};
 use domicile::ledger::model::{
     FinalOutcome, Identifiers, PrivacyRequestKind, SubjectMessage, Submission,
 };
 use domicile::ledger::workflow_file::Target;
 use domicile::ledger::{AttemptResult, RequestAction};
-use domicile::rights::export_format::{self, FrameTag};
 use domicile::rules::deadlines::compute_deadlines;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::json;

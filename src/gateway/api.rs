@@ -1,0 +1,439 @@
+//! Defines the router, middleware and OpenAPI document of the requests API, and the helpers that
+//! its handlers share.
+//!
+//! Every handler authenticates the caller, applies the rate limit, limits the body size and
+//! validates the body before it writes to the ledger. A 2xx response is sent only for a durable
+//! change. A caller who may not read a request never learns whether it exists.
+
+mod actions;
+pub mod archive;
+mod audit_log;
+pub mod read;
+mod refuse;
+mod submit;
+mod targets;
+
+pub use submit::MAX_BULK_REQUESTS;
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tracing::{Instrument as _, debug, info};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::{Modify, OpenApi};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+use uuid::Uuid;
+
+use super::auth::{Authenticator, Caller, Peer, Verb};
+use super::group_commit::{GroupCommit, SubmitError};
+use super::limits::RequestLimiter;
+use super::metrics::Metrics;
+use super::problem::{Problem, ProblemKind};
+use super::settings::GatewaySettings;
+use domicile_ledger::log_fields::http_request_span;
+use domicile_ledger::{ActionOutcome, Ledger, LedgerError, RequestAction};
+
+/// How long an HTTP request waits for the ledger. A partitioned region makes the ledger unavailable
+/// for six seconds, and a request that arrives at the start of that outage should still succeed.
+pub const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for a whole HTTP request. Covers reading the body, the API server reviews and the ledger
+/// call, plus a margin.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
+/// `Retry-After` when the ledger was unreachable for [`LEDGER_TIMEOUT`].
+const UNAVAILABLE_RETRY_AFTER: Duration = Duration::from_secs(2);
+/// `Retry-After` while the workflow is being deleted. The deletion may still be reverted.
+const DELETING_RETRY_AFTER: Duration = Duration::from_secs(60);
+
+/// State shared by all API handlers.
+#[derive(Debug)]
+pub struct Gateway {
+    pub settings: GatewaySettings,
+    pub authenticator: Authenticator,
+    pub limiter: RequestLimiter,
+    pub group_commit: GroupCommit,
+    pub metrics: Arc<Metrics>,
+    pub counts_cache: read::CountsCache,
+    /// Limits the number of concurrent archive downloads.
+    pub download_permits: Arc<Semaphore>,
+    /// Set while the workflow is being deleted. New submissions are then rejected.
+    pub rejects_new_requests: bool,
+}
+
+pub type SharedGateway = Arc<Gateway>;
+
+impl Gateway {
+    /// Authenticates the caller, authorizes `verb` and applies the caller's rate limit.
+    async fn admit(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+        verb: Verb,
+    ) -> Result<Caller, Problem> {
+        // Unreachable: the server attaches a `Peer` to every request.
+        let peer = peer.ok_or_else(|| {
+            Problem::new(
+                ProblemKind::Internal,
+                "failed to determine the client address of the connection",
+            )
+        })?;
+        let caller = self.authenticator.authorize(headers, peer, verb).await?;
+        self.limiter
+            .check_rate(&caller, std::num::NonZeroU32::MIN)?;
+        Ok(caller)
+    }
+
+    /// Like [`Self::admit`] with the verb `create`, but also fails while the workflow is being
+    /// deleted.
+    async fn admit_submission(
+        &self,
+        headers: &HeaderMap,
+        peer: Option<&Peer>,
+    ) -> Result<Caller, Problem> {
+        let caller = self.admit(headers, peer, Verb::Create).await?;
+        if self.rejects_new_requests {
+            return Err(Problem::retryable(
+                ProblemKind::WorkflowDeleted,
+                "nothing was submitted: the workflow is being deleted and does not accept new requests. If its administrator reverts \
+                 the deletion, retry with the same Idempotency-Key",
+                DELETING_RETRY_AFTER,
+            ));
+        }
+        Ok(caller)
+    }
+}
+
+/// Runs a ledger operation, retrying for up to [`LEDGER_TIMEOUT`] while the ledger is unavailable.
+/// The operation must be idempotent.
+async fn with_ledger<T, F>(
+    settings: &GatewaySettings,
+    operation: impl Fn(Ledger) -> F,
+) -> Result<T, Problem>
+where
+    F: Future<Output = Result<T, LedgerError>>,
+{
+    let result =
+        domicile_ledger::retry_while_unavailable(LEDGER_TIMEOUT, || operation(settings.ledger()));
+    result.await.map_err(|e| match e {
+        LedgerError::Unavailable(_) => ledger_unavailable(),
+        LedgerError::ResourceExhausted(resource) => ledger_full(resource),
+        LedgerError::Rejected(_) => {
+            tracing::error!(error = %e, "ledger query failed");
+            ledger_rejected()
+        }
+    })
+}
+
+/// Applies a user action to a request on behalf of `caller`.
+async fn apply_action(
+    gateway: &Gateway,
+    id: Uuid,
+    caller: &Caller,
+    action: &RequestAction,
+) -> Result<ActionOutcome, Problem> {
+    let actor: &str = &caller.name;
+    let has_desk = gateway.settings.workflow().has_desk;
+    with_ledger(&gateway.settings, |ledger| async move {
+        if has_desk {
+            ledger.apply_action_tracked(id, actor, action).await
+        } else {
+            ledger.apply_action(id, actor, action).await
+        }
+    })
+    .await
+}
+
+fn ledger_unavailable() -> Problem {
+    Problem::retryable(
+        ProblemKind::LedgerUnavailable,
+        "timed out waiting for the ledger; the operation may or may not have been applied. Retry with the same Idempotency-Key, which \
+         ensures that it is applied only once",
+        UNAVAILABLE_RETRY_AFTER,
+    )
+}
+
+fn ledger_full(resource: &str) -> Problem {
+    Problem::retryable(
+        ProblemKind::LedgerFull,
+        format!(
+            "the ledger is out of resources: {resource}. No changes were made. Retry later, and notify the administrator of the store that \
+             hosts the ledger"
+        ),
+        Duration::from_secs(10),
+    )
+}
+
+fn ledger_rejected() -> Problem {
+    Problem::new(
+        ProblemKind::Internal,
+        "the ledger rejected the gateway's query, and no changes were made. See the gateway's log for details",
+    )
+}
+
+impl From<SubmitError> for Problem {
+    fn from(error: SubmitError) -> Self {
+        match error {
+            SubmitError::QueueFull => Problem::retryable(
+                ProblemKind::Overloaded,
+                "the gateway's submission queue is full, and nothing was submitted. Retry with the same Idempotency-Key",
+                Duration::from_secs(1),
+            ),
+            SubmitError::Unavailable => ledger_unavailable(),
+            SubmitError::ResourceExhausted(resource) => ledger_full(resource),
+            SubmitError::Rejected => ledger_rejected(),
+        }
+    }
+}
+
+/// Parses the request ID in a URL path. A malformed ID is reported as an unknown request.
+fn parse_request_id(text: &str) -> Result<Uuid, Problem> {
+    Uuid::try_parse(text).map_err(|_| request_not_found())
+}
+
+fn request_not_found() -> Problem {
+    Problem::new(
+        ProblemKind::UnknownRequest,
+        "this workflow has no request with this ID. Finished requests are deleted at the end of the workflow's retention period",
+    )
+}
+
+/// Returns the value of an optional header. Fails if the header is repeated or is not ASCII.
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+    let mut values = headers.get_all(name).iter();
+    let Some(value) = values.next() else {
+        return Ok(None);
+    };
+    match (value.to_str(), values.next()) {
+        (Ok(text), None) => Ok(Some(text)),
+        _ => Err(Problem::new(
+            ProblemKind::MalformedRequest,
+            format!("the {name} header must appear only once and contain only ASCII characters"),
+        )),
+    }
+}
+
+/// The document, but for its paths.
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Domicile privacy requests API",
+        description = "Submit data subject requests (erasure, access, correction and opt-out) and track their progress. A 2xx response \
+            to a submission means that the request is durably stored in the ledger (the workflow's request database), on a quorum of its \
+            PostgreSQL instances. Errors are RFC 9457 problem documents with a stable `type`.",
+        license(name = "Apache-2.0", identifier = "Apache-2.0"),
+    ),
+    modifiers(&SecuritySchemes),
+    tags(
+        (name = "requests", description = "Privacy requests from data subjects"),
+        (name = "targets", description = "Systems in which personal data is erased or exported"),
+    ),
+)]
+struct ApiDoc;
+
+/// Adds the bearer token and mutual TLS security schemes to the OpenAPI document.
+struct SecuritySchemes;
+
+impl Modify for SecuritySchemes {
+    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
+        let components = api.components.get_or_insert_default();
+        let mut bearer = Http::new(HttpAuthScheme::Bearer);
+        bearer.description = Some(
+            "A Kubernetes token issued for the gateway's audience (`domicile` by default).".into(),
+        );
+        components.add_security_scheme("bearer", SecurityScheme::Http(bearer));
+        components.add_security_scheme(
+            "mutualTLS",
+            SecurityScheme::MutualTls {
+                description: Some(
+                    "A TLS client certificate, if the administrator has enabled client certificate authentication.".into(),
+                ),
+                deprecated: None,
+                extensions: None,
+            },
+        );
+    }
+}
+
+fn api_routes() -> OpenApiRouter<SharedGateway> {
+    OpenApiRouter::with_openapi(ApiDoc::openapi())
+        .routes(routes!(submit::one, read::list))
+        .routes(routes!(submit::bulk))
+        .routes(routes!(read::one))
+        .routes(routes!(archive::fetch))
+        .routes(routes!(actions::withdraw))
+        .routes(routes!(actions::approve))
+        .routes(routes!(refuse::refuse))
+        .routes(routes!(actions::extend))
+        .routes(routes!(actions::retry))
+        .routes(routes!(actions::close))
+        .routes(routes!(actions::supersede))
+        .routes(routes!(actions::responded))
+        .routes(routes!(targets::retire))
+        .routes(routes!(read::counts))
+        .routes(routes!(audit_log::fetch))
+}
+
+/// Returns the OpenAPI document of the requests API.
+#[must_use]
+pub fn openapi_document() -> utoipa::openapi::OpenApi {
+    api_routes().into_openapi()
+}
+
+/// Builds the API router, including `/openapi.json` and the middleware.
+pub fn router(gateway: SharedGateway) -> Router {
+    let (router, document) = api_routes().split_for_parts();
+    let document = Arc::new(document);
+    router
+        .route(
+            "/openapi.json",
+            get(move || async move { Json(document.as_ref().clone()) }),
+        )
+        .fallback(async || {
+            Problem::new(
+                ProblemKind::UnknownPath,
+                "the path does not exist; see /openapi.json for the available paths",
+            )
+        })
+        .method_not_allowed_fallback(async || {
+            Problem::new(
+                ProblemKind::MethodNotAllowed,
+                "the path does not support this HTTP method; see /openapi.json for the supported methods",
+            )
+        })
+        .layer(middleware::from_fn_with_state(gateway.clone(), log_request))
+        .with_state(gateway)
+}
+
+/// Middleware that runs each request in a tracing span and logs its completion.
+async fn log_request(
+    State(gateway): State<SharedGateway>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let method = method_label(&request);
+    // Log the route template, never the raw path, which may contain personal data.
+    let route = request.extensions().get::<MatchedPath>().cloned();
+    let route = route.as_ref().map_or("unknown", MatchedPath::as_str);
+    // Submissions and reads are frequent, so they are logged at debug level. New requests are
+    // logged separately when they are committed.
+    let is_action = method == "POST" && route.contains("{id}");
+    let handle = async {
+        let response = run_with_limits(&gateway, request, next).await;
+        let status = response.status().as_u16();
+        let problem = response
+            .extensions()
+            .get::<ProblemKind>()
+            .map(|kind| kind.slug());
+        if is_action {
+            info!(status, problem, "HTTP request completed");
+        } else {
+            debug!(status, problem, "HTTP request completed");
+        }
+        response
+    };
+    handle.instrument(http_request_span(method, route)).await
+}
+
+/// Returns the method name to log. Other methods are not logged verbatim, because a client can send
+/// any token as the method.
+fn method_label(request: &Request) -> &'static str {
+    match *request.method() {
+        Method::GET => "GET",
+        Method::POST => "POST",
+        _ => "other",
+    }
+}
+
+/// Runs the handler under the concurrency limit and [`REQUEST_TIMEOUT`], and records metrics.
+async fn run_with_limits(gateway: &SharedGateway, request: Request, next: Next) -> Response {
+    let _in_flight = gateway.metrics.track_request();
+    let mut response = match gateway.limiter.try_acquire() {
+        Err(problem) => problem.into_response(),
+        Ok(_permit) => match timeout(REQUEST_TIMEOUT, next.run(request)).await {
+            Ok(response) => response,
+            Err(_) => ledger_unavailable().into_response(),
+        },
+    };
+    if let Some(kind) = response.extensions().get::<ProblemKind>() {
+        gateway.metrics.record_problem(*kind);
+    }
+    // Responses are specific to the caller and become stale immediately.
+    response
+        .headers_mut()
+        .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{api_types, validate};
+    use serde_json::Value;
+
+    fn openapi_json() -> Value {
+        serde_json::to_value(openapi_document()).unwrap()
+    }
+
+    #[test]
+    fn openapi_is_3_1_and_every_operation_requires_auth() {
+        let doc = openapi_json();
+        assert!(doc["openapi"].as_str().unwrap().starts_with("3.1"), "{doc}");
+        let paths = doc["paths"].as_object().unwrap();
+        assert_eq!(paths.len(), 15, "{:?}", paths.keys());
+        for (path, methods) in paths {
+            for (method, operation) in methods.as_object().unwrap() {
+                let security = operation["security"].to_string();
+                assert!(security.contains("bearer"), "{method} {path}: {security}");
+                for status in ["401", "403", "429", "503"] {
+                    assert!(
+                        operation["responses"].get(status).is_some(),
+                        "{method} {path}: {status} isn't documented"
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn ledger_full_problem_names_exhausted_resource() {
+        let problem = Problem::from(SubmitError::ResourceExhausted("its disk is full"));
+        assert_eq!(problem.kind, ProblemKind::LedgerFull);
+        let expected = "the ledger is out of resources: its disk is full.";
+        assert!(problem.detail.starts_with(expected));
+        assert!(problem.retry_after.is_some());
+        let problem = ledger_full("its resource limits are exceeded");
+        assert!(problem.detail.contains("its resource limits are exceeded"));
+    }
+
+    /// The body parsers are hand-written, so their field lists can drift from the OpenAPI schemas.
+    #[test]
+    fn openapi_schemas_match_parser_fields() {
+        let doc = openapi_json();
+        for (schema, fields) in [
+            ("NewRequest", validate::NEW_REQUEST_FIELDS),
+            ("BulkItem", api_types::BULK_ITEM_FIELDS),
+            ("Conclusion", api_types::CONCLUSION_FIELDS),
+            ("Extension", api_types::EXTENSION_FIELDS),
+            ("Refusal", api_types::REFUSAL_FIELDS),
+            ("Retirement", api_types::RETIREMENT_FIELDS),
+        ] {
+            let properties = doc["components"]["schemas"][schema]["properties"]
+                .as_object()
+                .unwrap_or_else(|| panic!("{schema} in {doc}"));
+            let mut documented: Vec<_> = properties.keys().map(String::as_str).collect();
+            let mut parsed = fields.to_vec();
+            documented.sort_unstable();
+            parsed.sort_unstable();
+            assert_eq!(documented, parsed, "{schema}");
+        }
+    }
+}

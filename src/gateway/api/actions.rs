@@ -1,0 +1,417 @@
+//! Handles user actions on an existing request: withdraw, approve, retry, close, supersede, record
+//! the response, and extend the deadline.
+
+use axum::Json;
+use axum::body::HttpBody as _;
+use axum::extract::{Path, Request as HttpRequest, State};
+use jiff::Timestamp;
+use uuid::Uuid;
+
+use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
+use crate::api_types::{
+    self, CONCLUSION_FIELDS, CONCLUSION_OUTCOMES, EXTENSION_FIELDS, EXTENSION_REASONS,
+};
+use crate::auth::{Caller, Verb};
+use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
+use crate::problem::{Problem, ProblemKind};
+use crate::strict_json::FieldReader;
+use crate::validate::MAX_CLOCK_SKEW;
+use domicile_ledger::actions::Letter;
+use domicile_ledger::deadline_extension::extended_deadline;
+use domicile_ledger::log_fields::record_request_id;
+use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::{ActionOutcome, RequestAction, RequestView};
+
+type ActionResponse = Result<Json<api_types::Request>, Problem>;
+
+/// Admits the caller for an action that takes no body, and parses the request ID.
+async fn admit_action(
+    gateway: &SharedGateway,
+    id: &str,
+    request: HttpRequest,
+) -> Result<(Caller, Uuid), Problem> {
+    let caller = gateway
+        .admit(request.headers(), request.extensions().get(), Verb::Update)
+        .await?;
+    RequestLimiter::reject_large_body(&request)?;
+    Ok((caller, parse_request_id(id)?))
+}
+
+async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<RequestView, Problem> {
+    let view = with_ledger(&gateway.settings, |ledger| async move {
+        ledger.get_request(id).await
+    });
+    view.await?.ok_or_else(request_not_found)
+}
+
+/// Withdraw a request.
+///
+/// Records that the data subject has withdrawn the request, and destroys the key that encrypts its identifiers. A deletion request cannot
+/// be withdrawn once a worker may have started to erase data. Repeating the call has no further effect.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/withdraw", tag = "requests", operation_id = "withdrawRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The request is withdrawn", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or erasure has started", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn withdraw(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Withdraw).await?;
+    action_response(
+        &gateway,
+        id,
+        action_outcome,
+        "it has already finished, or erasure has started and cannot be undone",
+    )
+    .await
+}
+
+/// Approve a request.
+///
+/// Confirms that the data subject's identity is verified, and starts processing a request that awaits approval (see `needsApproval`).
+/// Repeating the call has no further effect. Staff need the RBAC verb `approve`. If the workflow enforces the two-person rule, they cannot
+/// approve a request that they submitted themselves.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/approve", tag = "requests", operation_id = "approveRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The request is approved", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request has already finished without being processed (for example, it was \
+            withdrawn), or the two-person rule requires a different user to approve it", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn approve(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    caller.authorize_decision()?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Approve).await?;
+    if action_outcome == ActionOutcome::Applied {
+        gateway.settings.notify_workers();
+    }
+    let conflict_detail =
+        "it finished without being processed and can no longer be approved. Submit a new request";
+    action_response(&gateway, id, action_outcome, conflict_detail).await
+}
+
+/// Retry a request.
+///
+/// Retries the request's failed steps immediately instead of at their scheduled time. A request in state `in-review` is processed again
+/// from the start in every target, which is useful after you correct a rule. Repeating the call has no further effect.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/retry", tag = "requests", operation_id = "retryRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The failed steps, if any, are scheduled for an immediate retry", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished or awaits approval", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn retry(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Retry).await?;
+    if action_outcome == ActionOutcome::Applied {
+        gateway.settings.notify_workers();
+    }
+    let conflict_detail = "it cannot be retried because it has finished or awaits approval. If it has finished, submit a new request. \
+        Otherwise, approve it";
+    action_response(&gateway, id, action_outcome, conflict_detail).await
+}
+
+/// Close a request that awaits manual action.
+///
+/// The audit log records who closed the request. Repeating the call has no further effect. The effect depends on the request:
+///
+/// - A deletion or access request in review: confirms that you hold no data on the data subject. The request finishes as `nobody-found`.
+/// - A request in review whose `heldUp` field is set: cannot be closed, because the rules do not cover some data. Add the missing rules to
+///   the workflow, or list the omissions in its `spec.acceptedOmissions`.
+/// - A correction or opt-out in review: records that you carried out or refused the request. Specify the outcome in the body. Other kinds
+///   of request need no body.
+/// - A request in state `ready`: confirms that the data subject has the export, although the gateway did not register a complete
+///   download. The archive is deleted.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/close", tag = "requests", operation_id = "closeRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = Option<api_types::Conclusion>,
+    responses(
+        (status = 200, description = "The request is finished", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request cannot be closed for one of these reasons: it is not waiting for manual action; the \
+            rules do not cover some data; or a worker must first search a new or changed target", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 422, description = "The request is a correction or an opt-out, and the body has no valid outcome", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn close(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let caller = gateway
+        .admit(request.headers(), request.extensions().get(), Verb::Update)
+        .await?;
+    let id = parse_request_id(&id)?;
+    let view = get_request(&gateway, id).await?;
+    record_request_id(id);
+    let outcome = if !view.kind.is_manual() {
+        RequestLimiter::reject_large_body(&request)?;
+        None
+    } else if request.body().is_end_stream() {
+        Some(parse_conclusion(serde_json::json!({}))?)
+    } else {
+        let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+        Some(parse_conclusion(body)?)
+    };
+    if outcome == Some("refused") {
+        caller.authorize_decision()?;
+    }
+    if view.state == Stand::Ready {
+        caller.authorize_delivery()?;
+    }
+    let outcome = outcome.map(str::to_owned);
+    let action_outcome =
+        apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
+    let blocker = api_types::omission_blocker(&view).filter(|_| view.state == Stand::InReview);
+    let conflict_detail = match &blocker {
+        Some(reason) => &reason.detail,
+        None => {
+            "only a request in state ready or in-review can be closed manually; other requests finish automatically once every target is \
+             complete. If a target was added or its rules changed during the review, the request has reopened so that the target can be \
+             searched"
+        }
+    };
+    action_response(&gateway, id, action_outcome, conflict_detail).await
+}
+
+/// Mark failing steps as superseded by a new request.
+///
+/// Use this when a target cannot process a request because an identifier is missing (`lastFailure` is `identifier`). First submit a new
+/// request that includes the identifier, then call this operation on the original request. The steps that fail for this reason are canceled
+/// with outcome `retired`. Their evidence records the caller, the time and the reason code `filed-anew`. The other steps of the original
+/// request continue. Repeating the call has no further effect.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/supersede", tag = "requests", operation_id = "supersedeRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The steps that failed for lack of an identifier now have outcome `retired`: they \
+            will not be retried, and the new request that you submitted replaces them", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "No step of the request is failing because of a missing identifier", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn supersede(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = apply_action(&gateway, id, &caller, &RequestAction::Supersede).await?;
+    let conflict_detail = "none of its steps is failing because of a missing identifier. Check the steps with GET /v1/requests/{id}";
+    action_response(&gateway, id, action_outcome, conflict_detail).await
+}
+
+/// Record the final response.
+///
+/// Call this after your own system has sent the data subject the final response to a finished request. If the workflow has a desk (web
+/// console), the request is removed from the desk's task list and the data subject's contact address is deleted. The compliance metrics use
+/// the time of your first call as the response time.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/responded", tag = "requests", operation_id = "recordResponse",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The ledger has recorded that the data subject was sent a response", body = api_types::Request),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request has not finished yet", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn responded(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let (caller, id) = admit_action(&gateway, &id, request).await?;
+    let action_outcome = if get_request(&gateway, id).await?.state.is_terminal() {
+        let letter = Letter::Answer;
+        apply_action(&gateway, id, &caller, &RequestAction::Letter { letter }).await?
+    } else {
+        ActionOutcome::TooLate
+    };
+    let conflict_detail = "it is still open. Record the final response after the request has finished (`closedAt` is set)";
+    action_response(&gateway, id, action_outcome, conflict_detail).await
+}
+
+/// Extend a request's deadline.
+///
+/// Extends the deadline by as much as the applicable laws permit. A deadline can be extended only once, and only if you notified the data
+/// subject of the extension within the period that the laws set. Pass the time of that notice in `noticeSentAt`.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/extend", tag = "requests", operation_id = "extendRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = api_types::Extension,
+    responses(
+        (status = 200, description = "The deadline is extended", body = api_types::Request),
+        (status = 400, description = "The body is not valid JSON", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or its deadline was already extended", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 413, description = "The body is too large", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 415, description = "The content type is not `application/json`", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 422, description = "The applicable laws do not permit the extension, or the body failed validation", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn extend(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> ActionResponse {
+    let caller = gateway
+        .admit(request.headers(), request.extensions().get(), Verb::Update)
+        .await?;
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let (notice_sent_at, reason) = parse_extension(body)?;
+    let view = get_request(&gateway, id).await?;
+    record_request_id(id);
+    let conflict_detail =
+        "it has finished, or its deadline was already extended (only one extension is allowed)";
+    if view.state.is_terminal() {
+        return action_response(&gateway, id, ActionOutcome::TooLate, conflict_detail).await;
+    }
+    let to = match view.extended_to {
+        // Already extended. The ledger distinguishes a retry of the same call from a second
+        // extension.
+        Some(to) => to,
+        None => compute_extension(&view, notice_sent_at, Timestamp::now())?,
+    };
+    let reason = reason.to_owned();
+    let action_outcome =
+        apply_action(&gateway, id, &caller, &RequestAction::Extend { to, reason }).await?;
+    action_response(&gateway, id, action_outcome, conflict_detail).await
+}
+
+/// Parses the body of a `close` call and returns the outcome of the manually executed request.
+fn parse_conclusion(body: serde_json::Value) -> Result<&'static str, Problem> {
+    let mut faults = Vec::new();
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
+    };
+    let outcome = fields.take_enum("outcome", CONCLUSION_OUTCOMES, &mut faults);
+    fields.reject_unknown(CONCLUSION_FIELDS, &mut faults);
+    match outcome {
+        Some(outcome) if faults.is_empty() => Ok(outcome),
+        _ => Err(Problem::from_faults(faults)),
+    }
+}
+
+/// Parses the body of an `extend` call and returns the time of the notice and the reason.
+fn parse_extension(body: serde_json::Value) -> Result<(Timestamp, &'static str), Problem> {
+    let mut faults = Vec::new();
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
+    };
+    let notice_sent_at = fields.take_timestamp("noticeSentAt", &mut faults);
+    if notice_sent_at.is_none() && faults.is_empty() {
+        fields.report_missing(
+            "noticeSentAt",
+            "specify when the data subject was notified of the extension",
+            &mut faults,
+        );
+    }
+    let reason = fields.take_enum("reason", EXTENSION_REASONS, &mut faults);
+    fields.reject_unknown(EXTENSION_FIELDS, &mut faults);
+    match (notice_sent_at, reason) {
+        (Some(notice_sent_at), Some(reason)) if faults.is_empty() => Ok((notice_sent_at, reason)),
+        _ => Err(Problem::from_faults(faults)),
+    }
+}
+
+/// Returns the extended deadline that the request's regimes permit.
+fn compute_extension(
+    view: &RequestView,
+    notice_sent_at: Timestamp,
+    now: Timestamp,
+) -> Result<Timestamp, Problem> {
+    // Tolerate a client clock that is slightly ahead.
+    let skew = notice_sent_at.duration_since(now);
+    let notified_at = if skew.is_positive() && skew.unsigned_abs() <= MAX_CLOCK_SKEW {
+        now
+    } else {
+        notice_sent_at
+    };
+    extended_deadline(view, notified_at, now)
+        .map_err(|reason| Problem::new(ProblemKind::ExtensionNotAllowed, reason))
+}
+
+/// Converts the outcome of an action to a response: the current request on success, and a problem
+/// otherwise. `conflict_detail` explains why the request's state does not allow the action.
+pub(super) async fn action_response(
+    gateway: &SharedGateway,
+    id: Uuid,
+    action_outcome: ActionOutcome,
+    conflict_detail: &str,
+) -> ActionResponse {
+    if action_outcome != ActionOutcome::NotFound {
+        record_request_id(id);
+    }
+    match action_outcome {
+        ActionOutcome::NotFound => Err(request_not_found()),
+        ActionOutcome::SelfApprovalDenied => Err(Problem::new(
+            ProblemKind::WrongState,
+            "the request was not changed: you submitted it, so another user must approve it",
+        )),
+        ActionOutcome::TooLate => Err(Problem::new(
+            ProblemKind::WrongState,
+            format!("the request was not changed: {conflict_detail}"),
+        )),
+        ActionOutcome::Applied | ActionOutcome::AlreadyApplied => {
+            Ok(Json(get_request(gateway, id).await?.into()))
+        }
+    }
+}

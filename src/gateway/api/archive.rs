@@ -1,0 +1,144 @@
+//! Handles the download of an access request's export archive.
+//!
+//! The request is closed only after the client has received the whole archive, so an interrupted
+//! download can be retried.
+
+use std::time::Duration;
+
+use axum::extract::{Path, Request as HttpRequest, State};
+use axum::response::Response;
+use futures::FutureExt as _;
+use tracing::Instrument as _;
+use uuid::Uuid;
+
+use super::{SharedGateway, apply_action, parse_request_id, request_not_found, with_ledger};
+use crate::archive::ArchiveContents;
+use crate::archive_stream::stream_archive;
+use crate::auth::{Caller, Verb};
+use crate::limits::RequestLimiter;
+use crate::problem::{Problem, ProblemKind};
+use domicile_ledger::RequestAction;
+use domicile_ledger::log_fields::record_request_id;
+use domicile_ledger::model::{PrivacyRequestKind as Asked, RequestState as Stand};
+use domicile_rules::deadlines::receipt_date;
+
+/// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
+/// few MiB of memory.
+pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
+
+/// Download the export archive of an access request.
+///
+/// Returns a ZIP file with the data that the targets hold on the data subject, in human-readable (`index.html`) and machine-readable
+/// form. The request must be in state `ready`. The archive can be downloaded only once: after a complete download, the gateway closes the
+/// request and deletes the archive. An interrupted download can be retried.
+#[utoipa::path(
+    get, path = "/v1/requests/{id}/archive", tag = "requests", operation_id = "fetchArchive",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    responses(
+        (status = 200, description = "The export archive", body = [u8], content_type = "application/zip"),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The archive is not ready, or the request is not an access request", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 410, description = "The request has finished, and its archive has been deleted", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn fetch(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Response, Problem> {
+    let caller = gateway
+        .admit(request.headers(), request.extensions().get(), Verb::Fetch)
+        .await?;
+    RequestLimiter::reject_large_body(&request)?;
+    let id = parse_request_id(&id)?;
+    let view = with_ledger(&gateway.settings, |ledger| async move {
+        ledger.get_request(id).await
+    })
+    .await?
+    .ok_or_else(request_not_found)?;
+    record_request_id(id);
+    if view.kind != Asked::Access {
+        let reason = "the request is not an access request, so it has no export archive";
+        return Err(Problem::new(ProblemKind::WrongState, reason));
+    }
+    let permit = gateway.download_permits.clone().try_acquire_owned().map_err(|_| {
+        let reason = format!("the gateway is already serving its maximum of {MAX_CONCURRENT_DOWNLOADS} concurrent archive downloads; retry later");
+        Problem::retryable(ProblemKind::Overloaded, reason, Duration::from_secs(10))
+    })?;
+    let archive = match view.state {
+        Stand::Ready => {
+            // Write the audit log entry before any data is sent.
+            apply_action(&gateway, id, &caller, &RequestAction::Fetch).await?;
+            with_ledger(&gateway.settings, |ledger| async move {
+                ledger.get_archive(id).await
+            })
+            .await?
+        }
+        state if !state.is_terminal() => {
+            let reason = "the export archive is not ready yet: check the request's progress with GET /v1/requests/{id}";
+            return Err(Problem::new(ProblemKind::WrongState, reason));
+        }
+        _ => None,
+    };
+    let archive = archive.ok_or_else(|| {
+        Problem::new(
+            ProblemKind::ArchiveGone,
+            "the request has finished, and its export archive has been deleted. If the data subject still needs the data, submit a new \
+             access request",
+        )
+    })?;
+    let key = gateway
+        .settings
+        .keyring()
+        .chunk_key(id, archive.key_epoch, &archive.wrapped_key)
+        .map_err(|reason| {
+            tracing::error!(error = %reason, "failed to open the export archive");
+            Problem::new(
+                ProblemKind::Internal,
+                format!("failed to open the export archive: {reason}"),
+            )
+        })?;
+
+    let contents = ArchiveContents {
+        request: id,
+        received_at: view.received_at,
+        received_on: receipt_date(&view.regimes, view.kind, view.received_at),
+        ready_at: archive.ready_at,
+        parts: archive.parts,
+        omitted: view.export_omissions(),
+    };
+    let settings = gateway.settings.clone();
+    let fetch = move |queue, first| {
+        let settings = settings.clone();
+        async move {
+            let chunks = with_ledger(&settings, |ledger| async move {
+                ledger.read_chunks(id, queue, first).await
+            });
+            chunks.await.map_err(|problem| problem.detail)
+        }
+        .boxed()
+    };
+    let (response, delivered) = stream_archive(contents, key, Box::new(fetch), permit);
+    let close_on_delivery = async move {
+        if delivered.await.is_ok() {
+            close_delivered_request(&gateway, id, &caller).await;
+        }
+    };
+    tokio::spawn(close_on_delivery.in_current_span());
+    Ok(response)
+}
+
+/// Closes the request after the caller has received the archive.
+async fn close_delivered_request(gateway: &SharedGateway, id: Uuid, caller: &Caller) {
+    match apply_action(gateway, id, caller, &RequestAction::Close { outcome: None }).await {
+        Ok(_) => tracing::info!("export archive downloaded"),
+        Err(_) => tracing::warn!(
+            "failed to close the request after its export archive was downloaded; the request stays in state ready"
+        ),
+    }
+}

@@ -1,0 +1,126 @@
+//! Handles the refusal of a request. The reason is one of a fixed set, which the annual compliance
+//! metrics count.
+
+use axum::Json;
+use axum::extract::{Path, Request as HttpRequest, State};
+use serde_json::Value;
+
+use super::actions::action_response;
+use super::{SharedGateway, apply_action, parse_request_id};
+use crate::api_types::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
+use crate::auth::Verb;
+use crate::limits::MAX_BODY_BYTES;
+use crate::problem::{Fault, Problem, ProblemKind};
+use crate::strict_json::FieldReader;
+use crate::validate::parse_wire_name;
+use domicile_ledger::RequestAction;
+use domicile_ledger::actions::{Refusal, RefusalReason, is_legal_citation};
+
+/// Refuse a request.
+///
+/// Use this when, for example, the data subject's identity cannot be verified. The request finishes, and the key that encrypts its
+/// identifiers is destroyed. You must tell the data subject the reason. A request cannot be refused once it has finished or erasure has
+/// started. Repeating the call has no further effect. Staff need the RBAC verb `approve`.
+#[utoipa::path(
+    post, path = "/v1/requests/{id}/refuse", tag = "requests", operation_id = "refuseRequest",
+    params(("id" = Uuid, Path, description = "The request ID")),
+    request_body = api_types::Refusal,
+    responses(
+        (status = 200, description = "The request is refused", body = api_types::Request),
+        (status = 400, description = "The body is not valid JSON", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or erasure has started", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 413, description = "The body is too large", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 415, description = "The content type is not `application/json`", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 422, description = "The body failed validation", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+    ),
+    security(("bearer" = []), ("mutualTLS" = [])),
+)]
+pub async fn refuse(
+    State(gateway): State<SharedGateway>,
+    Path(id): Path<String>,
+    request: HttpRequest,
+) -> Result<Json<api_types::Request>, Problem> {
+    let caller = gateway
+        .admit(request.headers(), request.extensions().get(), Verb::Update)
+        .await?;
+    caller.authorize_decision()?;
+    let id = parse_request_id(&id)?;
+    let (body, _body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
+    let refusal = parse_refusal(body)?;
+    let outcome = apply_action(&gateway, id, &caller, &RequestAction::Refuse(refusal)).await?;
+    let conflict_detail = "it has already finished, or erasure has started and cannot be undone";
+    action_response(&gateway, id, outcome, conflict_detail).await
+}
+
+/// Parses the body of a `refuse` call. `section` is required for an exemption and forbidden
+/// otherwise.
+fn parse_refusal(body: Value) -> Result<Refusal, Problem> {
+    let mut faults = Vec::new();
+    let Some(mut fields) = FieldReader::new(body, String::new(), &mut faults) else {
+        return Err(Problem::from_faults(faults));
+    };
+    let reason = fields.take_enum("reason", REFUSAL_REASONS, &mut faults);
+    let reason: Option<RefusalReason> = reason.and_then(parse_wire_name);
+    let section = fields.take_string("section", &mut faults);
+    let section_error = match (&section, reason) {
+        (None, Some(RefusalReason::Exempt)) => Some(
+            "section is required when the reason is exempt: cite the section of the law that \
+             grants the exemption",
+        ),
+        (Some(_), Some(reason)) if reason != RefusalReason::Exempt => {
+            Some("section is allowed only when the reason is exempt: omit the field")
+        }
+        (Some(section), _) if !is_legal_citation(section) => Some(
+            "section must be a legal citation of at most 40 characters, such as Civ. Code 1798.105(d)(8). Free text is rejected \
+             because it could contain personal data",
+        ),
+        _ => None,
+    };
+    if let Some(detail) = section_error {
+        faults.push(Fault::new(
+            ProblemKind::Invalid,
+            fields.pointer("section"),
+            detail,
+        ));
+    }
+    fields.reject_unknown(REFUSAL_FIELDS, &mut faults);
+    match reason {
+        Some(reason) if faults.is_empty() => Ok(Refusal { reason, section }),
+        _ => Err(Problem::from_faults(faults)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn section_is_required_for_exemption_and_rejected_otherwise() {
+        let valid = json!({"reason": "exempt", "section": "Art. 17(3)(b)"});
+        assert_eq!(
+            parse_refusal(valid).unwrap().section.unwrap(),
+            "Art. 17(3)(b)"
+        );
+        let valid = json!({"reason": "not-verifiable"});
+        assert_eq!(
+            parse_refusal(valid).unwrap().reason,
+            RefusalReason::NotVerifiable
+        );
+        for invalid in [
+            json!({"reason": "exempt"}),
+            json!({"reason": "exempt", "section": "she is a friend"}),
+            json!({"reason": "other", "section": "Art. 17"}),
+            json!({"reason": "no wish to"}),
+            json!({"reason": "other", "why": "x"}),
+            json!({}),
+        ] {
+            assert!(parse_refusal(invalid.clone()).is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! Limits the combinations of identifier values that one rule searches for.
+
+use domicile_shared::target_error::{FailureReason, TargetError};
+
+use crate::model::Identifiers;
+
+/// The maximum number of combinations of identifier values that one rule searches for.
+const MAX_COMBINATIONS: usize = 100;
+
+/// Fails if the values of the identifiers in `names` form too many combinations for one rule.
+pub fn check_combination_limit(
+    identifiers: &Identifiers,
+    names: &[String],
+) -> Result<(), TargetError> {
+    let counts = names.iter().map(|name| identifiers.values(name).len());
+    let combinations = counts.fold(1_usize, usize::saturating_mul);
+    if combinations <= MAX_COMBINATIONS {
+        return Ok(());
+    }
+    Err(TargetError::new(
+        FailureReason::Identifier,
+        format!(
+            "the request has {combinations} combinations of {} values, and the limit is {MAX_COMBINATIONS}: split it into several \
+             requests",
+            names.join(" and ")
+        ),
+    ))
+}

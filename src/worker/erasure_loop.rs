@@ -1,0 +1,486 @@
+//! Runs the erasure loop of one target: claims a batch of steps, executes it, and records the
+//! results in the ledger.
+//!
+//! Each loop has its own connector, circuit breaker and batch size. Loops share only the ledger
+//! connection pool, and hold a connection for one call at a time, so a hung target does not block
+//! other targets. The next batch runs while the results of the previous one are being recorded.
+//!
+//! The loop executes only erasure requests. It reports a failure only as a [`FailureReason`] and
+//! the connector's message, which contains no identifiers.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rand::Rng as _;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, debug, info, warn};
+
+use super::backoff;
+use super::batch_size::{self, BatchSize, CallsOutcome};
+use super::batch_stats::BatchStatsRecorder;
+use super::bisection::TargetHealth;
+use super::breaker::{BreakerPermit, CircuitBreaker};
+use super::clock::BootInstant;
+use super::decrypt::decrypt_identifiers;
+use super::erase_and_verify::{BatchOutcome, ErasureStep, erase_and_verify};
+use super::evidence::merge_erasures;
+use super::lease::{self, LocalLease};
+use super::metrics::{Metrics, TargetMetrics};
+use super::polling::DueTimes;
+use super::renewal::{self, LEDGER_RETRY_DELAY};
+use super::results::{
+    self, StepReport, build_step_report, claimed_at, report_results, report_stats,
+};
+use super::rule_check::{CheckerSignals, RuleChecker, should_reschedule, wait_for_first_check};
+use super::step_outcome::{ErasureResult, StepContext, decide_outcome, estimate_database_time};
+use super::wakeups::WakeupReceiver;
+use domicile_connectors::{Connector, FailureReason, TargetError};
+use domicile_ledger::encryption::Keyring;
+use domicile_ledger::log_fields::batch_span;
+use domicile_ledger::model::{Evidence, PrivacyRequestKind};
+use domicile_ledger::workflow_file::Target;
+use domicile_ledger::{AttemptResult, ClaimedStep, Ledger};
+
+/// Maximum number of batches whose results are being recorded concurrently. At this limit, the loop
+/// waits.
+const MAX_PENDING_REPORTS: usize = 2;
+/// Delay before polling for a released step. A release sends no notification, and takes effect only
+/// once the ledger has recorded it.
+const RELEASED_POLL_DELAY: Duration = Duration::from_millis(100);
+/// How often a failing target is reported to the ledger, which shows the failure with the target's
+/// steps.
+const HEALTH_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// How long each report stays valid. This exceeds the longest delay between two attempts.
+const HEALTH_REPORT_TTL: Duration = Duration::from_secs(45);
+
+/// The erasure loop of one target.
+pub struct ErasureLoop {
+    pub target: Target,
+    pub region: Arc<str>,
+    /// The name that identifies this worker in the ledger.
+    pub worker: Arc<str>,
+    pub ledger: Ledger,
+    pub connector: Arc<dyn Connector>,
+    /// Directory with the target's credentials, if it has any.
+    pub credentials_dir: PathBuf,
+    /// The [digest](Target::rules_digest) of the target's rules, which is recorded with each
+    /// result.
+    pub rules_digest: Arc<str>,
+    /// Whether the workflow has a revision. Only then does the ledger track rule digests.
+    pub has_revision: bool,
+    /// Becomes true after the first rule check.
+    pub rules_checked: watch::Sender<bool>,
+    pub keys: Keyring,
+    pub metrics: Arc<Metrics>,
+    pub wakeups: WakeupReceiver,
+    /// Whether the most recent claim of any loop reached the ledger.
+    pub ledger_reachable: Arc<AtomicBool>,
+    pub stop: CancellationToken,
+}
+
+/// The state that the loop keeps between batches.
+#[derive(Default)]
+struct TargetState {
+    breaker: CircuitBreaker,
+    batch_size: BatchSize,
+    due_times: DueTimes,
+    stats: BatchStatsRecorder,
+    /// The current target-wide failure, if any.
+    failure: Option<TargetError>,
+    /// The failure that was last reported to the ledger, and when.
+    reported: Option<(FailureReason, BootInstant)>,
+    /// When a recovery last caused the failed steps to be rescheduled.
+    rescheduled_at: Option<BootInstant>,
+    signals: Arc<CheckerSignals>,
+}
+
+impl ErasureLoop {
+    /// Claims and executes batches until `stop` is canceled, and then waits for the pending results
+    /// to be recorded.
+    pub async fn run(mut self) {
+        let residue = self.connector.residue();
+        let residue = residue.map(|r| Duration::from_secs(u64::from(r.days) * 86_400));
+        self.metrics
+            .for_target(&self.target, &self.region)
+            .init(residue);
+        let mut state = TargetState::default();
+        let signals = state.signals.clone();
+        // Dropping the set aborts the checker.
+        let mut checker_task = JoinSet::new();
+        checker_task.spawn(
+            self.new_rule_checker(signals.clone())
+                .run()
+                .in_current_span(),
+        );
+        let mut report_tasks = JoinSet::new();
+        wait_for_first_check(self.rules_checked.subscribe(), &self.stop).await;
+        while !self.stop.is_cancelled() {
+            let now = BootInstant::now();
+            let permit = state.breaker.permit(now);
+            let metrics = self.metrics.for_target(&self.target, &self.region);
+            metrics.set_breaker_state(state.breaker.state());
+            let limit = match permit {
+                BreakerPermit::FullBatch => state.batch_size.get(),
+                BreakerPermit::TrialBatch => {
+                    state.batch_size.get().min(batch_size::HALF_OPEN_BATCH_SIZE)
+                }
+                BreakerPermit::Wait(until) => {
+                    tokio::select! {
+                        () = self.sleep(until.duration_since(now)) => {}
+                        () = signals.maybe_fixed.notified() => state.breaker.retry_now(BootInstant::now()),
+                    }
+                    continue;
+                }
+            };
+            // Measure the lease from before the claim is sent, so that network latency shortens the
+            // local lease instead of extending it.
+            let claim_sent_at = BootInstant::now();
+            let claim = self.ledger.claim_erasures(
+                &self.target.name,
+                &self.region,
+                &self.worker,
+                limit,
+                lease::LEASE_DURATION,
+            );
+            let claim = claim.await;
+            self.ledger_reachable
+                .store(claim.is_ok(), Ordering::Relaxed);
+            match claim {
+                Err(error) => {
+                    metrics.record_ledger_error("claim");
+                    debug!(%error, "failed to claim steps from the ledger");
+                    self.sleep(jittered(LEDGER_RETRY_DELAY)).await;
+                }
+                Ok(claimed) => {
+                    let count = u32::try_from(claimed.len()).unwrap_or(u32::MAX);
+                    if count == 0 {
+                        // The loop is idle, so reporting inline delays no step.
+                        let stats = state.stats.take_if_due(BootInstant::now());
+                        report_stats(&self.ledger, &self.target.name, &self.region, stats).await;
+                    } else {
+                        metrics.record_claim(claimed.len());
+                        let span = batch_span(claimed.iter().map(|c| c.step.request));
+                        let execution = self.execute_batch(&mut state, claim_sent_at, claimed);
+                        let results = execution.instrument(span.clone()).await;
+                        while report_tasks.len() >= MAX_PENDING_REPORTS {
+                            drop(report_tasks.join_next().await);
+                        }
+                        let (ledger, worker_metrics) = (self.ledger.clone(), self.metrics.clone());
+                        let (target, region) = (self.target.clone(), self.region.clone());
+                        let stats = state.stats.take_if_due(BootInstant::now());
+                        let report = async move {
+                            report_results(
+                                &ledger,
+                                results,
+                                worker_metrics.for_target(&target, &region),
+                            )
+                            .await;
+                            report_stats(&ledger, &target.name, &region, stats).await;
+                        };
+                        report_tasks.spawn(report.instrument(span));
+                        self.report_target_health(&mut state).await;
+                    }
+                    // A partial batch means that the queue is drained.
+                    if count < limit {
+                        self.wait_for_work(&mut state, claim_sent_at, count).await;
+                    }
+                }
+            }
+        }
+        // Each task has its own timeout.
+        while report_tasks.join_next().await.is_some() {}
+        self.metrics
+            .for_target(&self.target, &self.region)
+            .remove_gauges();
+    }
+
+    /// Waits until there may be work, and then for the rest of the claim interval, so that steps
+    /// that arrive close together share a batch. The previous claim was sent at `claim_sent_at` and
+    /// returned `count` steps.
+    async fn wait_for_work(
+        &mut self,
+        state: &mut TargetState,
+        claim_sent_at: BootInstant,
+        count: u32,
+    ) {
+        let jitter = rand::rng().random();
+        let delay = state.due_times.next_delay(BootInstant::now(), jitter);
+        tokio::select! {
+            () = self.stop.cancelled() => {}
+            () = self.wakeups.notified() => {}
+            () = state.signals.maybe_fixed.notified() => state.breaker.retry_now(BootInstant::now()),
+            () = tokio::time::sleep(delay) => {}
+        }
+        let next_claim_at = claim_sent_at.saturating_add(batch_size::claim_interval(count));
+        self.sleep(next_claim_at.duration_since(BootInstant::now()))
+            .await;
+    }
+
+    fn new_rule_checker(&self, signals: Arc<CheckerSignals>) -> RuleChecker {
+        RuleChecker {
+            target: self.target.clone(),
+            rules_digest: self.has_revision.then(|| self.rules_digest.clone()),
+            region: self.region.clone(),
+            credentials_dir: self.credentials_dir.clone(),
+            ledger: self.ledger.clone(),
+            connector: self.connector.clone(),
+            metrics: self.metrics.clone(),
+            signals,
+            rules_checked: self.rules_checked.clone(),
+        }
+    }
+
+    async fn sleep(&self, delay: Duration) {
+        tokio::select! {
+            () = self.stop.cancelled() => {}
+            () = tokio::time::sleep(delay) => {}
+        }
+    }
+
+    /// Executes one batch while renewing its lease, and returns the results to record.
+    async fn execute_batch(
+        &self,
+        state: &mut TargetState,
+        claim_sent_at: BootInstant,
+        claimed: Vec<ClaimedStep>,
+    ) -> results::BatchReport {
+        let lease = LocalLease::new(claim_sent_at);
+        let metrics = self.metrics.for_target(&self.target, &self.region);
+        let count = u32::try_from(claimed.len()).unwrap_or(u32::MAX);
+        // Also renew the leases of steps that cannot be decrypted, because their results are
+        // recorded with the rest of the batch.
+        let held_leases = renewal::step_leases(&claimed);
+        let (mut steps, mut erasure_steps, mut results) = (Vec::new(), Vec::new(), Vec::new());
+        for mut step in claimed {
+            let prior_evidence = step.prior_evidence.take().unwrap_or_default();
+            match decrypt_identifiers(&self.keys, &step, PrivacyRequestKind::Deletion) {
+                Ok(identifiers) => {
+                    erasure_steps.push(ErasureStep {
+                        request: step.step.request,
+                        identifiers,
+                        settling: step.settling,
+                        prior_evidence,
+                        failures: step.failures,
+                    });
+                    steps.push(step);
+                }
+                Err(failure) => {
+                    metrics.record_step_failure(failure.reason);
+                    let result = ErasureResult::Failed(failure);
+                    let report = self.finish_step(
+                        state,
+                        claim_sent_at,
+                        &step,
+                        prior_evidence,
+                        Vec::new(),
+                        result,
+                    );
+                    results.push(report);
+                }
+            }
+        }
+        let started_at = BootInstant::now();
+        let was_healthy = state.breaker.is_known_healthy();
+        let outcome = tokio::select! {
+            outcome = erase_and_verify(&*self.connector, &lease, &self.stop, &erasure_steps, was_healthy, metrics) => outcome,
+            never = renewal::keep_renewing(&self.ledger, &lease, &held_leases, metrics) => match never {},
+            never = renewal::abandon_on_shutdown(&lease, &self.stop) => match never {},
+        };
+        let prior_evidence: Vec<Evidence> = erasure_steps
+            .into_iter()
+            .map(|p| p.prior_evidence)
+            .collect();
+        let elapsed = BootInstant::now().duration_since(started_at);
+        if !steps.is_empty() {
+            let calls = if outcome.any_failed {
+                CallsOutcome::SomeFailed
+            } else {
+                CallsOutcome::AllSucceeded
+            };
+            state.batch_size = state.batch_size.adjust(count, elapsed, calls);
+            if outcome.health == Some(TargetHealth::Healthy) {
+                state
+                    .stats
+                    .record_batch(count, BootInstant::now().duration_since(claim_sent_at));
+            }
+            self.update_target_health(state, &outcome, elapsed, metrics);
+        }
+        let result = outcome.unverified.into_iter().zip(outcome.results);
+        for ((step, prior_evidence), (unverified, result)) in
+            steps.into_iter().zip(prior_evidence).zip(result)
+        {
+            let report = self.finish_step(
+                state,
+                claim_sent_at,
+                &step,
+                prior_evidence,
+                unverified,
+                result,
+            );
+            if matches!(report.finished.result, AttemptResult::Done(..)) {
+                state
+                    .stats
+                    .record_completion(step.submitted_at, claimed_at(&step));
+            }
+            results.push(report);
+        }
+        results::BatchReport {
+            results,
+            claim_sent_at,
+        }
+    }
+
+    /// Updates the circuit breaker and the metrics from a batch's outcome.
+    fn update_target_health(
+        &self,
+        state: &mut TargetState,
+        outcome: &BatchOutcome,
+        elapsed: Duration,
+        metrics: TargetMetrics<'_>,
+    ) {
+        if outcome.lease_lost {
+            metrics.record_lease_loss();
+            metrics.observe_batch(elapsed, "lost");
+            warn!("aborted a batch because its lease expired");
+        }
+        match outcome.health {
+            None => return,
+            Some(TargetHealth::Unknown) => metrics.observe_batch(elapsed, "failed"),
+            Some(TargetHealth::Healthy) => {
+                metrics.observe_batch(elapsed, "answered");
+                if !state.breaker.is_closed() {
+                    info!("the target has recovered");
+                    state.on_recovery(BootInstant::now());
+                }
+                state.breaker.record_success();
+                state.failure = None;
+            }
+            Some(TargetHealth::Unhealthy) if outcome.lease_lost && outcome.failure.is_none() => {}
+            Some(TargetHealth::Unhealthy) => {
+                metrics.observe_batch(elapsed, "failed");
+                let failure = outcome.failure.as_ref();
+                let reason = failure.map_or("unreachable", |f| f.reason.as_str());
+                if state.breaker.is_closed() {
+                    let detail = failure.map_or("", |f| f.detail.as_str());
+                    warn!(
+                        reason,
+                        detail, "the target is failing; its steps are paused until it recovers"
+                    );
+                    state.signals.check_rules.notify_one();
+                }
+                let no_response =
+                    || TargetError::new(FailureReason::Unreachable, "the target did not respond");
+                state.failure = Some(failure.cloned().unwrap_or_else(no_response));
+                let jitter = rand::rng().random();
+                state
+                    .breaker
+                    .record_failure(BootInstant::now(), outcome.breaker_fault(), jitter);
+            }
+        }
+        metrics.set_breaker_state(state.breaker.state());
+    }
+
+    /// Reports to the ledger that the target is failing or has recovered, so that users can see why
+    /// its steps are waiting. A report that fails is repeated after the next batch, or the previous
+    /// report expires.
+    async fn report_target_health(&self, state: &mut TargetState) {
+        let now = BootInstant::now();
+        let is_current = match (&state.failure, &state.reported) {
+            (None, None) => true,
+            (Some(failure), Some((reason, at))) => {
+                failure.reason == *reason && now.duration_since(*at) < HEALTH_REPORT_INTERVAL
+            }
+            _ => false,
+        };
+        if is_current {
+            return;
+        }
+        let failure = state.failure.clone();
+        let summary = failure.as_ref().map(|t| (t.reason.as_str(), &*t.detail));
+        let call = self.ledger.report_target_health(
+            &self.target.name,
+            &self.region,
+            summary,
+            HEALTH_REPORT_TTL,
+        );
+        match call.await {
+            Ok(()) => state.reported = failure.map(|t| (t.reason, now)),
+            Err(error) => {
+                let metrics = self.metrics.for_target(&self.target, &self.region);
+                metrics.record_ledger_error("tell");
+                debug!(%error, "failed to record the target's health in the ledger");
+            }
+        }
+    }
+
+    /// Builds the result of a step and schedules a poll for when the step is next due.
+    /// `prior_evidence` comes from earlier attempts, and `unverified` holds the erasures of this
+    /// attempt that no probe verified.
+    fn finish_step(
+        &self,
+        state: &mut TargetState,
+        claim_sent_at: BootInstant,
+        step: &ClaimedStep,
+        prior_evidence: Evidence,
+        unverified: Vec<Evidence>,
+        result: ErasureResult,
+    ) -> StepReport {
+        // The claim time is derived from the lease expiry, so it is also by the ledger's clock.
+        let now = estimate_database_time(
+            claimed_at(step),
+            BootInstant::now().duration_since(claim_sent_at),
+        );
+        let context = StepContext {
+            settling: step.settling,
+            settle_time: u64::try_from(self.target.settle_seconds)
+                .ok()
+                .filter(|seconds| *seconds > 0)
+                .map(Duration::from_secs),
+            residue: self.connector.residue(),
+            now,
+        };
+        let has_unverified = !unverified.is_empty();
+        let prior_evidence = merge_erasures(prior_evidence, unverified);
+        let unverified_evidence = has_unverified.then(|| prior_evidence.clone());
+        let mut report = build_step_report(
+            step,
+            now,
+            decide_outcome(&context, prior_evidence, result),
+            unverified_evidence,
+        );
+        report.finished.rules_digest = Some(self.rules_digest.clone());
+        match &report.finished.result {
+            AttemptResult::Settle { after, .. } | AttemptResult::Retry { after, .. } => {
+                state
+                    .due_times
+                    .add(BootInstant::now().saturating_add(*after));
+            }
+            AttemptResult::Release => state
+                .due_times
+                .add(BootInstant::now().saturating_add(RELEASED_POLL_DELAY)),
+            AttemptResult::Done(..) => {}
+        }
+        report
+    }
+}
+
+impl TargetState {
+    /// Handles the target's recovery: reschedules its failed steps, unless that was done too
+    /// recently.
+    fn on_recovery(&mut self, now: BootInstant) {
+        let since_last = self.rescheduled_at.map(|at| now.duration_since(at));
+        let failure_reason = self.failure.as_ref().map(|failure| failure.reason);
+        if failure_reason.is_some_and(|reason| should_reschedule(reason, since_last)) {
+            self.rescheduled_at = Some(now);
+            self.signals.retry_failed.notify_one();
+        }
+    }
+}
+
+fn jittered(range: (Duration, Duration)) -> Duration {
+    backoff::random_delay(range, &mut rand::rng())
+}

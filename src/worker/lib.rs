@@ -1,0 +1,413 @@
+//! Runs the worker (`domicile worker`), which claims the steps of its region's targets, erases or
+//! exports data, and records the results in the ledger.
+//!
+//! - [`erasure_loop`], [`export_loop`]: the two loops of each target; [`target_diff`]: which loops
+//!   to start and stop
+//! - [`decrypt`]: the identifiers of a claimed step
+//! - [`mod@erase_and_verify`], [`bisection`]: batch execution and isolation of poison items
+//! - [`chunk_writer`]: storage of exported data in the ledger
+//! - [`step_outcome`], [`evidence`], [`results`]: deciding and recording the result of a step
+//! - [`wakeups`], [`polling`], [`batch_size`], [`backoff`], [`breaker`]: scheduling and retries
+//! - [`rule_check`], [`failing_connector`]: detecting and reporting rules that cannot be applied
+//! - [`lease`], [`renewal`], [`clock`]: lease handling
+//! - [`maintenance`]: background tasks on the ledger
+//! - [`batch_stats`], [`metrics`], [`http`]: autoscaling input and observability
+//!
+//! This module reloads the configuration, supervises the loops and handles shutdown. A worker never
+//! accesses another region's targets, does not need the Kubernetes API server, and never reads the
+//! wall clock.
+
+pub mod backoff;
+pub mod batch_size;
+pub mod batch_stats;
+pub mod bisection;
+pub mod breaker;
+pub mod chunk_writer;
+pub mod clock;
+pub mod decrypt;
+pub mod erase_and_verify;
+pub mod erasure_loop;
+pub mod evidence;
+pub mod export_loop;
+pub mod failing_connector;
+pub mod http;
+pub mod lease;
+pub mod maintenance;
+pub mod metrics;
+pub mod polling;
+pub mod renewal;
+pub mod results;
+pub mod rule_check;
+pub mod step_outcome;
+pub mod target_diff;
+pub mod wakeups;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, info, warn};
+
+use self::clock::BootInstant;
+use self::erasure_loop::ErasureLoop;
+use self::export_loop::ExportLoop;
+use self::failing_connector::FailingConnector;
+use self::http::{ProbeState, WorkerHealth};
+use self::metrics::Metrics;
+use self::wakeups::WakeupReceiver;
+use domicile_api::names::HTTP_PORT;
+use domicile_api::names::rights::{Role, paths, role};
+use domicile_connectors::{self, Connector, ConnectorLimits};
+use domicile_ledger::Ledger;
+use domicile_ledger::encryption::Keyring;
+use domicile_ledger::log_fields::target_span;
+use domicile_ledger::workflow_file::{self, Target, Workflow};
+use domicile_shared::http::serve_routes;
+use domicile_shared::log_format::set_process_field;
+
+/// How often the configuration is reread. The kubelet takes up to a minute to update the file, so
+/// this adds little delay.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Size of the ledger connection pool that all targets share, excluding the `LISTEN` connection. A
+/// connection is held for one call.
+const LEDGER_POOL_SIZE: usize = 6;
+/// Maximum number of pooled connections that write export chunks at the same time.
+const MAX_CONCURRENT_CHUNK_WRITES: usize = 2;
+/// Time allowed for recording results in the ledger after the shutdown grace period, before the
+/// process exits.
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Arguments of `domicile worker`.
+#[derive(clap::Args, Clone, Debug)]
+pub struct Args {
+    /// Name of the Region whose targets this worker processes.
+    #[arg(long, env = "DOMICILE_REGION")]
+    pub region: String,
+    /// Name that identifies this worker in the ledger.
+    #[arg(long, env = "HOSTNAME", default_value = "worker")]
+    pub name: String,
+    /// Path to the workflow configuration file that the operator generates.
+    #[arg(long, default_value = paths::CONFIG)]
+    pub config: PathBuf,
+    /// Directory with the client certificate that authenticates the worker to the ledger.
+    #[arg(long, default_value = paths::TLS)]
+    pub tls: PathBuf,
+    /// Directory with the workflow's encryption keys.
+    #[arg(long, default_value = paths::KEYS)]
+    pub keys: PathBuf,
+    /// Directory with the credentials of the targets.
+    #[arg(long, default_value = paths::TARGETS)]
+    pub targets: PathBuf,
+    /// Listen address for health probes and metrics.
+    #[arg(long, default_value_t = SocketAddr::from(([0, 0, 0, 0], HTTP_PORT)))]
+    pub listen: SocketAddr,
+}
+
+/// Runs the worker until `stop` is canceled, and then waits for running steps. Fails if the probe
+/// port cannot be bound.
+pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
+    let listener = TcpListener::bind(args.listen)
+        .await
+        .with_context(|| format!("failed to listen on {}", args.listen))?;
+    let (health, health_rx) = watch::channel(WorkerHealth {
+        last_tick: BootInstant::now(),
+        ready: Err("the configuration has not been loaded yet"),
+    });
+    let metrics = Arc::new(Metrics::default());
+    let probe_state = ProbeState {
+        health: health_rx,
+        metrics: metrics.clone(),
+    };
+    let probes = tokio::spawn(serve_routes(listener, http::router(probe_state)));
+    let worker = Worker {
+        keys: OnceLock::new(),
+        args,
+        metrics,
+        health,
+        stop,
+    };
+    worker.run().await;
+    probes.abort();
+    Ok(())
+}
+
+struct Worker {
+    args: Args,
+    /// Set after the first successful load. The keyring then reloads its own files.
+    keys: OnceLock<Keyring>,
+    metrics: Arc<Metrics>,
+    health: watch::Sender<WorkerHealth>,
+    stop: CancellationToken,
+}
+
+/// The current workflow configuration, and the state that is tied to its ledger.
+struct ActiveWorkflow {
+    workflow: Workflow,
+    /// Publishes configuration changes to the maintenance tasks.
+    workflow_tx: watch::Sender<Workflow>,
+    ledger: Ledger,
+    wakeups: WakeupReceiver,
+    /// Whether the most recent claim reached the ledger.
+    ledger_reachable: Arc<AtomicBool>,
+    /// Limits concurrent chunk writes across all export loops.
+    chunk_write_permits: Arc<Semaphore>,
+    /// The running targets by name, each with the token that stops its loops.
+    running: BTreeMap<String, (Target, CancellationToken)>,
+    /// Stops all loops, the listener and the maintenance tasks.
+    stop: CancellationToken,
+}
+
+impl Worker {
+    async fn run(self) {
+        let mut tasks = JoinSet::new();
+        let mut active: Option<ActiveWorkflow> = None;
+        let mut last_error = String::new();
+        while !self.stop.is_cancelled() {
+            match self.load_config() {
+                Ok((workflow, keys)) => {
+                    last_error.clear();
+                    self.apply_config(&mut active, workflow, &keys, &mut tasks);
+                }
+                Err(error) => {
+                    // Log each distinct error once. The last valid configuration stays in effect.
+                    let message = format!("{error:#}");
+                    if message != last_error {
+                        warn!(error = %message, "failed to load the configuration");
+                        last_error = message;
+                    }
+                }
+            }
+            let ready = match &active {
+                None => Err("no valid configuration is available"),
+                Some(active)
+                    if active.running.is_empty()
+                        || active.ledger_reachable.load(Ordering::Relaxed) =>
+                {
+                    Ok(())
+                }
+                Some(_) => Err("the ledger is not responding"),
+            };
+            self.health.send_replace(WorkerHealth {
+                last_tick: BootInstant::now(),
+                ready,
+            });
+            tokio::select! {
+                () = self.stop.cancelled() => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
+            }
+            while tasks.try_join_next().is_some() {}
+        }
+        self.health.send_replace(WorkerHealth {
+            last_tick: BootInstant::now(),
+            ready: Err("the worker is shutting down"),
+        });
+        if let Some(active) = &active {
+            active.stop.cancel();
+        }
+        let all_finished = async { while tasks.join_next().await.is_some() {} };
+        if tokio::time::timeout(
+            renewal::SHUTDOWN_GRACE_PERIOD.saturating_add(SHUTDOWN_FLUSH_TIMEOUT),
+            all_finished,
+        )
+        .await
+        .is_err()
+        {
+            warn!(
+                "timed out waiting for running steps at shutdown; other workers will take them over when their leases expire"
+            );
+        }
+    }
+
+    /// Reads the workflow configuration and the keyring. No step is claimed until both are
+    /// available.
+    fn load_config(&self) -> anyhow::Result<(Workflow, Keyring)> {
+        let workflow = workflow_file::read(&self.args.config)?;
+        let keys = match self.keys.get() {
+            Some(keys) => keys.clone(),
+            None => {
+                let keys = Keyring::load(&self.args.keys)?;
+                self.keys.get_or_init(|| keys).clone()
+            }
+        };
+        Ok((workflow, keys))
+    }
+
+    /// Starts and stops loops so that they match the workflow's targets in this region.
+    fn apply_config(
+        &self,
+        active: &mut Option<ActiveWorkflow>,
+        workflow: Workflow,
+        keys: &Keyring,
+        tasks: &mut JoinSet<()>,
+    ) {
+        if active.as_ref().is_some_and(|p| p.workflow == workflow) {
+            return;
+        }
+        let same_ledger = active
+            .as_ref()
+            .is_some_and(|p| have_same_ledger(&p.workflow, &workflow));
+        if !same_ledger {
+            match self.connect_ledger(workflow.clone(), keys, tasks) {
+                Ok(new) => {
+                    if let Some(old) = active.replace(new) {
+                        // The old loops record their remaining results in the ledger from which
+                        // they claimed the steps.
+                        old.stop.cancel();
+                    }
+                }
+                Err(error) => {
+                    warn!(
+                        error = format!("{error:#}"),
+                        "failed to set up the ledger connection"
+                    );
+                    return;
+                }
+            }
+        }
+        let Some(active) = active else { return };
+        let running: BTreeMap<String, Target> = active
+            .running
+            .iter()
+            .map(|(name, (target, _))| (name.clone(), target.clone()))
+            .collect();
+        let changes = target_diff::diff_targets(&running, &workflow.targets, &self.args.region);
+        for name in changes.to_stop {
+            if let Some((_, stop)) = active.running.remove(&name) {
+                target_span(&name).in_scope(|| {
+                    info!("stopped processing the target because it was changed or removed");
+                });
+                stop.cancel();
+            }
+        }
+        for target in changes.to_start {
+            let span = target_span(&target.name);
+            span.in_scope(|| info!("started processing the target"));
+            let erasures = self.new_erasure_loop(active, target, keys);
+            let exports = self.new_export_loop(active, &erasures);
+            tasks.spawn(exports.run().instrument(span.clone()));
+            tasks.spawn(erasures.run().instrument(span));
+        }
+        active.workflow_tx.send_replace(workflow.clone());
+        active.workflow = workflow;
+    }
+
+    fn connect_ledger(
+        &self,
+        workflow: Workflow,
+        keys: &Keyring,
+        tasks: &mut JoinSet<()>,
+    ) -> anyhow::Result<ActiveWorkflow> {
+        set_process_field("namespace", &workflow.namespace);
+        set_process_field("workflow", &workflow.name);
+        let role = role(&workflow.name, Role::Worker);
+        let application = format!("domicile worker {}", self.args.name);
+        let ledger = Ledger::new(
+            &workflow.ledger,
+            &role,
+            &self.args.tls,
+            LEDGER_POOL_SIZE,
+            &application,
+        )?;
+        let stop = CancellationToken::new();
+        let (sender, wakeups) = wakeups::channel();
+        tasks.spawn(sender.forward_notifications(ledger.work_listener(), stop.clone()));
+        let (workflow_tx, workflow_rx) = watch::channel(workflow.clone());
+        tasks.spawn(maintenance::run_maintenance(
+            ledger.clone(),
+            keys.clone(),
+            workflow_rx,
+            stop.clone(),
+        ));
+        Ok(ActiveWorkflow {
+            workflow: Workflow {
+                targets: Vec::new(),
+                ..workflow
+            },
+            workflow_tx,
+            ledger,
+            wakeups,
+            ledger_reachable: Arc::default(),
+            chunk_write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_CHUNK_WRITES)),
+            running: BTreeMap::new(),
+            stop,
+        })
+    }
+
+    /// Creates a connector with its own connections. If that fails, returns a connector that fails
+    /// every call with the error, so that the waiting steps report the cause.
+    fn new_connector(&self, workflow: &str, target: &Target) -> Box<dyn Connector> {
+        let (tls, credentials) = (&self.args.tls, &self.args.targets);
+        let role = role(workflow, Role::Worker);
+        domicile_connectors::build_connector(target, tls, credentials, &role, connector_limits())
+            .unwrap_or_else(|error| Box::new(FailingConnector::new(&format!("{error:#}"))))
+    }
+
+    fn new_erasure_loop(
+        &self,
+        active: &mut ActiveWorkflow,
+        target: Target,
+        keys: &Keyring,
+    ) -> ErasureLoop {
+        let connector = self.new_connector(&active.workflow.name, &target);
+        let stop = active.stop.child_token();
+        active
+            .running
+            .insert(target.name.clone(), (target.clone(), stop.clone()));
+        ErasureLoop {
+            credentials_dir: self.args.targets.join(&target.name),
+            rules_digest: target.rules_digest().into(),
+            has_revision: active.workflow.revision > 0,
+            rules_checked: watch::channel(false).0,
+            target,
+            region: self.args.region.as_str().into(),
+            worker: self.args.name.as_str().into(),
+            ledger: active.ledger.clone(),
+            connector: connector.into(),
+            keys: keys.clone(),
+            metrics: self.metrics.clone(),
+            wakeups: active.wakeups.clone(),
+            ledger_reachable: active.ledger_reachable.clone(),
+            stop,
+        }
+    }
+
+    /// Creates the export loop for the same target as `erasures`.
+    fn new_export_loop(&self, active: &ActiveWorkflow, erasures: &ErasureLoop) -> ExportLoop {
+        ExportLoop {
+            target: erasures.target.clone(),
+            region: erasures.region.clone(),
+            worker: erasures.worker.clone(),
+            ledger: erasures.ledger.clone(),
+            chunk_write_permits: active.chunk_write_permits.clone(),
+            connector: self.new_connector(&active.workflow.name, &erasures.target),
+            rules_digest: erasures.rules_digest.clone(),
+            keys: erasures.keys.clone(),
+            metrics: erasures.metrics.clone(),
+            wakeups: erasures.wakeups.clone(),
+            rules_checked: erasures.rules_checked.subscribe(),
+            stop: erasures.stop.clone(),
+        }
+    }
+}
+
+/// Returns the connectors' timeouts. The connect timeout is shorter than the default, so that a
+/// recovered target is detected within seconds even if the previous attempt hangs.
+fn connector_limits() -> ConnectorLimits {
+    ConnectorLimits {
+        connect: Duration::from_secs(2),
+        ..ConnectorLimits::default()
+    }
+}
+
+/// Returns whether two configurations use the same ledger, and can therefore share its connections.
+fn have_same_ledger(a: &Workflow, b: &Workflow) -> bool {
+    (&a.name, &a.ledger) == (&b.name, &b.ledger)
+}
