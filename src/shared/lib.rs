@@ -1,5 +1,6 @@
 //! Utilities shared by Domicile's components.
 //!
+//! - [`backoff`]: exponential retry delays
 //! - [`ca_ids`]: key identifiers of certificate authorities
 //! - [`clock`]: the monotonic clock for leases
 //! - [`encryption`]: public-key encryption with age
@@ -7,6 +8,7 @@
 //! - [`html`]: HTML escaping
 //! - [`http`]: HTTP servers for probes, metrics and commands
 //! - [`log_format`]: the JSON log format
+//! - [`lsn`]: the text form of WAL positions
 //! - [`postgres`]: connections to the primary of a PostgreSQL cluster
 //! - [`target_error`]: errors of external systems, without personal data
 //! - [`telemetry`]: logging setup and metrics responses
@@ -15,6 +17,7 @@
 //!
 //! This crate contains no logic specific to stores or privacy requests.
 
+pub mod backoff;
 pub mod ca_ids;
 pub mod clock;
 pub mod encryption;
@@ -22,6 +25,7 @@ pub mod files;
 pub mod html;
 pub mod http;
 pub mod log_format;
+pub mod lsn;
 pub mod postgres;
 pub mod target_error;
 pub mod telemetry;
