@@ -55,7 +55,7 @@ use super::apiserver::store_view;
 use super::config::InstanceConfig;
 use super::metrics::Metrics;
 use super::multi_cluster::bucket_witness::BucketWitness;
-use super::multi_cluster::{self, MultiClusterView};
+use super::multi_cluster::{self, MultiClusterView, StoreSnapshot};
 use super::postgres::binaries::PostgresBinaries;
 use super::postgres::data_directory::VolumeContent;
 use super::postgres::jobs::JobContext;
@@ -64,7 +64,6 @@ use super::postgres::postmaster::ShutdownMode;
 use super::postgres::reaper::ChildRegistry;
 use super::postgres::volume::Volume;
 use super::probes::{ProbeState, StatusSnapshot};
-use domicile_api::PrivacyDataStore;
 use domicile_api::instance_status::Status;
 use domicile_api::pooling::PrimaryStatus;
 use domicile_shared::tls;
@@ -132,13 +131,12 @@ impl Manager {
     /// Opens the data volume, restores the state persisted on it, and starts the failover agent.
     pub fn new(
         config: InstanceConfig,
-        mut api: store_view::ApiChannels,
+        api: store_view::ApiChannels,
         shutdown: watch::Receiver<Option<ShutdownMode>>,
     ) -> anyhow::Result<(Self, ProbeState)> {
         let volume = Volume::open(&config.volume)?;
         multi_cluster::disk_identity::reset_voter_if_changed(&volume, config.disk.as_deref())?;
-        let clusters = multi_cluster::start(&config, &volume, api.store);
-        api.store = clusters.store.clone();
+        let clusters = multi_cluster::start(&config, &volume, api.store.clone());
         tls::create_private_dir(&config.run_dir.join("conf"))
             .context("failed to prepare the run directory")?;
         let store_cache = StoreCache::load(&volume);
@@ -268,7 +266,7 @@ impl Manager {
             delay = timing.poll_interval;
         }
         let Channels {
-            api,
+            clusters,
             shutdown: stop,
             agent,
             ..
@@ -285,7 +283,7 @@ impl Manager {
             status = wait_for_postgres_exit(postgres) => WakeReason::PostgresExited(status),
             () = BackgroundTask::wait_finished(job.as_mut().map(|j| &mut j.task)) => WakeReason::Tick,
             () = BackgroundTask::wait_finished(parameters.validation_task.as_mut()) => WakeReason::Tick,
-            () = wait_for_store_change(&mut api.store) => WakeReason::Tick,
+            () = wait_for_store_change(&mut clusters.snapshot) => WakeReason::Tick,
             () = wait_for_view_change(&mut agent.view) => WakeReason::Tick,
             () = tokio::time::sleep(delay) => WakeReason::Tick,
         }
@@ -329,7 +327,7 @@ async fn wait_for_view_change(view: &mut watch::Receiver<agent::AgentView>) {
     }
 }
 
-async fn wait_for_store_change(store: &mut watch::Receiver<Option<Arc<PrivacyDataStore>>>) {
+async fn wait_for_store_change(store: &mut watch::Receiver<Option<StoreSnapshot>>) {
     if store.changed().await.is_err() {
         std::future::pending::<()>().await;
     }

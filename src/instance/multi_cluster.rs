@@ -39,12 +39,23 @@ const DNS_TIMEOUT: Duration = Duration::from_secs(5);
 
 type StoreView = Option<Arc<PrivacyDataStore>>;
 
+/// The store as merged from all clusters, and which clusters are missing from it.
+///
+/// Both are published as one value. A reader that combined an older store with a newer `pending`
+/// would conclude that every cluster has responded and none has data, and would run `initdb` for a
+/// store that already exists.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StoreSnapshot {
+    /// The store, with the instances of all clusters.
+    pub store: Arc<PrivacyDataStore>,
+    /// The clusters that a new store is still waiting for.
+    pub pending: PendingClusters,
+}
+
 /// Channels to the task that merges the clusters' views. Dropping this value aborts the task.
 pub struct MultiClusterView {
-    /// The store, with the instances of all clusters.
-    pub store: watch::Receiver<StoreView>,
-    /// The clusters that a new store is still waiting for.
-    pub pending: watch::Receiver<PendingClusters>,
+    /// The latest snapshot, or `None` until the API server has responded.
+    pub snapshot: watch::Receiver<Option<StoreSnapshot>>,
     /// `failover.detectionSeconds` of each remote cluster.
     pub remote_detection_seconds: watch::Receiver<Vec<u32>>,
     /// The encoded report to send to remote instances.
@@ -82,16 +93,14 @@ pub fn start(
     let (now, no_addresses) = (Instant::now(), BTreeMap::new());
     // Compute the initial values here, so that a multi-cluster store never appears to be a
     // single-cluster store, even briefly.
-    let pending = initial
-        .as_ref()
-        .map(|local| remotes.pending_clusters(local, now));
-    let (pending_tx, pending) = watch::channel(pending.unwrap_or_default());
     let detections = initial
         .as_ref()
         .map(|local| remotes.detection_seconds(local, now));
     let (detections_tx, detections) = watch::channel(detections.unwrap_or_default());
-    let initial = initial.map(|local| Arc::new(remotes.merge(&local, &no_addresses, now)));
-    let (store_tx, store) = watch::channel(initial);
+    let (snapshot_tx, snapshot) = watch::channel(initial.map(|local| StoreSnapshot {
+        store: Arc::new(remotes.merge(&local, &no_addresses, now)),
+        pending: remotes.pending_clusters(&local, now),
+    }));
     let (report_tx, report) = watch::channel(None);
     let (reports_tx, reports_rx) = mpsc::channel(64);
     let merger = MergeTask {
@@ -99,16 +108,14 @@ pub fn start(
         volume_root: volume.root().to_owned(),
         remotes,
         addresses: BTreeMap::new(),
-        store: store_tx,
-        pending: pending_tx,
+        snapshot: snapshot_tx,
         remote_detection_seconds: detections_tx,
         local_report: report_tx,
         cache_write: None,
         cache_dirty: false,
     };
     MultiClusterView {
-        store,
-        pending,
+        snapshot,
         remote_detection_seconds: detections,
         local_report: report,
         remote_reports: reports_tx,
@@ -122,8 +129,7 @@ struct MergeTask {
     remotes: RemoteClusters,
     /// The resolved addresses of remote instances, by instance name.
     addresses: BTreeMap<String, IpAddr>,
-    store: watch::Sender<StoreView>,
-    pending: watch::Sender<PendingClusters>,
+    snapshot: watch::Sender<Option<StoreSnapshot>>,
     remote_detection_seconds: watch::Sender<Vec<u32>>,
     local_report: watch::Sender<Option<Arc<Vec<u8>>>>,
     cache_write: Option<JoinHandle<anyhow::Result<()>>>,
@@ -182,9 +188,12 @@ impl MergeTask {
             // This also covers a store that used to span several clusters: the other clusters no
             // longer count.
             self.local_report.send_replace(None);
-            self.pending.send_replace(PendingClusters::default());
             send_if_changed(&self.remote_detection_seconds, Vec::new());
-            send_store_if_changed(&self.store, local);
+            let snapshot = StoreSnapshot {
+                store: local,
+                pending: PendingClusters::default(),
+            };
+            send_if_changed(&self.snapshot, Some(snapshot));
             return;
         };
         self.local_report.send_if_modified(|current| {
@@ -194,15 +203,15 @@ impl MergeTask {
             }
             changed
         });
-        send_if_changed(&self.pending, self.remotes.pending_clusters(&local, now));
         send_if_changed(
             &self.remote_detection_seconds,
             self.remotes.detection_seconds(&local, now),
         );
-        send_store_if_changed(
-            &self.store,
-            Arc::new(self.remotes.merge(&local, &self.addresses, now)),
-        );
+        let snapshot = StoreSnapshot {
+            store: Arc::new(self.remotes.merge(&local, &self.addresses, now)),
+            pending: self.remotes.pending_clusters(&local, now),
+        };
+        send_if_changed(&self.snapshot, Some(snapshot));
     }
 
     /// Records the resolved address of a remote instance. The current address is kept if it is
@@ -241,16 +250,6 @@ fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
         let changed = *current != value;
         *current = value;
         changed
-    });
-}
-
-fn send_store_if_changed(sender: &watch::Sender<StoreView>, store: Arc<PrivacyDataStore>) {
-    sender.send_if_modified(|current| {
-        let same = current.as_ref().is_some_and(|current| {
-            Arc::ptr_eq(current, &store) || current.as_ref() == store.as_ref()
-        });
-        *current = Some(store);
-        !same
     });
 }
 

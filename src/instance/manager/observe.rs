@@ -22,7 +22,8 @@ impl Manager {
     /// Collects all inputs of the next step.
     pub(super) async fn observe(&mut self) -> ObservedInstance {
         let root = self.context.volume.root();
-        if let Some(changed) = self.store_cache.update(&mut self.channels.api.store, root) {
+        let snapshots = &mut self.channels.clusters.snapshot;
+        if let Some(changed) = self.store_cache.update(snapshots, root) {
             let instance = &self.context.config.instance;
             let disk = store_view::instance_status(&changed, instance).and_then(|e| e.disk.clone());
             if let Some(disk) = disk
@@ -136,10 +137,11 @@ impl Manager {
         };
         ObservedInstance {
             name: self.context.config.instance.clone(),
-            store: self.store_cache.store.as_ref().map(|s| {
-                let missing = self.channels.clusters.pending.borrow().clone();
-                store_view::summarize(s, freshness, missing)
-            }),
+            store: self
+                .store_cache
+                .store
+                .as_ref()
+                .map(|s| store_view::summarize(s, freshness, self.store_cache.pending.clone())),
             content: self.disk.content.clone(),
             has_leftovers: self.job.is_none() && self.context.volume.has_leftovers(),
             image_version: match &self.disk.binaries {

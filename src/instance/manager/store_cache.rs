@@ -13,6 +13,8 @@ use tokio::task::JoinHandle;
 use tracing::warn;
 
 use crate::apiserver::store_view;
+use crate::multi_cluster::StoreSnapshot;
+use crate::multi_cluster::remote_clusters::PendingClusters;
 use crate::postgres::volume::{self, Volume};
 use domicile_api::PrivacyDataStore;
 
@@ -22,6 +24,8 @@ const CACHE_FILE: &str = "store.json";
 pub(super) struct StoreCache {
     /// `None` if this instance has never received the store.
     pub(super) store: Option<Arc<PrivacyDataStore>>,
+    /// The clusters that a new store is still waiting for, read together with `store`.
+    pub(super) pending: PendingClusters,
     /// Whether the API server has responded since this process started.
     pub(super) live: bool,
     /// The latest version has not been written to the volume yet.
@@ -43,6 +47,7 @@ impl StoreCache {
         });
         Self {
             store: store.map(Arc::new),
+            pending: PendingClusters::default(),
             live: false,
             dirty: false,
             write_task: None,
@@ -54,13 +59,14 @@ impl StoreCache {
     /// changed.
     pub(super) fn update(
         &mut self,
-        store_rx: &mut watch::Receiver<Option<Arc<PrivacyDataStore>>>,
+        snapshots: &mut watch::Receiver<Option<StoreSnapshot>>,
         root: &Path,
     ) -> Option<Arc<PrivacyDataStore>> {
         self.persist_if_dirty(root);
-        let observed = store_rx.borrow_and_update().clone()?;
+        let snapshot = snapshots.borrow_and_update().clone()?;
         self.live = true;
-        let newer = store_view::accept_unless_stale(self.store.as_ref(), &observed)?;
+        self.pending = snapshot.pending;
+        let newer = store_view::accept_unless_stale(self.store.as_ref(), &snapshot.store)?;
         let old = self.store.replace(newer.clone());
         if old.is_some_and(|old| store_view::is_equivalent(&old, &newer)) {
             return None;
