@@ -1,7 +1,7 @@
 //! Validates a request's identifiers against what a target's rules require.
 //!
-//! Rejects missing and empty identifiers, and limits the number of value combinations that a rule
-//! searches for.
+//! Rejects missing and empty identifiers. [`domicile_ledger::combinations`] limits the number of
+//! value combinations that a rule searches for.
 
 use domicile_api::rights_targets::IdentifierRequirements;
 use domicile_ledger::identifier_variants::trim;
@@ -61,7 +61,6 @@ fn missing_error(names: &str) -> TargetError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use domicile_ledger::combinations::check_combination_limit;
 
     #[test]
     fn rejects_empty_and_missing_identifiers() {
@@ -77,16 +76,5 @@ mod tests {
         let failure = required_value(&identifiers("12"), "b").unwrap_err();
         assert_eq!(failure.reason, FailureReason::Identifier);
         assert!(failure.detail.contains(" b,"), "{failure}");
-    }
-
-    #[test]
-    fn rejects_too_many_combinations() {
-        let many = |name: &'static str, count: u32| (0..count).map(move |n| (name, n.to_string()));
-        let identifiers: Identifiers = many("a", 10).chain(many("b", 11)).collect();
-        let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
-        assert!(check_combination_limit(&identifiers, &names(&["a"])).is_ok());
-        let failure = check_combination_limit(&identifiers, &names(&["a", "b"])).unwrap_err();
-        assert_eq!(failure.reason, FailureReason::Identifier);
-        assert!(failure.detail.contains("110 combinations of a and b"));
     }
 }

@@ -26,3 +26,19 @@ pub fn check_combination_limit(
         ),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_too_many_combinations() {
+        let many = |name: &'static str, count: u32| (0..count).map(move |n| (name, n.to_string()));
+        let identifiers: Identifiers = many("a", 10).chain(many("b", 11)).collect();
+        let names = |names: &[&str]| names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>();
+        assert!(check_combination_limit(&identifiers, &names(&["a"])).is_ok());
+        let failure = check_combination_limit(&identifiers, &names(&["a", "b"])).unwrap_err();
+        assert_eq!(failure.reason, FailureReason::Identifier);
+        assert!(failure.detail.contains("110 combinations of a and b"));
+    }
+}

@@ -11,8 +11,10 @@ use super::clear_columns::{ClearedColumn, relative_time_keyword};
 use super::column_types::MatchableType;
 use super::comparison::ColumnComparison;
 use super::statements::quote_ident;
-use super::table_joins::{ReferencingTable, TableJoin, add_joins};
+use super::table_joins::{ReferencingTable, TableJoin, build_graph};
 use crate::enums::check_enum_label;
+use crate::joins::{self, Join, RuleJoins};
+use crate::rule_graph::RuleGraph;
 use domicile_api::rights_targets::TableErasure;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -47,6 +49,32 @@ pub struct ResolvedRule {
     pub clears_reference: bool,
     /// The columns to clear. If empty, the rule deletes the rows.
     pub cleared_columns: Vec<ClearedColumn>,
+}
+
+impl ResolvedRule {
+    /// Stores the rule's joins and exclusions. `oids` holds the table of each rule that the joins
+    /// can refer to.
+    pub fn set_joins(&mut self, graph: &RuleGraph<'_>, oids: &[u32], joins: RuleJoins) {
+        let own_table = self.oid;
+        let table_joins = joins.joins.into_iter().map(|join| {
+            let other_table = join.rules.first().and_then(|index| oids.get(*index));
+            TableJoin::new(graph, own_table, other_table.copied(), join)
+        });
+        self.joins = table_joins.collect();
+        let referrers = joins.exclusions.referrers.into_iter().map(|referrer| {
+            let join = Join {
+                rules: referrer.own_rules,
+                column_pairs: referrer.column_pairs,
+            };
+            ReferencingTable {
+                name: referrer.name,
+                join: TableJoin::new(graph, own_table, Some(referrer.table), join),
+            }
+        });
+        self.referrers = referrers.collect();
+        self.null_keys = joins.exclusions.null_keys;
+        self.clears_reference = joins.clears_reference;
+    }
 }
 
 /// A column that a rule compares with an identifier.
@@ -100,6 +128,38 @@ pub fn resolve_rules(
     add_joins(rules, &mut resolved, catalog)?;
     reject_conflicting_replacements(&resolved)?;
     Ok(resolved)
+}
+
+/// Adds the joins to `rules`, which were resolved from `specs`. Fails if a join is rejected, or if
+/// the worker's role cannot read its columns.
+fn add_joins(
+    specs: &[TableErasure],
+    rules: &mut [ResolvedRule],
+    catalog: &Catalog,
+) -> Result<(), TargetError> {
+    let graph = build_graph(specs, rules.iter().map(|rule| rule.oid), &catalog.keys);
+    let resolved = joins::resolve(&graph)?;
+    let oids: Vec<u32> = rules.iter().map(|rule| rule.oid).collect();
+    for (index, ((rule, spec), joins)) in rules.iter_mut().zip(specs).zip(resolved).enumerate() {
+        rule.set_joins(&graph, &oids, joins);
+        let Some(table) = catalog.tables.get(&index) else {
+            continue;
+        };
+        let pairs = rule
+            .joins
+            .iter_mut()
+            .flat_map(|join| &mut join.column_pairs);
+        for pair in pairs.filter(|pair| spec.follow.contains_key(&pair.column)) {
+            // Without a foreign key, only the column's type shows which operator applies.
+            let column = readable_column(&spec.table, table, &pair.column)?;
+            if let Some(column_type) =
+                MatchableType::from_type_name(&column.type_schema, &column.type_name)
+            {
+                pair.operator = column_type.equality_operator();
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Rejects rules that write different values to the same column. Each rule would mistake the
@@ -197,7 +257,7 @@ fn check_table(rule: &TableErasure, table: &CatalogTable) -> Result<(), TargetEr
 
 /// Returns a column's definition. Fails if the column does not exist or the worker's role cannot
 /// read it.
-pub fn readable_column<'t>(
+fn readable_column<'t>(
     name: &str,
     table: &'t CatalogTable,
     column: &str,

@@ -29,8 +29,6 @@ pub fn derive_findings(snapshot: &CatalogSnapshot, rules: &[TableErasure]) -> Sc
 }
 
 #[cfg(test)]
-#[path = "findings/legacy_tests.rs"]
 mod legacy_tests;
 #[cfg(test)]
-#[path = "findings/tests.rs"]
 mod tests;

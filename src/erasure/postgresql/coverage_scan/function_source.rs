@@ -349,5 +349,4 @@ fn resolve_table<'a>(
 }
 
 #[cfg(test)]
-#[path = "function_source/tests.rs"]
 mod tests;
