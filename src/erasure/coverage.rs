@@ -83,14 +83,14 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding>
     let children = children.filter_map(|key| {
         Some(Finding {
             blocks_erasure: erasure_unlinks(graph, key),
-            ..omission(uncovered_child(graph, key)?)
+            ..uncovered_child(graph, key)?
         })
     });
     // A parent row is found only through the data subject's row, which the erasure deletes or anonymizes.
     let parents = parents.filter_map(|key| {
         Some(Finding {
             blocks_erasure: true,
-            ..omission(uncovered_parent(graph, key, &erased, columns)?)
+            ..uncovered_parent(graph, key, &erased, columns)?
         })
     });
     let references =
@@ -98,7 +98,7 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding>
     let mut objects = BTreeSet::new();
     let omissions = children
         .chain(parents)
-        .chain(references.map(omission))
+        .chain(references)
         .filter(|finding| objects.insert(finding.about.clone()));
     let advice = cascade_advice(graph).into_iter();
     omissions
@@ -128,12 +128,12 @@ pub fn restricting_key_findings(graph: &RuleGraph<'_>) -> Vec<Finding> {
             "an erasure from {parent} fails while rows of {child} refer to the data subject's row by {columns}: {}",
             follow_remedy(graph, key)
         );
-        omission((omission_name(graph, key), detail))
+        omission(omission_name(graph, key), detail)
     });
     findings.collect()
 }
 
-fn omission((object, detail): (String, String)) -> Finding {
+fn omission(object: String, detail: String) -> Finding {
     Finding::new(Severity::Omission, detail)
         .with_object(object)
         .deferrable()
@@ -182,7 +182,7 @@ fn erasure_unlinks(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
     })
 }
 
-fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(String, String)> {
+fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<Finding> {
     let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
     let columns = key.columns.join(", ");
     if graph.is_shared_parent(key.parent) {
@@ -191,7 +191,8 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(Strin
              even a row of the same data subject. Add a rule for {child}, or accept this omission if the rows of {child} belong to other \
              data subjects"
         );
-        return (!graph.has_own_rows(key.child)).then(|| (omission_name(graph, key), detail));
+        return (!graph.has_own_rows(key.child))
+            .then(|| omission(omission_name(graph, key), detail));
     }
     let mut rules = graph.own_rules_of(key.parent);
     let anonymized = rules.any(|(_, rule)| !rule.clear_columns.is_empty());
@@ -208,7 +209,7 @@ fn uncovered_child(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> Option<(Strin
         "rows of {child} refer to {parent} by {columns}, and are not erased when the data subject's row in {parent} is {outcome}: {}",
         follow_remedy(graph, key)
     );
-    Some((omission_name(graph, key), detail))
+    Some(omission(omission_name(graph, key), detail))
 }
 
 fn uncovered_parent(
@@ -216,7 +217,7 @@ fn uncovered_parent(
     key: &ForeignKey<'_>,
     erased: &BTreeSet<u32>,
     columns: &ColumnsByTable,
-) -> Option<(String, String)> {
+) -> Option<Finding> {
     let (child, parent) = (graph.table_name(key.child), graph.table_name(key.parent));
     let reference = format!("{child} refers to {parent} by {}", key.columns.join(", "));
     let child_hint = if graph.has_own_rows(key.child) {
@@ -233,7 +234,7 @@ fn uncovered_parent(
         let covered =
             graph.is_covered(key) || rules.any(|(_, rule)| graph.is_referenced_by(rule, key));
         let detail = format!("{reference}, and no rule covers that foreign key: {remedy}");
-        return (!covered).then(|| (omission_name(graph, key), detail));
+        return (!covered).then(|| omission(omission_name(graph, key), detail));
     }
     if erased.contains(&key.parent) {
         return None;
@@ -243,7 +244,7 @@ fn uncovered_parent(
     let detail = format!(
         "{reference}. No rule covers {parent}, although {indication} suggests personal data: {remedy}"
     );
-    Some((parent.to_owned(), detail))
+    Some(omission(parent.to_owned(), detail))
 }
 
 /// Reports a `where` rule that [counts as clearing a reference](RuleGraph::clears_reference),
@@ -253,7 +254,7 @@ fn ambiguous_reference(
     graph: &RuleGraph<'_>,
     index: usize,
     erased: &BTreeSet<u32>,
-) -> Option<(String, String)> {
+) -> Option<Finding> {
     let &TableRule { rule, table } = graph.rules.get(index)?;
     if rule.columns.is_empty() || !graph.clears_reference(index) {
         return None;
@@ -281,7 +282,7 @@ fn ambiguous_reference(
          `follow` skip these rows, and exports omit their other columns. If they are the data subject's own rows, add a personal data \
          column of {name} to that rule's clearColumns. Otherwise, replace the rule's `where` with `follow`, or accept this omission"
     );
-    Some((format!("{name}.{columns}"), detail))
+    Some(omission(format!("{name}.{columns}"), detail))
 }
 
 /// Describes why a table appears to hold personal data. Returns `None` if it does not.

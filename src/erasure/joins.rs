@@ -9,6 +9,7 @@ mod shared_rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::contradictions::ColumnRef;
 pub use self::shared_rows::Referrer;
 use crate::rule_graph::{ForeignKey, RuleGraph, TableRule, clears_only_matched_columns};
 use domicile_api::rights_targets::TableErasure;
@@ -199,15 +200,16 @@ fn resolve_column_pairs(
             return Ok(pairs);
         }
         if keys.is_empty() {
-            let checked = contradictions::check_undeclared_join(
-                graph,
-                (listed.table, column),
-                (followed_table, id),
-            );
-            return checked.map(|()| pairs).map_err(|message| JoinError {
-                message,
-                contradicting_rules: vec![index],
-            });
+            let column = ColumnRef {
+                table: listed.table,
+                name: column,
+            };
+            let id = ColumnRef {
+                table: followed_table,
+                name: id,
+            };
+            contradictions::check_undeclared_join(graph, index, column, id)?;
+            return Ok(pairs);
         }
     }
     let (table, column) = (

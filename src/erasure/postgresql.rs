@@ -269,7 +269,8 @@ impl PostgreSqlConnector {
     async fn release_connection(
         &self,
         slot: &mut Option<TargetConnection>,
-        (connection, reused): (TargetConnection, bool),
+        connection: TargetConnection,
+        reused: bool,
         error: Option<&ConnectorError>,
     ) -> bool {
         let Some(error) = error else {

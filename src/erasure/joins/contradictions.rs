@@ -14,8 +14,12 @@ use crate::key_names::{
 use crate::polymorphic_columns::normalize_name;
 use crate::rule_graph::{ForeignKey, RuleGraph, reachable};
 
-/// A table ID and the name of one of the table's columns.
-type ColumnRef<'a> = (u32, &'a String);
+/// A column of a table in the rule graph.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ColumnRef<'a> {
+    pub table: u32,
+    pub name: &'a String,
+}
 
 /// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users` or `auth_user`.
 fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
@@ -32,18 +36,18 @@ fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
 /// Returns whether the names of two columns indicate that `column` holds the values of `other`.
 fn is_named_like(graph: &RuleGraph<'_>, column: ColumnRef<'_>, other: ColumnRef<'_>) -> bool {
     // `users.user_id` is named after its own table rather than after `admin_users`.
-    let required = match_name(column.1, graph.table_name(column.0)).max(NameMatch::Suffix);
-    match_table(graph, column.1, other.0) >= required
-        || (normalize_name(column.1) == normalize_name(other.1) && !is_generic(column.1))
+    let required = match_name(column.name, graph.table_name(column.table)).max(NameMatch::Suffix);
+    match_table(graph, column.name, other.table) >= required
+        || (normalize_name(column.name) == normalize_name(other.name) && !is_generic(column.name))
 }
 
-fn is_referenced(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool {
-    let mut keys = graph.incoming(table).iter();
-    keys.any(|key| key.referenced.contains(column))
+fn is_referenced(graph: &RuleGraph<'_>, column: ColumnRef<'_>) -> bool {
+    let mut keys = graph.incoming(column.table).iter();
+    keys.any(|key| key.referenced.contains(column.name))
 }
 
-fn is_primary_key(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool {
-    graph.primary_key(table) == Some(std::slice::from_ref(column))
+fn is_primary_key(graph: &RuleGraph<'_>, column: ColumnRef<'_>) -> bool {
+    graph.primary_key(column.table) == Some(std::slice::from_ref(column.name))
 }
 
 /// Returns whether the database generates the two keys independently of each other. Archives and
@@ -53,63 +57,78 @@ fn have_separate_sequences(
     key: ColumnRef<'_>,
     original: ColumnRef<'_>,
 ) -> bool {
-    graph.is_auto_increment(key.0, key.1)
-        && graph.is_auto_increment(original.0, original.1)
-        && !is_variant_of(graph.table_name(key.0), graph.table_name(original.0))
+    graph.is_auto_increment(key.table, key.name)
+        && graph.is_auto_increment(original.table, original.name)
+        && !is_variant_of(
+            graph.table_name(key.table),
+            graph.table_name(original.table),
+        )
 }
 
-/// Checks a `follow` that compares `column`, which has no foreign key, with the primary key `id` of the followed table.
+/// Checks a `follow` of the rule at index `rule`. It compares `column`, which has no foreign key,
+/// with the primary key `id` of the followed table.
 pub(super) fn check_undeclared_join(
     graph: &RuleGraph<'_>,
+    rule: usize,
     column: ColumnRef<'_>,
     id: ColumnRef<'_>,
-) -> Result<(), String> {
-    let (table, followed) = (graph.table_name(column.0), graph.table_name(id.0));
-    let reverse = graph.incoming(column.0).iter().filter(|k| k.child == id.0);
-    let reverse: Vec<_> = reverse.collect();
-    let shares_key = |key: &&ForeignKey<'_>| key.pairs().any(|pair| pair == (id.1, column.1));
+) -> Result<(), JoinError> {
+    let contradiction = |message: String| JoinError {
+        message,
+        contradicting_rules: vec![rule],
+    };
+    let (table, followed) = (graph.table_name(column.table), graph.table_name(id.table));
+    let reverse: Vec<_> = graph
+        .incoming(column.table)
+        .iter()
+        .filter(|k| k.child == id.table)
+        .collect();
+    let shares_key = |key: &&ForeignKey<'_>| key.pairs().any(|pair| pair == (id.name, column.name));
     if reverse.iter().any(shares_key) || is_named_like(graph, column, id) {
         return Ok(());
     }
     let comparison = format!(
         "the rule for {table} compares {table}.{} with {followed}.{}, which would erase rows of other data subjects",
-        column.1, id.1
+        column.name, id.name
     );
-    let other_direction = reverse.iter().find(|key| key.referenced.contains(column.1));
-    if let Some(key) = other_direction.filter(|_| column.0 != id.0) {
+    let other_direction = reverse
+        .iter()
+        .find(|key| key.referenced.contains(column.name));
+    if let Some(key) = other_direction.filter(|_| column.table != id.table) {
         let columns = key.columns.iter().map(|c| format!("{c}: {followed}"));
-        return Err(format!(
+        return Err(contradiction(format!(
             "{comparison}: the foreign key points from {followed} to {table}. Replace `follow` with referencedBy: {{{}}}",
             columns.collect::<Vec<_>>().join(", ")
-        ));
+        )));
     }
-    let incoming = graph.incoming(column.0);
+    let incoming = graph.incoming(column.table);
     let referenced_alone = incoming
         .iter()
-        .any(|k| k.referenced == std::slice::from_ref(column.1));
-    let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.0).is_empty();
+        .any(|k| k.referenced == std::slice::from_ref(column.name));
+    let uses_foreign_keys = !incoming.is_empty() || !graph.outgoing(column.table).is_empty();
     let is_own_key = referenced_alone
         || have_separate_sequences(graph, column, id)
         || (is_primary_key(graph, column)
-            && (uses_foreign_keys || is_named_after(column.1, table)))
+            && (uses_foreign_keys || is_named_after(column.name, table)))
         || (uses_foreign_keys && is_surrogate_in_primary_key(graph, column));
     if is_own_key {
-        return Err(format!(
+        return Err(contradiction(format!(
             "{comparison}: {} is the key of {table} itself. Use `follow` on the column that refers to {followed}. If the two tables do \
              share their key, declare a foreign key between them",
-            column.1
-        ));
+            column.name
+        )));
     }
     Ok(())
 }
 
 /// Returns whether a column of a (composite) primary key is named like the table's own key: `id`,
 /// or `address_id` in `address`.
-fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, (table, column): ColumnRef<'_>) -> bool {
+fn is_surrogate_in_primary_key(graph: &RuleGraph<'_>, column: ColumnRef<'_>) -> bool {
+    let ColumnRef { table, name } = column;
     graph
         .primary_key(table)
-        .is_some_and(|key| key.contains(column))
-        && (is_generic(column) || is_named_after(column, graph.table_name(table)))
+        .is_some_and(|key| key.contains(name))
+        && (is_generic(name) || is_named_after(name, graph.table_name(table)))
 }
 
 /// Returns the keys whose values a column holds: the ends of its foreign key chains, or the column
@@ -121,14 +140,17 @@ fn origin_keys<'a>(graph: &RuleGraph<'a>, column: ColumnRef<'a>) -> BTreeSet<Col
             continue;
         }
         let pending_len = pending.len();
-        for key in graph.outgoing(column.0) {
+        for key in graph.outgoing(column.table) {
             let pairs = key.columns.iter().zip(key.referenced);
-            let parents = pairs.filter(|(child_column, _)| *child_column == column.1);
-            pending.extend(parents.map(|(_, referenced)| (key.parent, referenced)));
+            let parents = pairs.filter(|(child_column, _)| *child_column == column.name);
+            pending.extend(parents.map(|(_, name)| ColumnRef {
+                table: key.parent,
+                name,
+            }));
         }
         let is_key = is_referenced(graph, column)
             || is_primary_key(graph, column)
-            || graph.is_auto_increment(column.0, column.1)
+            || graph.is_auto_increment(column.table, column.name)
             || is_surrogate_in_primary_key(graph, column);
         if pending.len() == pending_len && is_key {
             origins.insert(column);
@@ -154,14 +176,17 @@ pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> 
     // Group by schema too, because two tenants have the same identifier in unrelated keys.
     let mut matches: KeyMatches<'_> = BTreeMap::new();
     for (rule, listed) in graph.rules.iter().enumerate() {
-        for (column, identifier) in &listed.rule.columns {
-            let column = (listed.table, column);
+        for (name, identifier) in &listed.rule.columns {
+            let column = ColumnRef {
+                table: listed.table,
+                name,
+            };
             let origins = origin_keys(graph, column);
-            let name_matches = origins.iter().map(|&(table, key)| {
-                if normalize_name(key) == normalize_name(identifier) && !is_generic(key) {
+            let name_matches = origins.iter().map(|key| {
+                if normalize_name(key.name) == normalize_name(identifier) && !is_generic(key.name) {
                     NameMatch::Exact
                 } else {
-                    match_table(graph, identifier, table)
+                    match_table(graph, identifier, key.table)
                 }
             });
             // A column without origins is not a key.
@@ -192,8 +217,8 @@ fn check_across_schemas(graph: &RuleGraph<'_>, matches: &KeyMatches<'_>) -> Resu
     let mut by_table: BTreeMap<(&String, u32), Vec<(&String, &KeyMatch<'_>)>> = BTreeMap::new();
     for ((identifier, schema), matches) in matches {
         for key_match in matches {
-            for (table, _) in &key_match.origins {
-                let entries = by_table.entry((*identifier, *table)).or_default();
+            for origin in &key_match.origins {
+                let entries = by_table.entry((*identifier, origin.table)).or_default();
                 if entries
                     .iter()
                     .all(|(_, other)| other.origins != key_match.origins)
@@ -258,23 +283,23 @@ fn keys_conflict(
     // Without a foreign key, only a table that the identifier is named after shows which entity the
     // identifier refers to.
     let are_own_keys = |a: ColumnRef<'_>, s: ColumnRef<'_>| {
-        let name_match = match_table(graph, identifier, a.0);
-        let (table, original) = (graph.table_name(s.0), graph.table_name(a.0));
+        let name_match = match_table(graph, identifier, a.table);
+        let (table, original) = (graph.table_name(s.table), graph.table_name(a.table));
         (name_match != NameMatch::Unrelated && have_separate_sequences(graph, s, a))
             || (name_match == NameMatch::Exact
-                && is_named_after(s.1, table)
+                && is_named_after(s.name, table)
                 && !is_variant_of(table, original))
     };
     let differ = |a: ColumnRef<'_>, s: ColumnRef<'_>| {
         let reaches = |from, to| from != to && reachable(from, parents).contains(&to);
         a != s
-            && entity_name(s.1).is_some()
+            && entity_name(s.name).is_some()
             && !is_named_like(graph, s, a)
             && !is_named_like(graph, a, s)
             && (is_referenced(graph, s)
                 || are_own_keys(a, s)
-                || reaches(a.0, s.0)
-                || reaches(s.0, a.0))
+                || reaches(a.table, s.table)
+                || reaches(s.table, a.table))
     };
     let mut anchors = anchor.origins.iter();
     anchors.all(|a| suspect.origins.iter().all(|s| differ(*a, *s)))
@@ -290,10 +315,10 @@ fn conflict_error(
         let origin = key_match
             .origins
             .first()
-            .map_or("", |o| graph.table_name(o.0));
-        let (table, column) = key_match.column;
+            .map_or("", |o| graph.table_name(o.table));
+        let ColumnRef { table, name } = key_match.column;
         format!(
-            "{}.{column}, which identifies rows of {origin}",
+            "{}.{name}, which identifies rows of {origin}",
             graph.table_name(table)
         )
     };

@@ -262,14 +262,12 @@ impl PostgreSqlConnector {
         let (mut retried_reversed, mut retried_missed) = (false, false);
         loop {
             let was_reversed = self.reverse_order.load(Ordering::Relaxed);
-            let checked_out = self
+            let (connection, reused) = self
                 .acquire_connection(&mut slot, "domicile-rights-eraser")
                 .await?;
-            let result = self
-                .erase_batch(&checked_out.0, batch, lock_timeout_ms)
-                .await;
+            let result = self.erase_batch(&connection, batch, lock_timeout_ms).await;
             if self
-                .release_connection(&mut slot, checked_out, result.as_ref().err())
+                .release_connection(&mut slot, connection, reused, result.as_ref().err())
                 .await
             {
                 continue;

@@ -222,15 +222,15 @@ impl PostgreSqlConnector {
         for batch in items.chunks(MAX_BATCH_SIZE) {
             let mut slot = self.probe_connection.lock().await;
             let result = loop {
-                let checked_out = self
+                let (connection, reused) = self
                     .acquire_connection(&mut slot, "domicile-rights-prober")
                     .await
                     .map_err(|f| f.failure)?;
                 let result = self
-                    .probe_with_replication_status(&checked_out.0, batch, erased)
+                    .probe_with_replication_status(&connection, batch, erased)
                     .await;
                 if !self
-                    .release_connection(&mut slot, checked_out, result.as_ref().err())
+                    .release_connection(&mut slot, connection, reused, result.as_ref().err())
                     .await
                 {
                     break result;
