@@ -173,16 +173,25 @@ impl Default for ConnectorLimits {
 
 impl ConnectorLimits {
     /// Runs an entire erasure or probe under the operation timeout.
-    pub async fn with_timeout<T>(
+    pub fn with_timeout<T>(
         &self,
         work: impl Future<Output = Result<T, TargetError>> + Send,
+    ) -> impl Future<Output = Result<T, TargetError>> {
+        self.with_timeout_message(work, |seconds| {
+            format!("the operation on the target timed out after {seconds}s")
+        })
+    }
+
+    /// Like [`Self::with_timeout`], but `message` builds the error message from the timeout in
+    /// seconds.
+    pub async fn with_timeout_message<T>(
+        &self,
+        work: impl Future<Output = Result<T, TargetError>> + Send,
+        message: fn(u64) -> String,
     ) -> Result<T, TargetError> {
         let result = tokio::time::timeout(self.operation, Box::pin(work)).await;
         result.unwrap_or_else(|_| {
-            let message = format!(
-                "the operation on the target timed out after {}s",
-                self.operation.as_secs()
-            );
+            let message = message(self.operation.as_secs());
             Err(TargetError::new(FailureReason::Timeout, message).mark_maybe_applied())
         })
     }

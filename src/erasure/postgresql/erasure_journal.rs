@@ -19,6 +19,7 @@ use super::{BatchItem, PostgreSqlConnector, statements};
 use crate::connector::Presence;
 use domicile_ledger::erasure_journal::ErasureJournalEntry;
 use domicile_ledger::model::{Evidence, Identifiers};
+use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The evidence key for the ID of the journal entry.
@@ -26,6 +27,9 @@ pub(super) const JOURNAL_ENTRY_KEY: &str = "notedForRestores";
 /// A probe waits briefly for the entry of an erasure that is more recent than this, because its
 /// upload is imminent.
 const RECENT_ERASURE_AGE: Duration = Duration::from_secs(5);
+/// The delay between polls during that wait.
+const ARCHIVE_POLL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
 /// The minimum and maximum delay before the next probe while an entry is not archived. The delay
 /// grows with the entry's age.
 const RETRY_DELAY_RANGE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -137,7 +141,8 @@ impl PostgreSqlConnector {
         }
         let entry_ids: Vec<Uuid> = entry_ids.into_iter().collect();
         let action = "read the archiving status from the erasure journal domicile.erased, which must be readable by the worker's role";
-        let (started_at, mut backoff) = (Instant::now(), Duration::from_millis(10));
+        let started_at = Instant::now();
+        let mut backoff = ARCHIVE_POLL_BACKOFF;
         loop {
             let params: [Parameter<'_>; 1] = [(&entry_ids, Type::UUID_ARRAY)];
             let rows = self.await_query(
@@ -154,8 +159,7 @@ impl PostgreSqlConnector {
             {
                 return Ok(unarchived);
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(Duration::from_millis(100));
+            backoff.wait().await;
         }
     }
 }

@@ -23,6 +23,8 @@ use super::{
 };
 use crate::connector::{Presence, Residue, Subject, SubjectResults};
 use domicile_ledger::model::Evidence;
+use domicile_shared::backoff::Backoff;
+use domicile_shared::lsn::parse_lsn;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// The days for which a store's files may still contain erased rows. Its instances vacuum the
@@ -35,6 +37,9 @@ const OFFLINE_STANDBY_RESIDUE_DAYS: u32 = 30;
 /// The residue period, in days, for an external PostgreSQL server whose target does not set
 /// `residueDays`. Its vacuum schedule and its WAL and backup retention are unknown.
 const EXTERNAL_RESIDUE_DAYS: u32 = 30;
+/// The delay between polls of the standbys' replay progress.
+const REPLAY_POLL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(2), Duration::from_millis(50));
 /// The evidence text while backups are suspended, during which existing backups do not expire.
 const BACKUPS_SUSPENDED_TEXT: &str = "the data remains in the existing backups until the store resumes taking backups or the existing ones are deleted";
 /// The evidence key for the WAL position after the erasure's commit.
@@ -159,7 +164,7 @@ impl PostgreSqlConnector {
     ) -> Result<(usize, usize), ConnectorError> {
         let action = "check the standbys' replay progress with domicile.replayed, which must exist and be accessible to the worker's role";
         let started_at = Instant::now();
-        let mut backoff = Duration::from_millis(2);
+        let mut backoff = REPLAY_POLL_BACKOFF;
         loop {
             let params: [Parameter<'_>; 1] = [(&lsn, Type::TEXT)];
             let row = self.await_query(
@@ -176,8 +181,7 @@ impl PostgreSqlConnector {
                 let count = |n| usize::try_from(n).unwrap_or(0);
                 return Ok((count(streaming), count(replayed)));
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).min(Duration::from_millis(50));
+            backoff.wait().await;
         }
     }
 
@@ -351,29 +355,9 @@ fn evidence_str<'e>(evidence: &'e Evidence, name: &str) -> Option<&'e str> {
     evidence.0.get(name)?.as_str()
 }
 
-/// Parses an LSN from its text form, such as `1/A0`.
-fn parse_lsn(text: &str) -> Option<u64> {
-    let (high, low) = text.split_once('/')?;
-    let (high, low) = (
-        u32::from_str_radix(high, 16).ok()?,
-        u32::from_str_radix(low, 16).ok()?,
-    );
-    Some(u64::from(high) << 32 | u64::from(low))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parses_lsns() {
-        assert_eq!(parse_lsn("0/0"), Some(0));
-        assert_eq!(parse_lsn("1/A0"), Some((1 << 32) + 160));
-        assert!(parse_lsn("A/0") > parse_lsn("9/FFFFFFFF"));
-        for bad in ["", "0", "/", "x/0", "1/100000000"] {
-            assert_eq!(parse_lsn(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn probe_requires_same_system_and_later_lsn() {
