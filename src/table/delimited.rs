@@ -5,8 +5,8 @@ use csv::{ReaderBuilder, StringRecord};
 use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::SpreadsheetError;
-use crate::file_format::{LoadedSheet, SAVE_AS_HINT};
 use crate::grid::{Cell, Grid, column_letters};
+use crate::loaded_sheet::{LoadedSheet, SAVE_AS_HINT};
 use crate::settings::ImportSettings;
 
 /// Candidate field separators, most likely first.

@@ -12,7 +12,7 @@ use crate::columns::{Column, ColumnRole};
 use crate::dates::{self, ParsedDate};
 use crate::grid::{Cell, CellKind, Grid, Row, column_letters};
 use crate::request_types::parse_request_types;
-use crate::results::RESULT_COLUMNS;
+use crate::result_columns::RESULT_COLUMNS;
 use crate::settings::{Ambiguity, ImportSettings, RowAction};
 
 /// The number of groups that are listed at once. A further question covers the rest.

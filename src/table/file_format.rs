@@ -1,20 +1,9 @@
 //! Detects a file's format from its content, not its name, and reads the file into a grid.
 
-use crate::grid::{Grid, MAX_FILE_BYTES};
-use crate::settings::{Ambiguity, ImportSettings};
+use crate::grid::MAX_FILE_BYTES;
+use crate::loaded_sheet::{LoadedSheet, SAVE_AS_HINT};
+use crate::settings::ImportSettings;
 use crate::{SpreadsheetError, delimited, workbook};
-
-/// The contents of a file, before the header and columns are interpreted.
-pub struct LoadedSheet {
-    pub grid: Grid,
-    /// Describes to the user how the file was read, such as its encoding, separator or sheet.
-    pub format_details: Vec<String>,
-    /// The field separator. `None` for a workbook.
-    pub separator: Option<char>,
-    /// The name of the encoding, if it had to be detected heuristically.
-    pub guessed_encoding: Option<&'static str>,
-    pub ambiguities: Vec<Ambiguity>,
-}
 
 /// The magic numbers of common non-spreadsheet formats, each with a description for the error
 /// message.
@@ -66,7 +55,3 @@ pub fn file_too_large(size: Option<u64>) -> SpreadsheetError {
         MAX_FILE_BYTES >> 20
     ))
 }
-
-/// The remedy that error messages suggest for an unreadable file.
-pub const SAVE_AS_HINT: &str =
-    "open the data in a spreadsheet application and save it as .xlsx or .csv";

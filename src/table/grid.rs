@@ -3,12 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::{SpreadsheetError, header};
+use crate::SpreadsheetError;
 
 /// The maximum file size.
 pub const MAX_FILE_BYTES: usize = 64 << 20;
 /// The maximum number of non-empty rows below the header.
 pub const MAX_ROWS: usize = 100_000;
+/// The number of non-empty rows that are searched for the header.
+pub(crate) const MAX_HEADER_SEARCH_ROWS: usize = 50;
 pub const MAX_COLUMNS: usize = 1_000;
 /// The maximum number of cells across all rows.
 pub const MAX_CELLS: usize = 8_000_000;
@@ -119,7 +121,7 @@ impl Grid {
                 cells.len()
             )));
         }
-        if self.rows.len() == MAX_ROWS + header::MAX_SEARCH_ROWS || self.cell_count > MAX_CELLS {
+        if self.rows.len() == MAX_ROWS + MAX_HEADER_SEARCH_ROWS || self.cell_count > MAX_CELLS {
             return Err(grid_too_large());
         }
         self.rows.push(Row {
@@ -190,7 +192,7 @@ mod tests {
     #[test]
     fn enforces_row_and_column_limits() {
         let mut grid = Grid::default();
-        for number in 1..=u32::try_from(MAX_ROWS + header::MAX_SEARCH_ROWS).unwrap() {
+        for number in 1..=u32::try_from(MAX_ROWS + MAX_HEADER_SEARCH_ROWS).unwrap() {
             grid.push(number, false, vec![Cell::from_text("a")])
                 .unwrap();
         }

@@ -3,11 +3,8 @@
 //! Titles, export dates and column group labels may precede the header row.
 
 use crate::SpreadsheetError;
-use crate::grid::{Cell, Grid};
+use crate::grid::{Cell, Grid, MAX_HEADER_SEARCH_ROWS};
 use crate::settings::ImportSettings;
-
-/// The number of non-empty rows that are searched for the header.
-pub(crate) const MAX_SEARCH_ROWS: usize = 50;
 
 /// Returns the number of the header row, or `None` if the data starts in the first row.
 ///
@@ -33,7 +30,7 @@ pub fn find_header_row(
         None => {}
     }
     let mut best = (0, None);
-    for row in grid.rows.iter().take(MAX_SEARCH_ROWS) {
+    for row in grid.rows.iter().take(MAX_HEADER_SEARCH_ROWS) {
         let name_count = row.cells.iter().filter(|c| is_column_name(&c.text)).count();
         if name_count > best.0 {
             best = (name_count, Some(row.number));

@@ -3,7 +3,7 @@
 //!
 //! - [`file_format`]: detects the file format and reads the file into a [`grid`]
 //! - [`header`]: finds the header row
-//! - [`columns`]: assigns a role to each column, using the multilingual [`column_names`]
+//! - [`column_roles`]: assigns roles to the [`columns`], using the multilingual [`column_names`]
 //! - [`dates`], [`request_types`], [`regimes`], [`identifiers`]: parse cell values
 //! - [`rows`]: converts rows to [`requests`]
 //! - [`exclusions`]: finds rows that a status, strikethrough or heading may exclude
@@ -17,6 +17,7 @@
 //! not in the messages that describe a spreadsheet.
 
 pub mod column_names;
+pub mod column_roles;
 pub mod columns;
 pub mod csv_export;
 pub mod dates;
@@ -37,6 +38,8 @@ pub mod summary;
 mod ambiguities;
 mod delimited;
 mod formatting;
+mod loaded_sheet;
+mod result_columns;
 mod suggestions;
 mod workbook;
 
@@ -85,7 +88,7 @@ pub fn parse_spreadsheet(
     settings: &ImportSettings,
     workflow: &WorkflowContext,
 ) -> Result<ParsedSpreadsheet, SpreadsheetError> {
-    let is_column_name = |text: &str| columns::is_known_column_name(text, settings, workflow);
+    let is_column_name = |text: &str| column_roles::is_known_column_name(text, settings, workflow);
     let opened = file_format::load_sheet(bytes, settings, &is_column_name)?;
     let (grid, mut ambiguities) = (opened.grid, opened.ambiguities);
     let header = header::find_header_row(&grid, settings, &is_column_name)?;
@@ -98,7 +101,8 @@ pub fn parse_spreadsheet(
     {
         return Err(grid::grid_too_large());
     }
-    let (columns, column_ambiguities) = columns::assign_roles(&grid, header, settings, workflow)?;
+    let (columns, column_ambiguities) =
+        column_roles::assign_roles(&grid, header, settings, workflow)?;
     let columns_resolved = column_ambiguities.is_empty();
     ambiguities.extend(column_ambiguities);
     let parser = RowParser::new(

@@ -9,8 +9,9 @@ use csv::{QuoteStyle, WriterBuilder};
 use domicile_rules::deadlines::rules::PrivacyRequestKind;
 
 use crate::ParsedSpreadsheet;
-use crate::grid::{Cell, CellKind, Grid, Row};
+use crate::grid::{Cell, CellKind, Grid};
 use crate::identifiers::strip_apostrophe;
+use crate::result_columns::{RESULT_COLUMNS, original_width};
 use crate::rows::RowDisposition;
 
 /// The outcome of importing a row.
@@ -96,9 +97,6 @@ pub fn outcomes_by_request(
         .collect()
 }
 
-/// The names of the columns that the results file appends.
-pub const RESULT_COLUMNS: [&str; 3] = ["reference", "result", "reason"];
-
 /// Prefixes an apostrophe to text that a spreadsheet application would evaluate as a formula. Text
 /// that already starts with an apostrophe is left unchanged.
 #[must_use]
@@ -164,19 +162,6 @@ pub fn is_results_header(line: &str) -> bool {
     [",", ";", "\t", "|"]
         .into_iter()
         .any(ends_with_result_columns)
-}
-
-/// Returns the number of columns before the result columns, or `None` if the header has no result
-/// columns.
-pub(crate) fn original_width(header_row: &Row) -> Option<usize> {
-    let texts: Vec<&str> = header_row
-        .cells
-        .iter()
-        .map(|cell| cell.text.as_str())
-        .collect();
-    texts
-        .ends_with(&RESULT_COLUMNS)
-        .then(|| texts.len() - RESULT_COLUMNS.len())
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::requests::ImportedRequest;
 use crate::settings::{
     Ambiguity, DateOrder, DigitCount, ImportSettings, RowAction, WorkflowContext,
 };
-use crate::{exclusions, results};
+use crate::{exclusions, result_columns};
 
 /// The gateway's limit for a request's message.
 pub const MAX_MESSAGE_CHARS: usize = 4_000;
@@ -145,7 +145,7 @@ impl<'t> RowParser<'t> {
             .filter(|row| !is_skipped_hidden(row) && !is_header(row));
         let candidate_rows: Vec<&Row> = candidate_rows.copied().collect();
         let width = header_row
-            .and_then(results::original_width)
+            .and_then(result_columns::original_width)
             .unwrap_or(self.columns.len());
         let excluded = exclusions::exclude_rows(
             grid,

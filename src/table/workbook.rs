@@ -12,9 +12,9 @@ use calamine::{
 use zip::ZipArchive;
 
 use crate::SpreadsheetError;
-use crate::file_format::{LoadedSheet, SAVE_AS_HINT};
 use crate::formatting::{Cells, Formatting, ods, xls, xlsx};
 use crate::grid::{Cell, CellKind, Grid, MAX_CELLS, column_letters, grid_too_large};
+use crate::loaded_sheet::{LoadedSheet, SAVE_AS_HINT};
 use crate::settings::{Ambiguity, ImportSettings};
 
 /// The maximum total size of a workbook's uncompressed XML parts.

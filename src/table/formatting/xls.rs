@@ -8,8 +8,8 @@ use std::io::{Cursor, Read as _};
 use super::number_format::NumberFormat;
 use super::{CellStyle, Cells, Formatting};
 use crate::SpreadsheetError;
-use crate::file_format::SAVE_AS_HINT;
 use crate::grid::{MAX_CELLS, column_letters};
+use crate::loaded_sheet::SAVE_AS_HINT;
 
 const BOF_RECORD: u16 = 0x0809;
 const EOF_RECORD: u16 = 0x000a;
