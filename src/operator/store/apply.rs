@@ -219,7 +219,7 @@ impl StepExecutor<'_> {
     fn resource(object: ObjectKind) -> ApiResource {
         match object {
             ObjectKind::Pod => ApiResource::erase::<Pod>(&()),
-            ObjectKind::Claim => ApiResource::erase::<PersistentVolumeClaim>(&()),
+            ObjectKind::Pvc => ApiResource::erase::<PersistentVolumeClaim>(&()),
             ObjectKind::Secret => ApiResource::erase::<Secret>(&()),
             ObjectKind::Child(kind) => kind.resource(),
         }
@@ -242,7 +242,7 @@ impl StepExecutor<'_> {
 
     async fn annotate_primary_pvc(&self, name: &str, uid: &str, term: i64) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": { labels::PRIMARY_TERM: term.to_string() } } });
-        let api = self.api(ObjectKind::Claim);
+        let api = self.api(ObjectKind::Pvc);
         call_api(
             "annotate the PVC of the primary",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
@@ -258,7 +258,7 @@ impl StepExecutor<'_> {
         annotations: &BTreeMap<&str, Option<String>>,
     ) -> anyhow::Result<()> {
         let patch = json!({ "metadata": { "uid": uid, "annotations": annotations } });
-        let api = self.api(ObjectKind::Claim);
+        let api = self.api(ObjectKind::Pvc);
         call_api(
             "annotate the PVC",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
@@ -277,7 +277,7 @@ impl StepExecutor<'_> {
         let patch = json!({
             "metadata": { "uid": uid, "resourceVersion": version, "labels": { labels::ZONE: zone } },
         });
-        let api = self.api(ObjectKind::Claim);
+        let api = self.api(ObjectKind::Pvc);
         call_api(
             "update the zone label of the PVC",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),
@@ -296,7 +296,7 @@ impl StepExecutor<'_> {
         };
         let result = call_api(
             "delete the unbound PVC",
-            self.api(ObjectKind::Claim).delete(name, &params),
+            self.api(ObjectKind::Pvc).delete(name, &params),
         )
         .await;
         match result {
@@ -313,7 +313,7 @@ impl StepExecutor<'_> {
         let patch = json!({
             "metadata": { "uid": uid }, "spec": { "resources": { "requests": { "storage": size } } },
         });
-        let api = self.api(ObjectKind::Claim);
+        let api = self.api(ObjectKind::Pvc);
         let result = call_api(
             "update the storage request",
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)),

@@ -1,4 +1,4 @@
-//! Plans the creation, maintenance and rolling replacement of instances. `retirement` plans their
+//! Plans the creation, maintenance and rolling replacement of instances. `removal` plans their
 //! removal.
 //!
 //! The primary's pod is never deleted while its PVC is terminating, and no instance is created
@@ -126,7 +126,7 @@ pub fn ensure_pvc_and_pod(
             // data.
             let primary_term = (instance.name == leader.name).then_some(0);
             steps.push(Step::Create(
-                ObjectKind::Claim,
+                ObjectKind::Pvc,
                 Box::new(storage::prepare_new_pvc(
                     observed,
                     build::pvc(store, &instance.placement, primary_term),

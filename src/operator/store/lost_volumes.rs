@@ -223,7 +223,7 @@ pub fn replace_lost_volume(
         ),
     });
     steps.push(Step::Delete {
-        object: ObjectKind::Claim,
+        object: ObjectKind::Pvc,
         name: pvc.name_any(),
         uid: pvc.uid().unwrap_or_default(),
     });

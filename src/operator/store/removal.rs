@@ -199,7 +199,7 @@ fn delete_pvcs(observed: &ObservedState, should_delete: impl Fn(&str) -> bool) -
         .filter(|c| is_managed_pvc(observed, c))
         .filter(|c| should_delete(&c.name_any()) && !is_pvc_terminating(c))
         .map(|c| Step::Delete {
-            object: ObjectKind::Claim,
+            object: ObjectKind::Pvc,
             name: c.name_any(),
             uid: c.uid().unwrap_or_default(),
         })

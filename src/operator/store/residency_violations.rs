@@ -9,7 +9,7 @@
 //!    from there.
 //! 4. The old volume is deleted, if the policy requires that.
 //!
-//! `tolerated_copies` decides which instances may keep running for a while.
+//! `tolerated_violations` decides which instances may keep running for a while.
 //!
 //! The primary's volume is never abandoned, because it may be the last good copy. If no location is
 //! permitted for a primary, the store goes down and reports that. A volume is erased only while
@@ -303,7 +303,7 @@ impl ResidencyViolations {
                 ),
             });
             steps.push(Step::Delete {
-                object: ObjectKind::Claim,
+                object: ObjectKind::Pvc,
                 name,
                 uid: pvc.uid().unwrap_or_default(),
             });

@@ -147,7 +147,7 @@ pub enum Step {
 pub enum ObjectKind {
     Pod,
     /// A PersistentVolumeClaim.
-    Claim,
+    Pvc,
     Secret,
     /// Any other child object of the store.
     Child(ChildKind),
@@ -209,7 +209,7 @@ impl fmt::Display for ObjectKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pod => f.write_str("Pod"),
-            Self::Claim => f.write_str("PVC"),
+            Self::Pvc => f.write_str("PVC"),
             Self::Secret => f.write_str("Secret"),
             Self::Child(kind) => write!(f, "{kind:?}"),
         }

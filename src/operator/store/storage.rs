@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Text;
+use k8s_openapi::apimachinery::pkg::api::resource;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -29,7 +29,7 @@ pub(super) fn parse_quantity(text: &str) -> Quantity {
     text.parse().unwrap_or(Quantity::ZERO)
 }
 
-fn storage_quantity(resources: Option<&BTreeMap<String, Text>>) -> Option<&str> {
+fn storage_quantity(resources: Option<&BTreeMap<String, resource::Quantity>>) -> Option<&str> {
     resources?.get("storage").map(|t| t.0.as_str())
 }
 

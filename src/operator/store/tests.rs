@@ -352,7 +352,7 @@ fn scale_down_removes_instance_and_retains_its_pvc() {
         world
             .snapshot()
             .iter()
-            .all(|d| !d.contains("consumers-3") || d.starts_with("claim")),
+            .all(|d| !d.contains("consumers-3") || d.starts_with("pvc")),
         "{:?}",
         world.snapshot()
     );
@@ -672,7 +672,7 @@ proptest! {
             for _ in 0..30 {
                 let plan = world.plan();
                 for step in &plan.steps {
-                    if let Step::Create(ObjectKind::Pod | ObjectKind::Claim, value) = step {
+                    if let Step::Create(ObjectKind::Pod | ObjectKind::Pvc, value) = step {
                         let region = value["metadata"]["labels"][labels::REGION].as_str().unwrap();
                         let permitted = if total > 1 { &standby } else { &primary };
                         prop_assert!(permitted.contains(&region), "{} in {}", step, region);

@@ -34,7 +34,7 @@ async fn get_status(endpoint: SocketAddr) -> anyhow::Result<Status> {
 mod tests {
     use super::*;
     use axum::Router;
-    use axum::routing::get as route;
+    use axum::routing::get;
 
     async fn serve(app: Router) -> SocketAddr {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -52,12 +52,12 @@ mod tests {
         let response = status.clone();
         let app = Router::new().route(
             "/status",
-            route(move || async move { axum::Json(response.clone()) }),
+            get(move || async move { axum::Json(response.clone()) }),
         );
         assert_eq!(get_status(serve(app).await).await.unwrap(), status);
         let app = Router::new().route(
             "/status",
-            route(|| async { "{}x".repeat(MAX_RESPONSE_BYTES) }),
+            get(|| async { "{}x".repeat(MAX_RESPONSE_BYTES) }),
         );
         assert!(get_status(serve(app).await).await.is_err());
         assert!(get_status(serve(Router::new()).await).await.is_err());

@@ -27,7 +27,7 @@ use domicile_rules::residency::attestation::chain::{
 };
 use domicile_rules::residency::attestation::signing::PublicKey;
 use domicile_rules::residency::attestation::{
-    AttestedFinding, AttestedKind, ResidencyVerdict, StatementBody as Said,
+    AttestedFinding, AttestedKind, ResidencyVerdict, StatementBody,
 };
 
 const CHAIN_PATH: &str = "/api/v1/namespaces/ns/configmaps/consumers-attestations";
@@ -272,7 +272,7 @@ async fn writes_entry_only_on_change_and_hourly() {
     assert_eq!(server.take_writes(), [CHAIN_PATH, CHAIN_PATH]);
 
     let chain = server.verified_chain(&[1]);
-    let is_full = |c: &VerifiedAttestation| matches!(c.statement.content, Said::Full(_));
+    let is_full = |c: &VerifiedAttestation| matches!(c.statement.content, StatementBody::Full(_));
     assert_eq!(
         chain.iter().map(is_full).collect::<Vec<_>>(),
         [true, true, false]

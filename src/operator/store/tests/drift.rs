@@ -270,7 +270,7 @@ fn fence_and_erase_deletes_pvc_once_another_copy_is_durable() {
     assert!(world.plan().steps.iter().all(|s| !matches!(
         s,
         Step::Delete {
-            object: ObjectKind::Claim,
+            object: ObjectKind::Pvc,
             ..
         }
     )));
@@ -573,7 +573,7 @@ proptest! {
                 let event_count = world.events.len();
                 let plan = world.plan();
                 for step in &plan.steps {
-                    if let Step::Delete { object: ObjectKind::Claim, name, .. } = step {
+                    if let Step::Delete { object: ObjectKind::Pvc, name, .. } = step {
                         prop_assert!(Some(name) != leader.as_ref(), "deleted the primary's PVC");
                     }
                     world.execute(step);

@@ -388,7 +388,7 @@ fn recreates_pvc_lost_with_its_node() {
     let plan = plan_at(&world, after_timeout);
     assert_eq!(
         deleted_objects(&plan),
-        ["Claim consumers-2", "Pod consumers-2"]
+        ["Pvc consumers-2", "Pod consumers-2"]
     );
     let before: Vec<_> = world.observed.pvcs.iter().map(ResourceExt::uid).collect();
     for step in &plan.steps {
@@ -424,7 +424,7 @@ fn never_deletes_pvc_that_may_be_the_last_good_copy() {
     });
     assert_eq!(
         deleted_objects(&plan_at(&world, after_timeout)),
-        ["Claim consumers-1", "Pod consumers-1"]
+        ["Pvc consumers-1", "Pod consumers-1"]
     );
     // The PVC is kept if the other standby is missing, commits are not durable, or the primary is
     // not ready.
@@ -447,7 +447,7 @@ fn never_deletes_pvc_that_may_be_the_last_good_copy() {
     world.update_store(|s| s.status.as_mut().unwrap().instances[0].durable = Some(false));
     assert_eq!(
         deleted_objects(&plan_at(&world, after_timeout)),
-        ["Claim consumers-2", "Pod consumers-2"]
+        ["Pvc consumers-2", "Pod consumers-2"]
     );
 }
 
@@ -604,7 +604,7 @@ proptest! {
                         disrupted += usize::from(ready(name) && !leaving(name));
                     }
                     if let Step::Delete { object, name, .. } = step {
-                        if *object == ObjectKind::Claim {
+                        if *object == ObjectKind::Pvc {
                             prop_assert!(*name != old, "deleted the primary's PVC");
                             prop_assert!(world.observed.volumes.contains_key(name), "{} isn't lost", name);
                         }
@@ -614,7 +614,7 @@ proptest! {
                 prop_assert!(disrupted <= 1, "{:?}", deleted_objects(&plan));
                 for step in &plan.steps {
                     world.execute(step);
-                    if let Step::Delete { object: ObjectKind::Claim, name, .. } = step {
+                    if let Step::Delete { object: ObjectKind::Pvc, name, .. } = step {
                         world.observed.volumes.remove(name);
                     }
                 }

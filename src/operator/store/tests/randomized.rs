@@ -323,7 +323,7 @@ impl PartialPlan {
 fn describe_placement_step(step: &Step) -> Option<String> {
     let reports_fencing =
         matches!(step, Step::EmitEvent { reason, .. } if *reason == reasons::FENCED);
-    let creates_instance = matches!(step, Step::Create(ObjectKind::Pod | ObjectKind::Claim, _));
+    let creates_instance = matches!(step, Step::Create(ObjectKind::Pod | ObjectKind::Pvc, _));
     let records_primary = matches!(step, Step::RecordPrimary { .. });
     (reports_fencing || creates_instance || records_primary).then(|| step.to_string())
 }
@@ -381,7 +381,7 @@ fn check_placement(world: &World, partial_plan: &PartialPlan, coverage: &mut Cov
     let oracle = Oracle::new(world);
     let mut created_pods = 0;
     for step in &partial_plan.steps {
-        let Step::Create(object @ (ObjectKind::Pod | ObjectKind::Claim), value) = step else {
+        let Step::Create(object @ (ObjectKind::Pod | ObjectKind::Pvc), value) = step else {
             continue;
         };
         let region = value["metadata"]["labels"][labels::REGION]

@@ -428,7 +428,7 @@ impl World {
                 );
                 self.observed.pods.push(pod);
             }
-            ObjectKind::Claim => {
+            ObjectKind::Pvc => {
                 let pvc: PersistentVolumeClaim = serde_json::from_value(value).unwrap();
                 assert!(
                     pvc.owner_references().is_empty(),
@@ -453,7 +453,7 @@ impl World {
         );
         match object {
             ObjectKind::Pod => self.observed.pods.retain(|p| p.name_any() != name),
-            ObjectKind::Claim => {
+            ObjectKind::Pvc => {
                 self.observed.pvcs.retain(|c| c.name_any() != name);
                 if self.local_volumes {
                     self.observed.volumes.remove(name);
@@ -730,7 +730,7 @@ impl World {
             .collect();
         lines.extend(self.observed.pvcs.iter().map(|c| {
             format!(
-                "claim {} {:?} {:?}",
+                "pvc {} {:?} {:?}",
                 c.name_any(),
                 c.labels(),
                 c.annotations()
