@@ -52,23 +52,50 @@ const URI_PASSWORD_DELIMITERS: [(&str, char, char); 3] = [
     ("jdbc-uri", '=', '&'),
 ];
 
+/// Why a password is unusable. The message never contains the password.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PasswordError {
+    #[error(
+        "the password in Secret {secret}, key {key}, is not valid UTF-8: set a different password"
+    )]
+    NotUtf8 { secret: String, key: String },
+    #[error(
+        "the password in Secret {secret}, key {key}, contains a NUL byte, at which PostgreSQL \
+         would truncate it: set a different password"
+    )]
+    ContainsNul { secret: String, key: String },
+    #[error("Secret {secret}, named in {field}, does not exist: create it")]
+    SecretMissing { secret: String, field: &'static str },
+    #[error(
+        "Secret {secret}, named in {field}, has no password under the key {key}: add it, or \
+         correct the key"
+    )]
+    KeyMissing {
+        secret: String,
+        field: &'static str,
+        key: String,
+    },
+    #[error("Secret {secret} does not exist")]
+    SharedSecretMissing { secret: String },
+    #[error("Secret {secret} has no value of at least 32 characters under the key \"seed\"")]
+    SeedMissing { secret: String },
+}
+
 /// Reads the password under `key`, without the trailing line breaks that `echo` and editors add.
 /// Returns `None` if it is missing or empty.
-///
-/// Fails if the value is not a valid password. The error message never contains the value.
-pub fn read_password(secret: &Secret, key: &str) -> Result<Option<String>, String> {
+pub fn read_password(secret: &Secret, key: &str) -> Result<Option<String>, PasswordError> {
     let Some(bytes) = secret.data.as_ref().and_then(|d| d.get(key)) else {
         return Ok(None);
     };
-    let error_message = |problem: &str| {
-        let name = secret.name_any();
-        format!("the password in Secret {name}, key {key}, {problem}: set a different password")
-    };
-    let text = std::str::from_utf8(&bytes.0).map_err(|_| error_message("is not valid UTF-8"))?;
+    let text = std::str::from_utf8(&bytes.0).map_err(|_| PasswordError::NotUtf8 {
+        secret: secret.name_any(),
+        key: key.to_owned(),
+    })?;
     if text.contains('\0') {
-        return Err(error_message(
-            "contains a NUL byte, at which PostgreSQL would truncate it",
-        ));
+        return Err(PasswordError::ContainsNul {
+            secret: secret.name_any(),
+            key: key.to_owned(),
+        });
     }
     let password = text.trim_end_matches(['\r', '\n']);
     Ok((!password.is_empty()).then(|| password.to_owned()))
@@ -90,14 +117,14 @@ impl UnusablePassword {
     /// `existing` is the application Secret.
     #[must_use]
     pub fn detect(
-        referenced: Option<&Result<String, String>>,
+        referenced: Option<&Result<String, PasswordError>>,
         existing: Option<&Secret>,
     ) -> Option<Self> {
         let current = existing.map_or(Ok(None), |s| read_password(s, PASSWORD_KEY));
         let (message, has_fallback) = match (referenced, current) {
             (Some(Ok(_)), _) | (None, Ok(_)) => return None,
-            (Some(Err(message)), current) => (message.clone(), current.is_ok_and(|p| p.is_some())),
-            (None, Err(message)) => (message, false),
+            (Some(Err(error)), current) => (error.to_string(), current.is_ok_and(|p| p.is_some())),
+            (None, Err(error)) => (error.to_string(), false),
         };
         Some(Self {
             message,
@@ -347,7 +374,9 @@ mod tests {
             assert!(!unusable.has_fallback);
             assert!(unusable.message.contains("Secret s-app, key password"));
         }
-        let missing = Err("missing".to_owned());
+        let missing = Err(PasswordError::SharedSecretMissing {
+            secret: "shared".into(),
+        });
         for (existing, has_fallback) in [
             (Some(secret_with_password(b"pw")), true),
             (Some(secret_with_password(b"p\0w")), false),

@@ -223,12 +223,7 @@ impl<'a> AttestationWriter<'a> {
         tail: &ChainTail,
     ) -> anyhow::Result<()> {
         let text = serde_json::to_string(envelope)?;
-        let data = append_patch(
-            stored,
-            discard_stored,
-            (entry_key(tail.sequence), text),
-            key,
-        );
+        let data = append_patch(stored, discard_stored, entry_key(tail.sequence), text, key);
         self.config_map.write(stored, data).await
     }
 

@@ -93,11 +93,11 @@ pub fn plan_rotation(
     }
     let requested = request.map(|value| parse_grace_period(value));
     if let (Some(value), Some(requested)) = (request, &requested) {
-        if let Err(message) = requested {
+        if let Err(error) = requested {
             steps.push(event_step(
                 event_reasons::ROTATION_REFUSED,
                 true,
-                message.clone(),
+                error.to_string(),
             ));
         }
         // Remove the annotation once the rotation has started or the request is rejected.
@@ -297,15 +297,25 @@ fn lagging_instances(
         .collect()
 }
 
-/// Parses the client grace period from the value of the rotation annotation. Returns a user-facing
-/// message if it is not a duration or is out of range.
-pub fn parse_grace_period(value: &str) -> Result<SignedDuration, String> {
-    let invalid = |reason: &str| {
-        Err(format!(
-            "invalid value {value:?} for the annotation {}: {reason}. Specify how long clients have to load the new CA bundle, for \
-             example \"10m\"",
-            labels::ROTATE_AUTHORITY
-        ))
+/// The value of the rotation annotation is not a duration, or is out of range.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid value {value:?} for the annotation {annotation}: {reason}. Specify how long clients \
+     have to load the new CA bundle, for example \"10m\"",
+    annotation = labels::ROTATE_AUTHORITY
+)]
+pub struct GracePeriodError {
+    value: String,
+    reason: &'static str,
+}
+
+/// Parses the client grace period from the value of the rotation annotation.
+pub fn parse_grace_period(value: &str) -> Result<SignedDuration, GracePeriodError> {
+    let invalid = |reason: &'static str| {
+        Err(GracePeriodError {
+            value: value.to_owned(),
+            reason,
+        })
     };
     match value.trim().parse::<SignedDuration>() {
         Ok(grace_period) if grace_period.is_negative() => {

@@ -14,7 +14,7 @@ use kube::{Api, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::app_secret::{self, PASSWORD_KEY, UnusablePassword};
+use super::app_secret::{self, PASSWORD_KEY, PasswordError, UnusablePassword};
 use super::build::commits_need_all_instances;
 use super::child_kinds::ChildKind;
 use super::connection_variants::ConnectionVariant;
@@ -23,7 +23,7 @@ use super::lost_volumes::VolumeInfo;
 use super::predecessor::is_owned_by_predecessor;
 use super::remote_clusters::select_local_cluster;
 use super::role_secrets::RoleSecrets;
-use super::shared_secret::{self, SharedSecretInfo};
+use super::shared_secret::{self, SharedSecretError, SharedSecretInfo};
 use super::storage;
 use super::validate::Problem;
 use super::volume_size::desired_size;
@@ -47,7 +47,7 @@ pub struct ObservedState {
     pub cluster_mismatch: Option<String>,
     /// Facts about the Secret that the store's clusters share, or why it is unusable. `None` if the
     /// spec references none.
-    pub shared_secret: Option<Result<SharedSecretInfo, String>>,
+    pub shared_secret: Option<Result<SharedSecretInfo, SharedSecretError>>,
     /// Whether the instances have the current credentials for the witness bucket, or why those are
     /// unavailable. `None` if the spec names no bucket.
     pub witness: Option<Result<bool, Problem>>,
@@ -135,7 +135,9 @@ pub async fn observe(
     let Some(mut store) = call_api("get the store", api.get_opt(name)).await? else {
         return Ok(None);
     };
-    let cluster_mismatch = select_local_cluster(&mut store.spec, &ctx.settings.cluster).err();
+    let cluster_mismatch = select_local_cluster(&mut store.spec, &ctx.settings.cluster)
+        .err()
+        .map(|error| error.to_string());
     let selector = ListParams::default().labels(&format!("{}={name}", labels::STORE));
 
     let namespaces: Api<Namespace> = Api::all(ctx.client.clone());
@@ -265,7 +267,7 @@ pub async fn observe(
 pub(super) async fn referenced_password(
     ctx: &Context,
     store: &PrivacyDataStore,
-) -> anyhow::Result<Option<Result<String, String>>> {
+) -> anyhow::Result<Option<Result<String, PasswordError>>> {
     match &store.spec.database.password_secret_ref {
         Some(reference) => {
             let field = "spec.database.passwordSecretRef";
@@ -297,7 +299,7 @@ async fn shared_password(
     ctx: &Context,
     store: &PrivacyDataStore,
     key: &str,
-) -> anyhow::Result<Option<Result<String, String>>> {
+) -> anyhow::Result<Option<Result<String, PasswordError>>> {
     let Some(reference) = &store.spec.shared_secret_ref else {
         return Ok(None);
     };
@@ -305,7 +307,9 @@ async fn shared_password(
     // Never fall back to a generated password, which the other clusters would not have.
     Ok(Some(match found {
         Some(secret) => shared_secret::password(&secret, key),
-        None => Err(format!("Secret {} does not exist", reference.name)),
+        None => Err(PasswordError::SharedSecretMissing {
+            secret: reference.name.clone(),
+        }),
     }))
 }
 
@@ -314,7 +318,7 @@ pub(super) async fn referenced_role_password(
     ctx: &Context,
     store: &PrivacyDataStore,
     role: &DeclaredRole,
-) -> anyhow::Result<Option<Result<String, String>>> {
+) -> anyhow::Result<Option<Result<String, PasswordError>>> {
     match &role.password_secret_ref {
         Some(reference) => {
             let field = "the role's passwordSecretRef";
@@ -327,7 +331,7 @@ pub(super) async fn referenced_role_password(
 async fn referenced_role_passwords(
     ctx: &Context,
     store: &PrivacyDataStore,
-) -> anyhow::Result<BTreeMap<String, Result<String, String>>> {
+) -> anyhow::Result<BTreeMap<String, Result<String, PasswordError>>> {
     let mut passwords = BTreeMap::new();
     for role in &store.spec.roles {
         let password = referenced_role_password(ctx, store, role).await?;
@@ -340,21 +344,23 @@ async fn read_password(
     ctx: &Context,
     store: &PrivacyDataStore,
     PasswordRef { name, key }: &PasswordRef,
-    field: &str,
-) -> anyhow::Result<Result<String, String>> {
+    field: &'static str,
+) -> anyhow::Result<Result<String, PasswordError>> {
     let namespace = store.namespace().unwrap_or_default();
     let secrets: Api<Secret> = Api::namespaced(ctx.client.clone(), &namespace);
     let secret = call_api("read the password Secret", secrets.get_opt(name)).await?;
-    let origin = format!("named in {field}");
     let result = match secret.map(|s| app_secret::read_password(&s, key)) {
-        None => Err(format!(
-            "Secret {name}, {origin}, does not exist: create it"
-        )),
-        Some(Ok(None)) => Err(format!(
-            "Secret {name}, {origin}, has no password under the key {key}: add it, or correct the key"
-        )),
+        None => Err(PasswordError::SecretMissing {
+            secret: name.clone(),
+            field,
+        }),
+        Some(Ok(None)) => Err(PasswordError::KeyMissing {
+            secret: name.clone(),
+            field,
+            key: key.clone(),
+        }),
         Some(Ok(Some(password))) => Ok(password),
-        Some(Err(message)) => Err(message),
+        Some(Err(error)) => Err(error),
     };
     Ok(result)
 }
@@ -537,7 +543,7 @@ impl ObservedState {
         &mut self,
         store: &str,
         secret: &Secret,
-        password: Option<&Result<String, String>>,
+        password: Option<&Result<String, PasswordError>>,
     ) {
         let secret_name = secret.name_any();
         self.secret_uids

@@ -22,27 +22,40 @@ const SLOT_SECS: i64 = 60;
 /// their own slots. The rest of the slot also absorbs some clock skew.
 const START_WINDOW_SECS: i64 = 20;
 
+/// Why the operator cannot find its own cluster among those that `spec.clusters` lists.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClusterMismatchError {
+    #[error(
+        "the store spans several Kubernetes clusters ({listed}), but the operator has no cluster \
+         name configured: set the Helm value cluster"
+    )]
+    Unnamed { listed: String },
+    #[error(
+        "spec.clusters lists {listed} but not this cluster ({local}), so the operator creates \
+         nothing here: add this cluster to spec.clusters, or delete the store from this cluster"
+    )]
+    NotListed { listed: String, local: String },
+}
+
 /// Moves the local cluster to the front of `spec.clusters`.
-///
-/// Fails with a user-facing message if the cluster is not listed or the operator has no cluster
-/// name.
-pub fn select_local_cluster(spec: &mut PrivacyDataStoreSpec, local: &str) -> Result<(), String> {
+pub fn select_local_cluster(
+    spec: &mut PrivacyDataStoreSpec,
+    local: &str,
+) -> Result<(), ClusterMismatchError> {
     let listed: Vec<String> = spec.clusters.iter().map(|c| c.name.clone()).collect();
     match (listed.len(), local) {
         (0, _) => Ok(()),
         // A single entry only configures external access, so its name is irrelevant unless more
         // clusters are planned.
         (1, local) if local.is_empty() || spec.shared_secret_ref.is_none() => Ok(()),
-        (_, "") => Err(format!(
-            "the store spans several Kubernetes clusters ({}), but the operator has no cluster name configured: set the Helm value cluster",
-            listed.join(", ")
-        )),
+        (_, "") => Err(ClusterMismatchError::Unnamed {
+            listed: listed.join(", "),
+        }),
         (_, local) if spec.set_local_cluster(|cluster| cluster.name == local) => Ok(()),
-        (_, local) => Err(format!(
-            "spec.clusters lists {} but not this cluster ({local}), so the operator creates nothing here: add this cluster to \
-             spec.clusters, or delete the store from this cluster",
-            listed.join(", ")
-        )),
+        (_, local) => Err(ClusterMismatchError::NotListed {
+            listed: listed.join(", "),
+            local: local.to_owned(),
+        }),
     }
 }
 

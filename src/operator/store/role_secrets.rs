@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 
-use super::app_secret::{self, AppSecret, PASSWORD_KEY, UnusablePassword};
+use super::app_secret::{self, AppSecret, PASSWORD_KEY, PasswordError, UnusablePassword};
 use super::build::HASH_ANNOTATION;
 use super::observe::ObservedState;
 use super::step::Step;
@@ -41,7 +41,7 @@ impl RoleSecrets {
     pub fn from_secrets(
         store: &PrivacyDataStore,
         secrets: &[Secret],
-        referenced: &BTreeMap<String, Result<String, String>>,
+        referenced: &BTreeMap<String, Result<String, PasswordError>>,
     ) -> Self {
         let name = store.name_any();
         let find = |name: &str| secrets.iter().find(|s| s.name_any() == name);

@@ -10,7 +10,7 @@ use kube::ResourceExt;
 use rand::RngCore as _;
 use ring::hmac;
 
-use super::app_secret;
+use super::app_secret::{self, PasswordError};
 use crate::common::certificates::{self, CertKeyPair, keys};
 
 /// The key of the seed from which passwords are derived unless they are set explicitly.
@@ -39,24 +39,29 @@ pub struct SharedSecretInfo {
     pub fingerprint: String,
 }
 
-/// Validates the shared Secret and returns its non-sensitive information. An error message never
-/// contains the Secret's contents.
-pub fn inspect(name: &str, secret: Option<&Secret>) -> Result<SharedSecretInfo, String> {
-    let remedy = "generate it with `kubectl domicile shared-secret STORE`, and apply the same Secret in every cluster";
-    let Some(secret) = secret else {
-        return Err(format!(
-            "Secret {name}, named in spec.sharedSecretRef, does not exist: {remedy}"
-        ));
+/// Why the shared Secret is unusable. The message never contains the Secret's contents.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "Secret {name}, named in spec.sharedSecretRef, {problem}: generate it with `kubectl domicile \
+     shared-secret STORE`, and apply the same Secret in every cluster"
+)]
+pub struct SharedSecretError {
+    name: String,
+    problem: &'static str,
+}
+
+/// Validates the shared Secret and returns its non-sensitive information.
+pub fn inspect(name: &str, secret: Option<&Secret>) -> Result<SharedSecretInfo, SharedSecretError> {
+    let error = |problem: &'static str| SharedSecretError {
+        name: name.to_owned(),
+        problem,
     };
-    let error_message = |problem: &str| {
-        format!("Secret {name}, named in spec.sharedSecretRef, {problem}: {remedy}")
-    };
-    let cas = certificates::parse_ca_set(secret);
-    let cas = cas.ok_or_else(|| {
-        error_message("has no valid CA certificate and matching private key in ca.crt and ca.key")
+    let secret = secret.ok_or_else(|| error("does not exist"))?;
+    let cas = certificates::parse_ca_set(secret).ok_or_else(|| {
+        error("has no valid CA certificate and matching private key in ca.crt and ca.key")
     })?;
     if seed(secret).is_none() {
-        return Err(error_message(
+        return Err(error(
             "has no value of at least 32 characters under the key \"seed\"",
         ));
     }
@@ -113,14 +118,13 @@ pub fn ca_key_pair(secret: &Secret) -> anyhow::Result<CertKeyPair> {
 }
 
 /// Returns the password stored under `key`, or derives one from the seed. One derived password
-/// reveals nothing about another. Errors are user-facing messages.
-pub fn password(secret: &Secret, key: &str) -> Result<String, String> {
+/// reveals nothing about another.
+pub fn password(secret: &Secret, key: &str) -> Result<String, PasswordError> {
     if let Some(explicit) = app_secret::read_password(secret, key)? {
         return Ok(explicit);
     }
-    let name = secret.name_any();
-    let seed = seed(secret).ok_or_else(|| {
-        format!("Secret {name} has no value of at least 32 characters under the key \"seed\"")
+    let seed = seed(secret).ok_or_else(|| PasswordError::SeedMissing {
+        secret: secret.name_any(),
     })?;
     let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, seed), key.as_bytes());
     let text = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(derived.as_ref());
@@ -167,7 +171,7 @@ mod tests {
 
     #[test]
     fn validates_secret_and_fingerprints_passwords() {
-        let message = inspect("shared", None).unwrap_err();
+        let message = inspect("shared", None).unwrap_err().to_string();
         assert!(
             message.contains("Secret shared") && message.contains("kubectl domicile shared-secret")
         );
@@ -179,6 +183,7 @@ mod tests {
         assert!(
             inspect("shared", Some(&secret(&ca_entries)))
                 .unwrap_err()
+                .to_string()
                 .contains("under the key \"seed\"")
         );
         let valid_entries = [
@@ -201,6 +206,7 @@ mod tests {
         assert!(
             inspect("shared", Some(&secret(&[ca_entries[0], valid_entries[2]])))
                 .unwrap_err()
+                .to_string()
                 .contains("no valid CA certificate")
         );
     }

@@ -158,7 +158,7 @@ fn check_multi_cluster(observed: &ObservedState) -> Option<Problem> {
     }
     let active = observed.cas.as_ref().map(|a| &a.active.id);
     match observed.shared_secret.as_ref()? {
-        Err(message) => problem(message.clone()),
+        Err(error) => problem(error.to_string()),
         Ok(shared) if active.is_some_and(|active| *active != shared.ca_id) => problem(format!(
             "the Secret named in spec.sharedSecretRef contains a different CA than store {name} already uses: generate the Secret \
              with `kubectl domicile shared-secret {name}` in the cluster in which the store first ran"

@@ -15,13 +15,21 @@ use super::StepExecutor;
 use crate::common::certificates::{self, CertKeyPair, keys, read_secret_text};
 use crate::common::context::call_api;
 use crate::common::owned_objects::NameConflictError;
-use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY};
+use crate::store::app_secret::{self, AppSecret, PASSWORD_KEY, PasswordError};
 use crate::store::build;
 use crate::store::connection_variants::VariantSecret;
 use crate::store::observe::{get_shared_secret, referenced_password, referenced_role_password};
 use crate::store::{role_secrets, shared_secret, witness_secret};
 use domicile_api::secrets::PasswordRef;
 use domicile_api::{labels, names};
+
+/// The spec field that may reference a Secret with a role's password.
+#[derive(Clone, Copy)]
+struct PasswordField<'a> {
+    /// How messages refer to the field.
+    name: &'static str,
+    value: Option<&'a PasswordRef>,
+}
 
 impl StepExecutor<'_> {
     /// Creates or imports the active CA. The CAs that instances already trust stay trusted, so that
@@ -124,10 +132,12 @@ impl StepExecutor<'_> {
 
     pub(super) async fn write_app_secret(&self, desired: &AppSecret) -> anyhow::Result<()> {
         let referenced = referenced_password(self.ctx, self.store).await?;
-        let reference = self.store.spec.database.password_secret_ref.as_ref();
-        let reference = ("spec.database.passwordSecretRef", reference);
+        let field = PasswordField {
+            name: "spec.database.passwordSecretRef",
+            value: self.store.spec.database.password_secret_ref.as_ref(),
+        };
         let name = names::app_secret(&self.name);
-        self.write_connection_secret(&name, desired, referenced, reference)
+        self.write_connection_secret(&name, desired, referenced, field)
             .await
     }
 
@@ -137,11 +147,11 @@ impl StepExecutor<'_> {
         let role = role.context("the role is not declared in spec.roles")?;
         let referenced = referenced_role_password(self.ctx, self.store, role).await?;
         let name = names::role_secret(&self.name, &role.name);
-        let reference = (
-            "the role's passwordSecretRef",
-            role.password_secret_ref.as_ref(),
-        );
-        self.write_connection_secret(&name, desired, referenced, reference)
+        let field = PasswordField {
+            name: "the role's passwordSecretRef",
+            value: role.password_secret_ref.as_ref(),
+        };
+        self.write_connection_secret(&name, desired, referenced, field)
             .await
     }
 
@@ -172,27 +182,24 @@ impl StepExecutor<'_> {
 
     /// Creates or updates a connection Secret.
     ///
-    /// `referenced` is the password that the spec references, if any. `reference` is the name and
-    /// the value of that spec field.
+    /// `referenced` is the password that the spec references in `field`, if any.
     async fn write_connection_secret(
         &self,
         name: &str,
         desired: &AppSecret,
-        referenced: Option<Result<String, String>>,
-        reference: (&str, Option<&PasswordRef>),
+        referenced: Option<Result<String, PasswordError>>,
+        field: PasswordField<'_>,
     ) -> anyhow::Result<()> {
         let bundle = certificates::ca_bundle(&self.get_ca_secret().await?);
         let existing = call_api("read the connection Secret", self.secrets().get_opt(name)).await?;
         let current_password = match &existing {
-            Some(secret) => {
-                app_secret::read_password(secret, PASSWORD_KEY).map_err(anyhow::Error::msg)
-            }
+            Some(secret) => app_secret::read_password(secret, PASSWORD_KEY),
             None => Ok(None),
         };
         let password = match referenced {
             Some(Ok(referenced)) => referenced,
             // If the referenced password is unusable, keep the current one, but never generate one.
-            Some(Err(message)) => current_password?.ok_or_else(|| anyhow::Error::msg(message))?,
+            Some(Err(error)) => current_password?.ok_or(error)?,
             None => current_password?.unwrap_or_else(new_password),
         };
         let data = desired.data(&password, &bundle);
@@ -204,7 +211,7 @@ impl StepExecutor<'_> {
                 .put_secret(name, &[], Some((build::HASH_ANNOTATION, &hash)), &content)
                 .await;
         };
-        self.ensure_writable(&secret, reference)?;
+        self.ensure_writable(&secret, field)?;
         // Preserve the keys that users have added, and the Secret's type, which is immutable.
         secret.labels_mut().extend(build::store_labels(self.store));
         secret
@@ -226,8 +233,8 @@ impl StepExecutor<'_> {
         let bundle = certificates::ca_bundle(&self.get_ca_secret().await?);
         let name = names::app_secret(&self.name);
         let app = call_api("read the application Secret", self.secrets().get(&name)).await?;
-        let password = app_secret::read_password(&app, PASSWORD_KEY).map_err(anyhow::Error::msg)?;
-        let password = password.context("the application Secret has no password yet")?;
+        let password = app_secret::read_password(&app, PASSWORD_KEY)?
+            .context("the application Secret has no password yet")?;
         let data = desired.data(&password, &bundle);
         let hash = desired.hash(&certificates::fingerprint(bundle.as_bytes()));
         let content: Vec<(&str, String)> =
@@ -253,15 +260,16 @@ impl StepExecutor<'_> {
     fn ensure_writable(
         &self,
         secret: &Secret,
-        (field, referenced): (&str, Option<&PasswordRef>),
+        password_field: PasswordField<'_>,
     ) -> anyhow::Result<()> {
+        let field = password_field.name;
         let name = secret.name_any();
         let controller = secret
             .owner_references()
             .iter()
             .find(|o| o.controller == Some(true));
         let unmanaged = controller.is_none() && !secret.labels().contains_key(labels::MANAGED_BY);
-        if unmanaged && referenced.is_some_and(|n| n.name == name) {
+        if unmanaged && password_field.value.is_some_and(|r| r.name == name) {
             return Ok(());
         }
         let ownership =

@@ -21,7 +21,8 @@ use domicile_rules::placement::Placement;
 fn preserve_status(
     observed: &ObservedState,
     progress: Progress,
-    (reason, message): (&'static str, &str),
+    reason: &'static str,
+    message: &str,
 ) -> StatusDraft {
     let status = observed.store.status.clone().unwrap_or_default();
     let mut drafts = progress.conditions(reason, message).to_vec();
@@ -67,7 +68,8 @@ pub fn deleting(observed: &ObservedState) -> StatusDraft {
     preserve_status(
         observed,
         Progress::Reconciling,
-        (reasons::DELETING, "the store is being deleted"),
+        reasons::DELETING,
+        "the store is being deleted",
     )
 }
 
@@ -93,18 +95,14 @@ pub fn paused(observed: &ObservedState) -> StatusDraft {
         "reconciliation is paused while the annotation {} is \"true\"",
         labels::PAUSE
     );
-    preserve_status(observed, Progress::Idle, (reasons::PAUSED, &message))
+    preserve_status(observed, Progress::Idle, reasons::PAUSED, &message)
 }
 
 /// Returns the status of a store that waits for the objects of a deleted store with the same name
 /// to disappear.
 #[must_use]
 pub fn waiting_for_predecessor(observed: &ObservedState, message: &str) -> StatusDraft {
-    let mut draft = preserve_status(
-        observed,
-        Progress::Reconciling,
-        (reasons::STARTING, message),
-    );
+    let mut draft = preserve_status(observed, Progress::Reconciling, reasons::STARTING, message);
     draft.summary = Some(format!("0/{}", desired_instances(observed)));
     draft
 }
@@ -113,7 +111,7 @@ pub fn waiting_for_predecessor(observed: &ObservedState, message: &str) -> Statu
 #[must_use]
 pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
     let (reason, message) = summarize_problems(problems);
-    preserve_status(observed, Progress::Stalled, (reason, &message))
+    preserve_status(observed, Progress::Stalled, reason, &message)
 }
 
 /// Returns the status of a store for which no primary candidate can be placed yet.
@@ -133,7 +131,8 @@ pub fn waiting_for_node(
     let mut draft = preserve_status(
         observed,
         Progress::Reconciling,
-        (reasons::NO_LAWFUL_NODE, &message),
+        reasons::NO_LAWFUL_NODE,
+        &message,
     );
     draft.summary = Some(format!("0/{}", desired_instances(observed)));
     draft

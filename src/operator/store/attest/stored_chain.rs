@@ -129,7 +129,8 @@ pub(super) fn find_resume_point(
 pub(super) fn append_patch(
     stored: Option<&StoredEnvelopes>,
     discard_stored: bool,
-    (key, text): (String, String),
+    key: String,
+    text: String,
     signer: &PublicKey,
 ) -> Map<String, Value> {
     let empty = StoredEnvelopes::default();

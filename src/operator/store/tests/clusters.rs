@@ -10,7 +10,7 @@ use serde_json::json;
 use super::super::build;
 use super::super::child_kinds::ChildKind;
 use super::super::remote_clusters::{allows_disruption, select_local_cluster};
-use super::super::shared_secret::SharedSecretInfo;
+use super::super::shared_secret::{self, SharedSecretInfo};
 use super::world::World;
 use domicile_api::conditions::{AVAILABLE, DECLARED, READY, STALLED};
 use domicile_api::privacy_data_store::{
@@ -44,7 +44,7 @@ fn world_in_cluster(local_cluster: &str) -> World {
         s.spec.clusters = serde_json::from_value(clusters).unwrap();
         mismatch = select_local_cluster(&mut s.spec, local_cluster).err();
     });
-    world.observed.cluster_mismatch = mismatch;
+    world.observed.cluster_mismatch = mismatch.map(|error| error.to_string());
     world
 }
 
@@ -357,7 +357,7 @@ fn stalls_on_cluster_mismatch_or_missing_shared_secret() {
         );
     }
     let mut world = world_in_cluster("us-east");
-    world.observed.shared_secret = Some(Err("Secret shared does not exist".into()));
+    world.observed.shared_secret = Some(shared_secret::inspect("shared", None));
     world.settle();
     assert!(world.observed.pods.is_empty() && world.condition(STALLED).2.contains("Secret shared"));
 }
