@@ -77,7 +77,7 @@ use requests::RequestState;
 use shutdown_state::ShutdownState;
 use state_file::StateFile;
 use upstream::UpstreamState;
-pub use view::{AgentInput, AgentView, FailoverMilestones, UpstreamSource};
+pub use view::{AgentInput, AgentView, FailoverMilestones};
 use witness::WitnessContext;
 use witness_link::WitnessLink;
 

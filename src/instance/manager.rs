@@ -27,6 +27,7 @@ mod rebuild;
 mod remote_status;
 mod report;
 mod retry;
+mod running_postgres;
 mod secrets;
 mod shutdown;
 mod slots;
@@ -42,12 +43,12 @@ use tokio::sync::watch;
 
 use self::archiver::ArchiverSupervisor;
 use self::job::{BackgroundTask, Job};
-use self::lifecycle::RunningPostgres;
 use self::logical_slots::SlotSync;
 use self::maintenance::MaintenanceState;
 use self::parameters::ParameterState;
 use self::rebuild::RebuildState;
 use self::retry::RetryState;
+use self::running_postgres::RunningPostgres;
 use self::secrets::MountedSecrets;
 use self::store_cache::StoreCache;
 use super::agent::{self, AgentInput, ClusterLink};
@@ -302,6 +303,16 @@ impl Manager {
             _ => None,
         }
     }
+}
+
+/// Returns whether `interval` has elapsed since `last`, and if so resets `last` to the current
+/// time.
+fn take_if_due(last: &mut Option<Instant>, interval: Duration) -> bool {
+    let due = last.is_none_or(|at| at.elapsed() >= interval);
+    if due {
+        *last = Some(Instant::now());
+    }
+    due
 }
 
 async fn wait_for_shutdown_request(

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use tracing::info;
 
-use super::view::{AgentView, UpstreamSource};
+use super::view::AgentView;
 use super::{Agent, voter_ids};
+use crate::postgres::rewind::UpstreamSource;
 use crate::replication::synchronous_standbys;
 use domicile_failover::{Node, last_common_era};
 use domicile_shared::clock::boottime_ms;

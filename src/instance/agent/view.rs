@@ -10,8 +10,8 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 
-use crate::postgres::conninfo::Upstream;
 use crate::postgres::procfs::ProcessId;
+use crate::postgres::rewind::UpstreamSource;
 use domicile_api::PrivacyDataStore;
 use domicile_failover::{Configuration, DesiredMode, EraHistory};
 use domicile_shared::tls::Certificate;
@@ -95,16 +95,6 @@ pub struct AgentView {
     pub failover: Option<FailoverMilestones>,
     /// Whether this instance has completed its switchover, or needs none before it shuts down.
     pub may_shut_down: bool,
-}
-
-/// The primary, as the source of a clone or rewind.
-#[derive(Clone, Debug, PartialEq)]
-pub struct UpstreamSource {
-    pub upstream: Upstream,
-    /// The eras of the primary's WAL.
-    pub history: EraHistory,
-    /// The last timeline that the primary has in common with the local data directory, if any.
-    pub shared_timeline: Option<u32>,
 }
 
 /// The milestones of one failover.

@@ -10,7 +10,7 @@ use tokio::process::{Child, Command};
 use tracing::{info, warn};
 
 use super::Manager;
-use super::lifecycle::RunningPostgres;
+use super::running_postgres::RunningPostgres;
 use crate::archiving::ARCHIVE_SLOT_NAME;
 use crate::archiving::control::{self, ArchiverDirective, ArchiverStatus, BaseBackupStatus};
 use crate::postgres::postmaster::RunMode;

@@ -1,8 +1,6 @@
 //! Starts, polls and stops PostgreSQL, and handles its exit.
 //!
-//! State that is valid for only one run of the server lives in [`RunningPostgres`] and is dropped
-//! when the server exits, so it cannot be attributed to the next run. `plan` decides when
-//! PostgreSQL runs and in which mode.
+//! `plan` decides when PostgreSQL runs and in which mode.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
@@ -12,53 +10,16 @@ use tracing::{info, warn};
 
 use super::Manager;
 use super::maintenance::MaintenanceState;
+use super::running_postgres::RunningPostgres;
 use crate::agent::AgentInput;
 use crate::postgres::binaries::PostgresBinaries;
-use crate::postgres::postmaster::RunMode;
-use crate::postgres::postmaster::{Postmaster, ShutdownMode, accepts_connections};
+use crate::postgres::postmaster::{Postmaster, RunMode, ShutdownMode, accepts_connections};
 use crate::postgres::process_state::PostgresExit;
 use crate::postgres::server_status::{self, ServerStatus};
 use crate::postgres::session::Session;
 use crate::postgres::{binaries, hba};
 use crate::replication::{overlapping_wal, synchronous_standbys, wal_receiver};
 use domicile_shared::files;
-
-/// A running PostgreSQL server and its observed state.
-pub(super) struct RunningPostgres {
-    pub(super) process: Postmaster,
-    /// When the manager requested a shutdown.
-    pub(super) stopping_since: Option<Instant>,
-    session: Option<Session>,
-    /// The status polled in this tick, if the server responded.
-    pub(super) server_status: Option<ServerStatus>,
-    /// When the last successful poll was sent.
-    pub(super) polled_at: Option<Instant>,
-    /// When the server first responded.
-    responding_since: Option<Instant>,
-}
-
-impl RunningPostgres {
-    fn new(process: Postmaster) -> Self {
-        Self {
-            process,
-            stopping_since: None,
-            session: None,
-            server_status: None,
-            polled_at: None,
-            responding_since: None,
-        }
-    }
-
-    /// Returns the postmaster, dropping the connection and the observed state.
-    pub(super) fn into_process(self) -> Postmaster {
-        self.process
-    }
-
-    /// Returns the manager's connection, if one is open.
-    pub(super) fn session(&self) -> Option<&Session> {
-        self.session.as_ref()
-    }
-}
 
 impl Manager {
     /// Returns the status polled in this tick, if PostgreSQL responded.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use tracing::{info, warn};
 
 use super::Manager;
-use super::lifecycle::RunningPostgres;
+use super::running_postgres::RunningPostgres;
 use super::slots::drop_slot;
 use crate::agent::AgentInput;
 use crate::agent::voter_ids::instance_of;

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::Manager;
-use super::lifecycle::RunningPostgres;
+use super::running_postgres::RunningPostgres;
 use super::slots::is_managed_slot;
+use super::{Manager, take_if_due};
 use crate::apiserver::store_view;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::roles::AppliedCredentials;
@@ -576,14 +576,4 @@ impl Manager {
             let _ = self.channels.agent.input.send(agent::AgentInput::Stranded);
         }
     }
-}
-
-/// Returns whether `interval` has elapsed since `last`, and if so resets `last` to the current
-/// time.
-pub(super) fn take_if_due(last: &mut Option<Instant>, interval: Duration) -> bool {
-    let due = last.is_none_or(|at| at.elapsed() >= interval);
-    if due {
-        *last = Some(Instant::now());
-    }
-    due
 }

@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use super::Manager;
-use super::lifecycle::RunningPostgres;
-use super::maintenance::take_if_due;
+use super::running_postgres::RunningPostgres;
+use super::{Manager, take_if_due};
 use crate::agent;
 use crate::postgres::session::Session;
 use crate::postgres::{server_status, settings};

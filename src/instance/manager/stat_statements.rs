@@ -8,7 +8,7 @@ use std::time::Instant;
 use tracing::warn;
 
 use super::Manager;
-use super::lifecycle::RunningPostgres;
+use super::running_postgres::RunningPostgres;
 use crate::postgres::binaries::PostgresBinaries;
 use crate::postgres::stat_statements::{self, LIBRARY};
 

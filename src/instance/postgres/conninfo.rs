@@ -8,8 +8,11 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use super::rewind::DATABASE;
 use domicile_api::names;
+
+/// The database to which the replication role connects, and in which it may read the primary's
+/// files.
+pub const DATABASE: &str = "postgres";
 
 /// The instance to stream from.
 #[derive(Clone, Debug, PartialEq, Eq)]

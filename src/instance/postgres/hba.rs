@@ -3,7 +3,7 @@
 //! Every TCP connection requires TLS. The superuser cannot connect over TCP. The replication role
 //! and the roles of workflows and drills authenticate only with client certificates.
 
-use super::rewind::DATABASE;
+use super::conninfo::DATABASE;
 use domicile_api::names::rights::GROUP_ROLE;
 use domicile_api::names::{REPLICATION_ROLE, SUPERUSER, drills};
 

@@ -37,29 +37,36 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::info;
 
 use super::binaries;
-use super::conninfo::{self, Upstream};
+use super::conninfo::{self, DATABASE, Upstream};
 use super::data_directory;
 use super::jobs::{self, CloneSource, JobContext};
 use super::stat_statements;
 use super::volume::{self, RewindState};
 use super::wal;
-use crate::agent::UpstreamSource;
 use crate::peers;
 use domicile_api::names::REPLICATION_ROLE;
-use domicile_failover::{Era, Lsn};
+use domicile_failover::{Era, EraHistory, Lsn};
 use domicile_shared::{files, tls};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How much of a WAL segment is fetched per query.
 const FETCH_CHUNK_BYTES: u64 = 1 << 20;
-/// The database in which the replication role may read the primary's files.
-pub const DATABASE: &str = "postgres";
 /// The session must not wait for synchronous standbys, and must stay open while `pg_rewind` runs.
 const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c statement_timeout=0 \
     -c idle_session_timeout=0";
 /// Appended to the instance name to form the session's `application_name`.
 const APPLICATION_NAME_SUFFIX: &str = "rewind";
+
+/// The primary, as the source of a clone or rewind.
+#[derive(Clone, Debug, PartialEq)]
+pub struct UpstreamSource {
+    pub upstream: Upstream,
+    /// The eras of the primary's WAL.
+    pub history: EraHistory,
+    /// The last timeline that the primary has in common with the local data directory, if any.
+    pub shared_timeline: Option<u32>,
+}
 
 /// Rewinds the data directory to the primary in `source`.
 ///

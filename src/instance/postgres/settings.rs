@@ -33,6 +33,8 @@ pub const LOG_LINE_PREFIX: &str = "domicile %p %e [%b] ";
 
 /// The include file with `primary_conninfo`, next to `postgresql.conf`.
 pub const UPSTREAM_FILE: &str = "upstream.conf";
+/// The file that sets `synchronous_standby_names`, next to `postgresql.conf`.
+pub const SYNC_FILE: &str = "sync.conf";
 
 /// The custom setting with the public key that workers use to encrypt erasure journal entries.
 /// Every session can read it.
@@ -204,10 +206,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
             set(BACKUPS_SUSPENDED_SETTING, "on");
         }
     }
-    for file in [
-        UPSTREAM_FILE,
-        crate::replication::synchronous_standbys::SYNC_FILE,
-    ] {
+    for file in [UPSTREAM_FILE, SYNC_FILE] {
         let _ = writeln!(out, "include {}", quote(file));
     }
     out

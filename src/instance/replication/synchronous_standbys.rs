@@ -8,13 +8,10 @@ use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 
-use crate::postgres::settings;
+use crate::postgres::settings::{self, SYNC_FILE};
 use domicile_api::names;
 use domicile_failover::{Configuration, SyncQuorum};
 use domicile_shared::files;
-
-/// The file that sets `synchronous_standby_names`, next to `postgresql.conf`.
-pub const SYNC_FILE: &str = "sync.conf";
 
 /// A value that blocks all commits, because no voter has this name.
 pub const UNSATISFIABLE_QUORUM: &str = "ANY 1 (\"-\")";
