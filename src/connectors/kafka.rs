@@ -14,7 +14,6 @@ mod erase;
 mod error;
 mod export;
 mod reader;
-mod sasl;
 mod topic_config;
 mod topic_rule;
 
@@ -28,7 +27,7 @@ use futures::future::BoxFuture;
 
 use self::client::{KafkaClient, TopicMetadata};
 use self::connection::SecurityConfig;
-use self::sasl::SaslCredentials;
+use self::connection::sasl::SaslCredentials;
 use self::topic_rule::TopicRule;
 use domicile_api::rights_targets::{SaslMechanism, files};
 use domicile_erasure::connector::{

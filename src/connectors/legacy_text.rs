@@ -4,7 +4,7 @@
 //! would void existing acceptances and keep requests open after an upgrade. The texts are only matched, never displayed. A new kind
 //! of omission needs no entry here.
 
-use crate::shared_documents::CollateralLoss;
+use crate::collateral_loss::CollateralLoss;
 
 /// MongoDB and OpenSearch: an array holds several data subjects.
 pub fn shared_array(collection: &str, list: &str, loss: CollateralLoss) -> String {

@@ -13,6 +13,7 @@
 //! tests/rights/connectors.
 
 mod alternatives;
+mod collateral_loss;
 mod kafka;
 mod legacy_text;
 mod mongodb;

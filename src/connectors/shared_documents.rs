@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::collateral_loss::CollateralLoss;
 use crate::legacy_text;
 use domicile_erasure::polymorphic_columns::discriminator_column;
 use domicile_ledger::model::{Finding, Severity};
@@ -94,15 +95,6 @@ pub fn relative_path<'f>(field: &'f str, array: &str) -> Option<&'f str> {
         return Some(rest);
     }
     rest.strip_prefix('.')
-}
-
-/// What other data subjects lose when the rule is applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CollateralLoss {
-    /// The documents are deleted.
-    Documents,
-    /// The whole array is cleared.
-    Array,
 }
 
 /// Reports that a rule erases other data subjects' data. `container` is a collection or an index.

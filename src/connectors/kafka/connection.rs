@@ -3,6 +3,8 @@
 //! With TLS, the broker's certificate is verified before any password is sent. A connection is not
 //! reused after a request whose response was not read completely.
 
+pub mod sasl;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::sasl::{SaslCredentials, authenticate};
+use self::sasl::{SaslCredentials, authenticate};
 use domicile_buckets::tls::{CA_FROM_REMEDY, tls_failure};
 use domicile_erasure::connector::ConnectorLimits;
 use domicile_shared::target_error::{FailureReason, TargetError};

@@ -10,8 +10,9 @@ use mongodb::bson::{Document, doc};
 
 use super::client::{MongoClient, with_timeout};
 use super::json::to_export_record;
+use crate::collateral_loss::CollateralLoss;
 use crate::shared_documents::{
-    CollateralLoss, find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
+    find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
 };
 use domicile_api::rights_targets::CollectionErasure;
 use domicile_erasure::connector::ConnectorLimits;

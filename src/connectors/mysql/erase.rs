@@ -12,11 +12,10 @@ use jiff::Timestamp;
 use mysql_async::{Row, Value};
 use serde_json::{Map, json};
 
-use super::cleared_column::{ClearedColumn, SqlFragment};
-use super::columns::{ColumnType, pad_in_list};
+use super::cleared_column::ClearedColumn;
 use super::connection::MySqlConnection;
 use super::error::timeout_error;
-use super::row_query::{SearchCriteria, row_key_string, rule_queries};
+use super::row_query::{SearchCriteria, primary_key_condition, row_key_string, rule_queries};
 use super::rules::{ResolvedRule, erasure_order};
 use super::shared_rows::Locking;
 use super::{MAX_BATCH_SIZE, MySqlConnector, quote_identifier};
@@ -380,29 +379,6 @@ impl<'r> TableEraser<'r> {
         }
         statements
     }
-}
-
-/// Returns a condition that selects `rows` by primary key. `prefix` is prepended to each column
-/// name.
-pub(super) fn primary_key_condition(
-    key: &[(String, ColumnType)],
-    rows: &[&[Value]],
-    prefix: &str,
-) -> SqlFragment {
-    let rows = pad_in_list(rows);
-    let quote = |name: &str| format!("{prefix}{}", quote_identifier(name));
-    let values = rows.iter().flat_map(|row| row.iter().cloned()).collect();
-    let sql = if let [(name, kind)] = key {
-        let placeholders = vec![kind.placeholder(); rows.len()];
-        format!("{} IN ({})", quote(name), placeholders.join(", "))
-    } else {
-        let equalities = key
-            .iter()
-            .map(|(name, kind)| format!("{} = {}", quote(name), kind.placeholder()));
-        let equalities = format!("({})", equalities.collect::<Vec<_>>().join(" AND "));
-        vec![equalities; rows.len()].join(" OR ")
-    };
-    (sql, values)
 }
 
 fn build_evidence(

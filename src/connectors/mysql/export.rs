@@ -16,9 +16,10 @@ use jiff::Timestamp;
 use super::catalog::{Catalog, ColumnInfo};
 use super::columns::ColumnType;
 use super::connection::{MySqlConnection, positional_params};
-use super::erase::primary_key_condition;
 use super::error::{map_driver_error, timeout_error};
-use super::row_query::{RowQuery, SearchCriteria, row_key_string, rule_queries_with_shared};
+use super::row_query::{
+    RowQuery, SearchCriteria, primary_key_condition, row_key_string, rule_queries_with_shared,
+};
 use super::rules::ResolvedRule;
 use super::shared_rows::Locking;
 use super::{MySqlConnector, quote_identifier};

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use mysql_async::Value;
 
 use super::cleared_column::{ClearedColumn, SqlFragment};
-use super::erase::primary_key_condition;
+use super::columns::{ColumnType, pad_in_list};
 use super::quote_identifier;
 use super::rules::{IdentifierColumn, ResolvedRule};
 use domicile_erasure::bisection::BatchItem;
@@ -34,6 +34,30 @@ pub type KeyedRows = BTreeMap<String, (Vec<Value>, BTreeSet<usize>)>;
 pub fn row_key_string(key: &[Value]) -> String {
     let values: Vec<String> = key.iter().map(|value| value.as_sql(true)).collect();
     values.join(" ")
+}
+
+/// Returns a condition that selects `rows` by primary key. `prefix` is prepended to each column
+/// name.
+#[must_use]
+pub fn primary_key_condition(
+    key: &[(String, ColumnType)],
+    rows: &[&[Value]],
+    prefix: &str,
+) -> SqlFragment {
+    let rows = pad_in_list(rows);
+    let quote = |name: &str| format!("{prefix}{}", quote_identifier(name));
+    let values = rows.iter().flat_map(|row| row.iter().cloned()).collect();
+    let sql = if let [(name, kind)] = key {
+        let placeholders = vec![kind.placeholder(); rows.len()];
+        format!("{} IN ({})", quote(name), placeholders.join(", "))
+    } else {
+        let equalities = key
+            .iter()
+            .map(|(name, kind)| format!("{} = {}", quote(name), kind.placeholder()));
+        let equalities = format!("({})", equalities.collect::<Vec<_>>().join(" AND "));
+        vec![equalities; rows.len()].join(" OR ")
+    };
+    (sql, values)
 }
 
 /// The values and keys by which the rules search for a batch of data subjects.
@@ -389,7 +413,7 @@ impl RowQuery<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::columns::{ColumnMatcher, ColumnType};
+    use super::super::columns::ColumnMatcher;
     use super::*;
     use domicile_erasure::connector::Subject;
     use domicile_erasure::joins::Join;

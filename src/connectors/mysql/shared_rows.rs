@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use mysql_async::{Row, Value};
 
 use super::connection::MySqlConnection;
-use super::erase::primary_key_condition;
-use super::row_query::{KeyedRows, SearchCriteria, row_key_string, rule_queries};
+use super::row_query::{
+    KeyedRows, SearchCriteria, primary_key_condition, row_key_string, rule_queries,
+};
 use super::rules::ResolvedRule;
 use super::{MySqlConnector, quote_identifier, quote_table_name};
 use domicile_erasure::bisection::ConnectorError;

@@ -11,7 +11,8 @@ use tracing::debug;
 
 use super::error::{parse_response, unexpected_response};
 use super::responses::{
-    ByQueryResult, ScrollPage, find_task_id, parse_by_query_result, parse_counts, parse_scroll_page,
+    ByQueryResult, OPAQUE_ID_HEADER, ScrollPage, find_task_id, parse_by_query_result, parse_counts,
+    parse_scroll_page,
 };
 use domicile_buckets::http::{BufferedResponse, HttpClient};
 use domicile_erasure::connector::ConnectorLimits;
@@ -26,8 +27,6 @@ const RELEVANT_SETTINGS: &str = "index.uuid,index.blocks.*,index.translog.durabi
                         index.replication.type,index.mapping.ignore_*,\
                         index.mapping.total_fields.ignore_dynamic_beyond_limit,index.store.type,index.frozen,\
                         index.search.throttled,index.xpack.ccr.following_index,index.plugins.replication.follower.*";
-/// Identifies a request in the server's task list and in the response.
-pub const OPAQUE_ID_HEADER: &str = "X-Opaque-Id";
 /// How long the server keeps a scroll context between two pages.
 const SCROLL_KEEP_ALIVE: &str = "5m";
 

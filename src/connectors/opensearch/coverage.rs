@@ -13,9 +13,10 @@ use super::checks::summarize_names;
 use super::client::OpenSearchClient;
 use super::indices::{ResolvedIndices, field_prefix};
 use super::queries::only_filter_query;
+use crate::collateral_loss::CollateralLoss;
 use crate::legacy_text;
 use crate::shared_documents::{
-    CollateralLoss, find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
+    find_shared_array, polymorphic_id_finding, relative_path, shared_array_finding,
 };
 use domicile_api::rights_targets::IndexErasure;
 use domicile_ledger::model::{Finding, Severity};

@@ -8,9 +8,11 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::client::OPAQUE_ID_HEADER;
 use super::error::{classify_error, parse_response, unexpected_response};
 use domicile_shared::target_error::{FailureReason, TargetError};
+
+/// Identifies a request in the server's task list and in the response.
+pub const OPAQUE_ID_HEADER: &str = "X-Opaque-Id";
 
 /// The result of a delete or update by query.
 #[derive(Debug, PartialEq, Eq)]

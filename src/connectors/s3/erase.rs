@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::listing::{ListedVersion, SubjectObjects, VersionLister, record_error};
 use super::object_lock::{LockStatus, legal_hold_failure, read_locks};
-use super::replication::{ReplicationStatus, record_replication_status};
+use super::replication::{ReplicationStatus, read_replication_status};
 use domicile_buckets::{ObjectStoreClient, ObjectVersion, is_not_found_code, is_retryable_code};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -51,7 +51,11 @@ pub async fn erase_objects(
             .partition(|f| f.entry.is_delete_marker && f.entry.is_latest);
         markers.extend(latest);
         if store.is_aws {
-            record_replication_status(store, &versions, &mut results).await?;
+            for (owner, status) in read_replication_status(store, &versions).await? {
+                if let Some(Ok(erased)) = results.get_mut(owner) {
+                    erased.replication = erased.replication.max(status);
+                }
+            }
         }
         let locked = delete_versions(store, &versions, &mut results, &mut retained).await?;
         let has_marker: HashSet<&str> = markers.iter().map(object_key).collect();

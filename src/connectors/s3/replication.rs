@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 
-use super::erase::ErasureResults;
 use super::listing::{ListedVersion, MAX_CONCURRENT_REQUESTS};
 use domicile_buckets::ObjectStoreClient;
 use domicile_ledger::model::Evidence;
@@ -60,28 +59,27 @@ impl ReplicationStatus {
     }
 }
 
-/// Reads the replication status of these versions and records the worst one for each data subject.
-pub async fn record_replication_status(
+/// Reads the replication status of these versions, and returns the worst one for each owner.
+pub async fn read_replication_status(
     store: &ObjectStoreClient,
     versions: &[ListedVersion],
-    results: &mut ErasureResults,
-) -> Result<(), TargetError> {
+) -> Result<BTreeMap<usize, ReplicationStatus>, TargetError> {
+    let mut worst_by_owner: BTreeMap<usize, ReplicationStatus> = BTreeMap::new();
     let mut checks_by_owner: BTreeMap<usize, usize> = BTreeMap::new();
     let mut record_worst = |owner: usize, status: ReplicationStatus| {
-        if let Some(Ok(erased)) = results.get_mut(owner) {
-            erased.replication = erased.replication.max(status);
-        }
+        let worst = worst_by_owner.entry(owner).or_default();
+        *worst = status.max(*worst);
     };
     let mut requests = Vec::new();
-    for versions in versions {
-        let count = checks_by_owner.entry(versions.owner).or_default();
+    for listed in versions {
+        let count = checks_by_owner.entry(listed.owner).or_default();
         *count += 1;
         if *count > MAX_STATUS_CHECKS {
-            record_worst(versions.owner, ReplicationStatus::Unknown);
+            record_worst(listed.owner, ReplicationStatus::Unknown);
         } else {
             requests.push(async move {
-                let status = store.was_replicated(&versions.entry.version).await;
-                (versions.owner, status.map(ReplicationStatus::from))
+                let status = store.was_replicated(&listed.entry.version).await;
+                (listed.owner, status.map(ReplicationStatus::from))
             });
         }
     }
@@ -89,7 +87,7 @@ pub async fn record_replication_status(
     while let Some((owner, status)) = responses.next().await {
         record_worst(owner, status?);
     }
-    Ok(())
+    Ok(worst_by_owner)
 }
 
 #[cfg(test)]
@@ -99,7 +97,6 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
-    use super::super::erase::ErasureSummary;
     use super::*;
     use domicile_buckets::http::HttpClient;
     use domicile_buckets::{ObjectVersion, VersionEntry};
@@ -157,16 +154,10 @@ mod tests {
                 },
             });
             let versions: Vec<ListedVersion> = versions.collect();
-            let mut results = vec![Ok(ErasureSummary {
-                versions: vec![0],
-                uploads: 0,
-                locked: 0,
-                replication: ReplicationStatus::NotReplicated,
-            })];
-            record_replication_status(&mock_bucket().await, &versions, &mut results)
+            let statuses = read_replication_status(&mock_bucket().await, &versions)
                 .await
                 .unwrap();
-            results[0].as_ref().unwrap().replication
+            statuses.get(&0).copied().unwrap_or_default()
         };
         assert_eq!(
             status_of(&["plain", "FAILED"]).await,

@@ -4,18 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use super::selectors::{WILDCARD, matches};
+use super::selectors::{Cursor, WILDCARD, matches};
 use domicile_erasure::export_values::{is_opaque, parse_json_lossless};
 use domicile_ledger::export_omissions::withheld_marker;
-
-/// The position of a `withhold` entry during the walk through a record.
-#[derive(Clone, Copy, Debug)]
-pub struct Cursor<'a> {
-    /// The entry as written in the spec.
-    pub entry: &'a str,
-    /// The names that remain to be matched. If empty, the current value is selected.
-    pub rest: &'a [String],
-}
 
 /// Moves the cursors into the field `name`, and drops those that do not match it.
 fn descend<'a>(cursors: &[Cursor<'a>], name: &str) -> Vec<Cursor<'a>> {

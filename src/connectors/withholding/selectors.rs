@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use super::redaction::Cursor;
 use domicile_api::table_name::{split, split_path};
 use domicile_erasure::export::TableColumns;
 use domicile_ledger::export_omissions::WITHHOLD_ALL;
@@ -231,6 +230,15 @@ pub fn resolve<'a>(
         }
     }
     Ok(resolved)
+}
+
+/// The position of a `withhold` entry during the walk through a record.
+#[derive(Clone, Copy, Debug)]
+pub struct Cursor<'a> {
+    /// The entry as written in the spec.
+    pub entry: &'a str,
+    /// The names that remain to be matched. If empty, the current value is selected.
+    pub rest: &'a [String],
 }
 
 /// Returns a cursor at the record's root for each selector of this collection.

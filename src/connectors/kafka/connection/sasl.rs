@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use ring::{digest, hmac, pbkdf2};
 
-use super::connection::BrokerConnection;
+use super::BrokerConnection;
 use domicile_api::rights_targets::SaslMechanism;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
