@@ -57,14 +57,14 @@ use super::config::InstanceConfig;
 use super::metrics::Metrics;
 use super::multi_cluster::bucket_witness::BucketWitness;
 use super::multi_cluster::{self, MultiClusterView, StoreSnapshot};
-use super::postgres::binaries::PostgresBinaries;
+use super::postgres::binaries::{BinariesError, PostgresBinaries};
 use super::postgres::data_directory::VolumeContent;
 use super::postgres::jobs::JobContext;
 use super::postgres::logs::LogEvents;
 use super::postgres::postmaster::ShutdownMode;
 use super::postgres::reaper::ChildRegistry;
 use super::postgres::volume::Volume;
-use super::probes::{ProbeState, StatusSnapshot};
+use super::probes::{NotReadyError, ProbeState, StatusSnapshot};
 use domicile_api::instance_status::Status;
 use domicile_api::pooling::PrimaryStatus;
 use domicile_shared::tls;
@@ -98,7 +98,7 @@ struct Channels {
 /// The last observed contents of the image and the data volume.
 struct DiskState {
     /// PostgreSQL's binaries, or the error from locating them. `None` before the first search.
-    binaries: Option<Result<PostgresBinaries, String>>,
+    binaries: Option<Result<PostgresBinaries, BinariesError>>,
     content: VolumeContent,
     /// The free and total size of the volume, in bytes.
     space: (u64, u64),
@@ -143,7 +143,7 @@ impl Manager {
         let store_cache = StoreCache::load(&volume);
         let (published, view) = watch::channel(StatusSnapshot {
             last_tick: Instant::now(),
-            ready: Err("the instance manager is starting".to_owned()),
+            ready: Err(NotReadyError::new("the instance manager is starting")),
             status: Status {
                 instance: config.instance.clone(),
                 ..Status::default()

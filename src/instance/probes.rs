@@ -26,12 +26,26 @@ use domicile_shared::telemetry;
 /// have much shorter timeouts.
 pub const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 
+/// Why an instance is not ready. The text is shown by `/readyz` and in the store's status.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct NotReadyError {
+    pub reason: String,
+}
+
+impl NotReadyError {
+    pub fn new(reason: impl Into<String>) -> Self {
+        Self {
+            reason: reason.into(),
+        }
+    }
+}
+
 /// The state that the control loop publishes after each tick.
 #[derive(Clone, Debug)]
 pub struct StatusSnapshot {
     pub last_tick: Instant,
-    /// `Ok` if the instance is ready, otherwise the reason why it is not.
-    pub ready: Result<(), String>,
+    pub ready: Result<(), NotReadyError>,
     /// The response of `/status`.
     pub status: Status,
 }
@@ -57,32 +71,32 @@ pub fn router(state: ProbeState) -> Router {
         .with_state(state)
 }
 
-fn probe_response(result: Result<&str, String>) -> Response {
-    match result {
-        Ok(text) => (StatusCode::OK, format!("{text}\n")).into_response(),
-        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
-    }
+fn probe_response(status: StatusCode, text: &str) -> Response {
+    (status, format!("{text}\n")).into_response()
 }
 
 async fn livez(State(state): State<ProbeState>) -> Response {
     let age = state.snapshot.borrow().last_tick.elapsed();
-    probe_response(if age < STALL_THRESHOLD {
-        Ok("alive")
-    } else {
-        Err(format!(
-            "the control loop of the instance manager last ran {}s ago",
-            age.as_secs()
-        ))
-    })
+    if age < STALL_THRESHOLD {
+        return probe_response(StatusCode::OK, "alive");
+    }
+    let reason = format!(
+        "the control loop of the instance manager last ran {}s ago",
+        age.as_secs()
+    );
+    probe_response(StatusCode::SERVICE_UNAVAILABLE, &reason)
 }
 
 async fn readyz(State(state): State<ProbeState>) -> Response {
     let snapshot = state.snapshot.borrow().clone();
-    probe_response(if snapshot.last_tick.elapsed() >= STALL_THRESHOLD {
-        Err("the control loop of the instance manager is stalled".to_owned())
-    } else {
-        snapshot.ready.map(|()| "ready")
-    })
+    if snapshot.last_tick.elapsed() >= STALL_THRESHOLD {
+        let reason = "the control loop of the instance manager is stalled";
+        return probe_response(StatusCode::SERVICE_UNAVAILABLE, reason);
+    }
+    match snapshot.ready {
+        Ok(()) => probe_response(StatusCode::OK, "ready"),
+        Err(error) => probe_response(StatusCode::SERVICE_UNAVAILABLE, &error.reason),
+    }
 }
 
 /// Succeeds as soon as the control loop runs. Cloning or recovery can take hours, and killing the
@@ -133,7 +147,7 @@ mod tests {
     fn unready_snapshot() -> StatusSnapshot {
         StatusSnapshot {
             last_tick: Instant::now(),
-            ready: Err("streams from nobody".into()),
+            ready: Err(NotReadyError::new("no heartbeat from s-1")),
             status: Status::default(),
         }
     }
@@ -143,7 +157,7 @@ mod tests {
         assert_eq!(http_get(unready_snapshot(), "/livez").await.0, 200);
         assert_eq!(
             http_get(unready_snapshot(), "/readyz").await,
-            (503, "streams from nobody\n".into())
+            (503, "no heartbeat from s-1\n".into())
         );
         assert_eq!(http_get(unready_snapshot(), "/startupz").await.0, 200);
         let stale = StatusSnapshot {

@@ -48,7 +48,19 @@ pub(super) enum OperationOutcome {
     Received(String, u64),
     Standbys(ReplicationStatus),
     Terminated,
-    Failed(&'static str, anyhow::Error),
+    Failed(FailedOperation, anyhow::Error),
+}
+
+/// Which [`Operation`] failed. A detach, a shutdown and a termination have no errors of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailedOperation {
+    EnforceQuorum,
+    Promote,
+    WaitForReplay,
+    QueryReceivedLsn,
+    QueryStandbys,
+    /// The task of any operation panicked or was canceled.
+    Task,
 }
 
 struct RunningOperation {
@@ -106,7 +118,7 @@ impl OperationQueue {
         };
         let outcome = match (&mut running.task).await {
             Ok(outcome) => outcome,
-            Err(e) => OperationOutcome::Failed("finish", e.into()),
+            Err(e) => OperationOutcome::Failed(FailedOperation::Task, e.into()),
         };
         self.running = None;
         outcome
@@ -159,21 +171,22 @@ impl OperationQueue {
 }
 
 async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> OperationOutcome {
-    let failed = |name: &'static str| move |e: anyhow::Error| OperationOutcome::Failed(name, e);
+    let failed =
+        |operation: FailedOperation| move |e: anyhow::Error| OperationOutcome::Failed(operation, e);
     match operation {
         Operation::Detach => OperationOutcome::Detached(postgres.detach().await),
-        Operation::EnforceQuorum(rule) => match postgres.enforce_quorum(&rule).await {
-            Ok(lsn) => OperationOutcome::QuorumEnforced(rule, lsn),
+        Operation::EnforceQuorum(quorum) => match postgres.enforce_quorum(&quorum).await {
+            Ok(lsn) => OperationOutcome::QuorumEnforced(quorum, lsn),
             Err(e) => {
                 // The agent retries immediately, so the backoff goes here.
                 tokio::time::sleep(Duration::from_millis(100)).await;
-                OperationOutcome::Failed("enforce", e)
+                OperationOutcome::Failed(FailedOperation::EnforceQuorum, e)
             }
         },
         Operation::Promote => postgres
             .promote()
             .await
-            .map_or_else(failed("promote"), |(timeline, start)| {
+            .map_or_else(failed(FailedOperation::Promote), |(timeline, start)| {
                 OperationOutcome::Promoted(timeline, start)
             }),
         Operation::ShutDownCleanly(successor) => OperationOutcome::Stopped(
@@ -183,14 +196,17 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
         ),
         Operation::WaitForReplay => {
             if let Err(e) = postgres.ensure_no_upstream() {
-                return OperationOutcome::Failed("settle", e);
+                return OperationOutcome::Failed(FailedOperation::WaitForReplay, e);
             }
             let replayed =
                 tokio::time::timeout(Duration::from_secs(2), postgres.wait_for_replay()).await;
             match replayed {
-                Ok(replayed) => replayed.map_or_else(failed("settle"), OperationOutcome::Replayed),
+                Ok(replayed) => replayed.map_or_else(
+                    failed(FailedOperation::WaitForReplay),
+                    OperationOutcome::Replayed,
+                ),
                 Err(_) => OperationOutcome::Failed(
-                    "settle",
+                    FailedOperation::WaitForReplay,
                     anyhow::anyhow!("WAL replay is still in progress after 2s"),
                 ),
             }
@@ -198,15 +214,15 @@ async fn run_operation(postgres: &LocalPostgres, operation: Operation) -> Operat
         Operation::QueryReceivedLsn(from) => postgres
             .query_received_lsn()
             .await
-            .map_or_else(failed("receive"), |end| {
+            .map_or_else(failed(FailedOperation::QueryReceivedLsn), |end| {
                 OperationOutcome::Received(from, end)
             }),
         Operation::QueryStandbys(timeout) => {
             match tokio::time::timeout(timeout, postgres.query_replication_status()).await {
                 Ok(Ok(status)) => OperationOutcome::Standbys(status),
-                Ok(Err(e)) => OperationOutcome::Failed("poll standbys", e),
+                Ok(Err(e)) => OperationOutcome::Failed(FailedOperation::QueryStandbys, e),
                 Err(_) => OperationOutcome::Failed(
-                    "poll standbys",
+                    FailedOperation::QueryStandbys,
                     anyhow::anyhow!("timed out after {timeout:?} waiting for PostgreSQL"),
                 ),
             }

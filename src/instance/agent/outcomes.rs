@@ -7,7 +7,7 @@
 use tracing::{debug, error, warn};
 
 use super::Agent;
-use super::operations::{Operation, OperationOutcome};
+use super::operations::{FailedOperation, Operation, OperationOutcome};
 use domicile_failover::Event;
 
 impl Agent {
@@ -58,31 +58,35 @@ impl Agent {
         }
     }
 
-    async fn on_failure(&mut self, operation: &'static str, error: &anyhow::Error) {
+    async fn on_failure(&mut self, operation: FailedOperation, error: &anyhow::Error) {
         let error = format!("{error:#}");
-        if matches!(operation, "settle" | "receive") {
-            // The next poll retries.
-            debug!(
-                operation = operation,
-                error, "failed to read this instance's WAL position; retrying"
-            );
-            return;
-        }
         match operation {
-            "promote" => warn!(error, "failed to promote PostgreSQL"),
-            "enforce" => warn!(error, "failed to set synchronous_standby_names"),
-            _ => warn!(error, "failed to query the replication status"),
+            FailedOperation::WaitForReplay | FailedOperation::QueryReceivedLsn => {
+                // The next poll retries.
+                debug!(
+                    ?operation,
+                    error, "failed to read this instance's WAL position; retrying"
+                );
+                return;
+            }
+            FailedOperation::Promote => warn!(error, "failed to promote PostgreSQL"),
+            FailedOperation::EnforceQuorum => {
+                warn!(error, "failed to set synchronous_standby_names")
+            }
+            FailedOperation::QueryStandbys | FailedOperation::Task => {
+                warn!(error, "failed to query the replication status");
+            }
         }
         // The session may be the cause, so use a new one next time.
         self.postgres.reset_session();
         // The next attempt, change or poll retries. A primary that stays unresponsive for too long
         // is treated as dead.
         let serving = self.node.serving_configuration().is_some();
-        if operation == "promote"
+        if operation == FailedOperation::Promote
             || (serving && self.polls.time_since_response() >= self.unresponsive_timeout())
         {
             let term = self.node.persistent_state().promised;
-            if operation == "promote" {
+            if operation == FailedOperation::Promote {
                 error!(term, error, "stopping PostgreSQL: promotion failed");
             } else {
                 error!(
@@ -97,7 +101,7 @@ impl Agent {
                 .await;
             return;
         }
-        if operation == "enforce" {
+        if operation == FailedOperation::EnforceQuorum {
             self.applied_quorum.record_rejected();
             if let Some(quorum) = self.node.sync_quorum() {
                 // Retry for a candidate too, which would otherwise wait for the result until its

@@ -19,11 +19,11 @@ impl Manager {
                 );
             }
             NextStep::InitDb => {
-                if let Some(tools) = self.job_context() {
+                if let Some(job_context) = self.job_context() {
                     self.start_job(
                         "initdb",
                         "initializing the data directory with initdb",
-                        async move { jobs::initdb(&tools).await },
+                        async move { jobs::initdb(&job_context).await },
                     );
                 }
             }

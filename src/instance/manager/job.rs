@@ -43,7 +43,7 @@ pub(super) struct Job {
     /// Shown in the instance's status.
     pub(super) description: String,
     pub(super) started_at: Instant,
-    pub(super) task: BackgroundTask<Result<(), String>>,
+    pub(super) task: BackgroundTask<anyhow::Result<()>>,
 }
 
 impl Manager {
@@ -53,7 +53,7 @@ impl Manager {
         &mut self,
         name: &'static str,
         description: &str,
-        future: impl Future<Output = Result<(), String>> + Send + 'static,
+        future: impl Future<Output = anyhow::Result<()>> + Send + 'static,
     ) {
         info!("{description}");
         self.job = Some(Job {
@@ -89,13 +89,13 @@ impl Manager {
                 // The clone is a separate job, so that it starts from the primary's state at that
                 // time. A clone that is attributed to an earlier term would have to be repeated.
                 Ok(Err(error)) if job.name == REWIND_JOB => {
-                    info!(reason = %error, "the data directory was not rewound; re-cloning it instead");
+                    info!(reason = %format!("{error:#}"), "the data directory was not rewound; re-cloning it instead");
                     self.clone_state.source_history = None;
                     self.clone_state.rewind_failed = true;
                 }
                 Ok(Err(error)) => {
                     self.clone_state.source_history = None;
-                    self.record_failure(error);
+                    self.record_failure(format!("{error:#}"));
                 }
                 Err(e) => {
                     self.clone_state.source_history = None;

@@ -78,7 +78,10 @@ impl Manager {
                     "removed partially streamed WAL segments of a new timeline, because the same segments of an older timeline contain \
                      more WAL"
                 ),
-                Err(e) => warn!(error = %e, "failed to check for partially streamed WAL segments"),
+                Err(e) => warn!(
+                    error = format!("{e:#}"),
+                    "failed to check for partially streamed WAL segments"
+                ),
             }
         }
         self.maintenance.stat_statements_enabled = self.prepare_stat_statements(&binaries);
@@ -111,7 +114,7 @@ impl Manager {
             Ok(minimums) => self.maintenance.primary_minimums = minimums,
             Err(e) => {
                 warn!(
-                    error = %e,
+                    error = format!("{e:#}"),
                     "failed to read from pg_control the primary's settings that a standby must match or exceed, such as max_connections"
                 );
             }

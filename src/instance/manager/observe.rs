@@ -146,7 +146,7 @@ impl Manager {
             has_leftovers: self.job.is_none() && self.context.volume.has_leftovers(),
             image_version: match &self.disk.binaries {
                 Some(Ok(p)) => plan::ImageVersion::Major(p.major),
-                Some(Err(error)) => plan::ImageVersion::Missing(error.clone()),
+                Some(Err(error)) => plan::ImageVersion::Missing(error.to_string()),
                 None => plan::ImageVersion::Missing(
                     "the PostgreSQL binaries have not been located yet".to_owned(),
                 ),

@@ -9,6 +9,7 @@ use super::plan::NextStep;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::server_status::ServerStatus;
 use crate::postgres::settings::SYNC_NAMES_OVERRIDDEN_HINT;
+use crate::probes::NotReadyError;
 use domicile_api::privacy_data_store::{InstanceRole, InstanceStatus};
 
 /// The maximum length of a status message in characters, as set in the CRD schema.
@@ -42,8 +43,7 @@ pub struct ReadinessInput<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstanceState {
     pub role: InstanceRole,
-    /// `Ok` if the instance is ready, otherwise the reason why it is not.
-    pub ready: Result<(), String>,
+    pub ready: Result<(), NotReadyError>,
     /// The message for the instance's entry in the store's status.
     pub message: Option<String>,
 }
@@ -53,8 +53,8 @@ pub struct InstanceState {
 pub fn evaluate(input: &ReadinessInput<'_>) -> InstanceState {
     let (role, ready) = role_and_readiness(input);
     let mut parts: Vec<&str> = Vec::new();
-    if let Err(reason) = &ready {
-        parts.push(reason);
+    if let Err(error) = &ready {
+        parts.push(&error.reason);
     }
     if ready.is_err()
         && let Some(last_error) = input.last_error
@@ -71,10 +71,10 @@ pub fn evaluate(input: &ReadinessInput<'_>) -> InstanceState {
     }
 }
 
-fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), String>) {
-    let starting = |reason: &str| (InstanceRole::Starting, Err(reason.to_owned()));
+fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), NotReadyError>) {
+    let starting = |reason: &str| (InstanceRole::Starting, Err(NotReadyError::new(reason)));
     let mode = match input.step {
-        NextStep::Fail(reason) => return (InstanceRole::Failed, Err(reason.clone())),
+        NextStep::Fail(reason) => return (InstanceRole::Failed, Err(NotReadyError::new(reason))),
         NextStep::Wait(reason) => return starting(reason),
         NextStep::Stop(reason) => return starting(&format!("stopping PostgreSQL: {reason}")),
         NextStep::RemoveLeftovers => {
@@ -105,10 +105,9 @@ fn role_and_readiness(input: &ReadinessInput<'_>) -> (InstanceRole, Result<(), S
             // The agent did not promote this standby, so it was promoted manually.
             (
                 InstanceRole::Failed,
-                Err(
-                    "this standby was promoted manually; it will be stopped and its data directory rewound"
-                        .to_owned(),
-                ),
+                Err(NotReadyError::new(
+                    "this standby was promoted manually; it will be stopped and its data directory rewound",
+                )),
             )
         }
         RunMode::Standby => (
@@ -162,52 +161,53 @@ pub fn is_quorum_applied(server_status: &ServerStatus, expected: Option<&str>) -
 fn check_primary_ready(
     input: &ReadinessInput<'_>,
     server_status: &ServerStatus,
-) -> Result<(), String> {
+) -> Result<(), NotReadyError> {
     if is_quorum_applied(server_status, input.expected_sync_names) {
         Ok(())
     } else {
-        Err(format!(
+        Err(NotReadyError::new(format!(
             "the quorum configuration is not applied: {SYNC_NAMES_OVERRIDDEN_HINT}"
-        ))
+        )))
     }
 }
 
 fn check_standby_ready(
     input: &ReadinessInput<'_>,
     server_status: &ServerStatus,
-) -> Result<(), String> {
+) -> Result<(), NotReadyError> {
     let primary = input.primary.unwrap_or("the primary");
     if !input.primary_reachable {
         // PostgreSQL's replication timeout is twice as long, and the status must explain the
         // blocked writes before then.
-        return Err(format!("no heartbeat from {primary}"));
+        return Err(NotReadyError::new(format!("no heartbeat from {primary}")));
     }
     let Some(receiver) = &server_status.receiver else {
-        return Err(format!("waiting to stream from {primary}"));
+        return Err(NotReadyError::new(format!(
+            "waiting to stream from {primary}"
+        )));
     };
     if receiver.host != primary {
-        return Err(format!(
+        return Err(NotReadyError::new(format!(
             "waiting to stream from {primary}: still streaming from another instance"
-        ));
+        )));
     }
     if receiver.state != "streaming" {
-        return Err(format!(
+        return Err(NotReadyError::new(format!(
             "waiting to stream from {primary}: the WAL receiver is {}",
             receiver.state
-        ));
+        )));
     }
     if receiver.since_last_message > input.receiver_timeout {
-        return Err(format!(
+        return Err(NotReadyError::new(format!(
             "the WAL receiver has received nothing from {primary} for more than {:?}",
             input.receiver_timeout
-        ));
+        )));
     }
     if server_status.replay_paused {
-        return Err(
+        return Err(NotReadyError::new(
             "WAL replay is paused because one of these parameters is higher on the primary than on this standby: max_connections, \
-             max_prepared_transactions, max_worker_processes, max_locks_per_transaction. Delete this pod to restart the standby"
-                .to_owned(),
-        );
+             max_prepared_transactions, max_worker_processes, max_locks_per_transaction. Delete this pod to restart the standby",
+        ));
     }
     Ok(())
 }
@@ -230,7 +230,7 @@ mod tests {
             expected_sync_names: Some("ANY 1 (\"s-2\")"),
             serving: true,
             receiver_timeout: Duration::from_secs(6),
-            last_error: Some("it crashed"),
+            last_error: Some("PostgreSQL crashed"),
             warnings,
         })
     }
@@ -250,7 +250,8 @@ mod tests {
         server_status.synchronous_standby_names.clear();
         let reason = evaluate_step(&step, Some(&server_status), &[])
             .ready
-            .unwrap_err();
+            .unwrap_err()
+            .reason;
         assert!(reason.contains("postgresql.auto.conf"), "{reason}");
         assert!(
             !reason.contains("ALTER SYSTEM"),
@@ -265,7 +266,12 @@ mod tests {
         );
         let unresponsive = evaluate_step(&step, None, &[]);
         assert_eq!(unresponsive.role, InstanceRole::Starting);
-        assert!(unresponsive.message.unwrap().ends_with("it crashed"));
+        assert!(
+            unresponsive
+                .message
+                .unwrap()
+                .ends_with("PostgreSQL crashed")
+        );
     }
 
     #[test]
@@ -306,7 +312,10 @@ mod tests {
             last_error: None,
             warnings: &[],
         });
-        assert_eq!(no_heartbeat.ready, Err("no heartbeat from s-1".to_owned()));
+        assert_eq!(
+            no_heartbeat.ready,
+            Err(NotReadyError::new("no heartbeat from s-1"))
+        );
         let promoted = ServerStatus::default();
         assert_eq!(
             evaluate_step(&step, Some(&promoted), &[]).role,

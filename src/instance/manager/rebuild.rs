@@ -60,7 +60,7 @@ impl Manager {
     /// Starts to rebuild the data directory: with a rewind if that can work, and with a clone
     /// otherwise.
     pub(super) fn start_rebuild(&mut self, replace: bool) {
-        let (Some(store), Some(tools), Some(certificate)) = (
+        let (Some(store), Some(job_context), Some(certificate)) = (
             &self.store_cache.store,
             self.job_context(),
             self.secrets.certificate.clone(),
@@ -90,8 +90,7 @@ impl Manager {
                 source.upstream.name
             );
             self.start_job(REWIND_JOB, &description, async move {
-                let rewound = Box::pin(rewind::rewind(&tools, &from, &source, &certificate));
-                rewound.await.map_err(|e| format!("{e:#}"))
+                Box::pin(rewind::rewind(&job_context, &from, &source, &certificate)).await
             });
         } else {
             let description = format!(
@@ -99,7 +98,13 @@ impl Manager {
                 source.upstream.name
             );
             self.start_job("clone", &description, async move {
-                Box::pin(jobs::clone_primary(&tools, &from, replace, &certificate)).await
+                Box::pin(jobs::clone_primary(
+                    &job_context,
+                    &from,
+                    replace,
+                    &certificate,
+                ))
+                .await
             });
         }
     }

@@ -20,7 +20,7 @@ use crate::postgres::data_directory::VolumeContent;
 use crate::postgres::postmaster::RunMode;
 use crate::postgres::settings;
 use crate::postgres::volume_growth;
-use crate::probes::StatusSnapshot;
+use crate::probes::{NotReadyError, StatusSnapshot};
 use crate::replication::synchronous_standbys;
 use domicile_api::instance_status::{Receiver, Slot, Status, Synchronous};
 use domicile_api::names;
@@ -283,7 +283,7 @@ impl Manager {
                 true
             });
         self.channels.published.send_modify(|p| {
-            p.ready = Err("shutting down".to_owned());
+            p.ready = Err(NotReadyError::new("shutting down"));
             p.status.ready = false;
             p.status.message = Some("shutting down".to_owned());
         });

@@ -27,11 +27,21 @@ const WITNESS_OBJECT: &str = "witness.json";
 /// Interval for rereading the mounted configuration and retrying the bucket test.
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Why the witness bucket cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum UnusableBucketError {
+    #[error("the witness bucket is still being checked")]
+    Untested,
+    /// The configuration is unreadable, or the bucket failed the test.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// The mounted configuration, and either the tested bucket or the reason why it is unusable.
 #[derive(Clone)]
 struct BucketState {
     config: Option<BackupSecret>,
-    bucket: Result<Arc<BackupBucket>, String>,
+    bucket: Result<Arc<BackupBucket>, UnusableBucketError>,
 }
 
 /// `None` if no bucket is configured.
@@ -67,9 +77,7 @@ impl BucketWitness {
     /// the test takes longer than a vote may.
     #[must_use]
     pub fn start(config_dir: PathBuf, instance: &str, fallback: Arc<dyn WitnessStorage>) -> Self {
-        let pending = || Err("the witness bucket is still being checked".to_owned());
-        let state = read_config(&config_dir, pending);
-        let state = Arc::new(Mutex::new(state));
+        let state = Arc::new(Mutex::new(read_config(&config_dir)));
         // Each instance has its own test object, so that concurrent tests do not interfere.
         let test_object = format!("trial-{instance}.json");
         let task = tokio::spawn(watch_config(config_dir, test_object, state.clone()));
@@ -86,24 +94,21 @@ impl BucketWitness {
         current
             .map(|current| current.bucket)
             .transpose()
-            .map_err(anyhow::Error::msg)
+            .map_err(anyhow::Error::new)
     }
 }
 
-/// Reads the mounted configuration. `untested` supplies the initial state of the configured bucket.
-fn read_config(
-    config_dir: &Path,
-    untested: impl FnOnce() -> Result<Arc<BackupBucket>, String>,
-) -> Option<BucketState> {
+/// Reads the mounted configuration, without testing the bucket.
+fn read_config(config_dir: &Path) -> Option<BucketState> {
     match BackupSecret::read(config_dir) {
         Ok(None) => None,
         Ok(config) => Some(BucketState {
             config,
-            bucket: untested(),
+            bucket: Err(UnusableBucketError::Untested),
         }),
         Err(e) => Some(BucketState {
             config: None,
-            bucket: Err(e),
+            bucket: Err(UnusableBucketError::Failed(format!("{e:#}"))),
         }),
     }
 }
@@ -114,7 +119,7 @@ async fn watch_config(config_dir: PathBuf, test_object: String, state: SharedBuc
     loop {
         ticker.tick().await;
         let previous = lock(&state).clone();
-        let mut next = read_config(&config_dir, || Err(String::new()));
+        let mut next = read_config(&config_dir);
         if let Some(current) = &mut next
             && let Some(config) = &current.config
         {
@@ -124,7 +129,7 @@ async fn watch_config(config_dir: PathBuf, test_object: String, state: SharedBuc
             }
             current.bucket = open_and_verify(config, &test_object)
                 .await
-                .map_err(|e| format!("{e:#}"));
+                .map_err(|e| UnusableBucketError::Failed(format!("{e:#}")));
         }
         let error_of = |current: &Option<BucketState>| {
             current
@@ -227,7 +232,12 @@ impl WitnessStorage for BucketWitness {
     }
 
     fn known_error(&self) -> Option<String> {
-        lock(&self.state).as_ref()?.bucket.as_ref().err().cloned()
+        lock(&self.state)
+            .as_ref()?
+            .bucket
+            .as_ref()
+            .err()
+            .map(ToString::to_string)
     }
 
     fn location(&self) -> &'static str {

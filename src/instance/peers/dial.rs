@@ -42,19 +42,13 @@ pub(super) struct PeerConnection {
 /// The generations of the local certificate and of the peer's preferred address.
 pub(super) type Generations = (u64, u64);
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
+    #[error("{0}")]
     Refused(String),
     /// Any failure other than a refused connection. The peer may still be running.
+    #[error("{0}")]
     Unreachable(String),
-}
-
-impl DialError {
-    pub(super) fn message(&self) -> &str {
-        match self {
-            Self::Refused(reason) | Self::Unreachable(reason) => reason,
-        }
-    }
 }
 
 /// Returns the generations that a connection opened now would have.

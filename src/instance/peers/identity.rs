@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -141,12 +141,12 @@ pub(super) fn client_instance_name(
     store: &str,
     local_name: &str,
     chain: Option<&[CertificateDer<'_>]>,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     let certificate = chain
         .and_then(<[_]>::first)
-        .ok_or("the client presented no certificate")?;
+        .context("the client presented no certificate")?;
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-        .map_err(|_| "failed to parse the client certificate")?;
+        .map_err(|_| anyhow!("failed to parse the client certificate"))?;
     let subject = parsed
         .subject()
         .iter_common_name()
@@ -163,10 +163,10 @@ pub(super) fn client_instance_name(
     // Reject a certificate that names more than one instance.
     match (instance_names.next(), instance_names.next()) {
         (Some(name), None) if name == local_name => {
-            Err("the client presented this instance's own certificate".to_owned())
+            bail!("the client presented this instance's own certificate")
         }
         (Some(name), None) if subject == Some(name) => Ok(name.to_owned()),
-        _ => Err(format!(
+        _ => Err(anyhow!(
             "the client certificate is for {:?}, which is not an instance of {store}",
             subject
                 .unwrap_or_default()

@@ -4,10 +4,10 @@
 //! sender is authenticated.
 
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use rand::Rng as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
@@ -50,7 +50,7 @@ pub(super) async fn run(shared: Arc<SharedState>, listener: TcpListener) {
     if identity.wait_for(Option::is_some).await.is_err() {
         return;
     }
-    let mut handshakes: JoinSet<Result<Option<IncomingConnection>, String>> = JoinSet::new();
+    let mut handshakes: JoinSet<anyhow::Result<Option<IncomingConnection>>> = JoinSet::new();
     let mut pending: VecDeque<AbortHandle> = VecDeque::new();
     let mut readers = JoinSet::new();
     let mut open: VecDeque<(String, AbortHandle)> = VecDeque::new();
@@ -90,7 +90,7 @@ pub(super) async fn run(shared: Arc<SharedState>, listener: TcpListener) {
                         open.push_back((name, readers.spawn(read_messages(shared.clone(), incoming))));
                     }
                 }
-                Ok(Err(reason)) => rejections.record(&reason),
+                Ok(Err(error)) => rejections.record(&error),
                 // The handshake was evicted.
                 Err(_) => {}
             },
@@ -107,7 +107,7 @@ struct RejectionLog {
 }
 
 impl RejectionLog {
-    fn record(&mut self, reason: &str) {
+    fn record(&mut self, error: &anyhow::Error) {
         if self
             .logged_at
             .is_some_and(|last| last.elapsed() < REJECTION_LOG_INTERVAL)
@@ -117,7 +117,7 @@ impl RejectionLog {
         }
         warn!(
             before = self.suppressed,
-            reason = reason,
+            reason = format!("{error:#}"),
             "rejected a connection to the peer port, which instance managers use to reach each other"
         );
         self.logged_at = Some(Instant::now());
@@ -128,59 +128,51 @@ impl RejectionLog {
 async fn handshake_with_timeout(
     shared: Arc<SharedState>,
     stream: TcpStream,
-) -> Result<Option<IncomingConnection>, String> {
+) -> anyhow::Result<Option<IncomingConnection>> {
     let from = stream
         .peer_addr()
         .map(|a| a.to_string())
         .unwrap_or_default();
-    let result = timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&shared, stream))).await;
-    result
+    timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake(&shared, stream)))
+        .await
         .unwrap_or_else(|_| {
-            Err(format!(
+            Err(anyhow!(
                 "the handshake timed out after {HANDSHAKE_TIMEOUT:?}"
             ))
         })
-        .map_err(|reason| format!("{from}: {reason}"))
+        .context(from)
 }
 
 async fn handshake(
     shared: &Arc<SharedState>,
     stream: TcpStream,
-) -> Result<Option<IncomingConnection>, String> {
-    let to_message = |e: io::Error| e.to_string();
-    configure_keepalive(&stream, shared.detection_timeout()).map_err(to_message)?;
+) -> anyhow::Result<Option<IncomingConnection>> {
+    configure_keepalive(&stream, shared.detection_timeout())?;
     let mut identity = shared.identity.clone();
     let server = match &*identity.borrow_and_update() {
         Some(identity) => identity.server.clone(),
-        None => return Err("this instance has no certificate yet".to_owned()),
+        None => bail!("this instance has no certificate yet"),
     };
     // A latency probe closes the connection without sending anything. Do not log it as a rejection.
     if matches!(stream.peek(&mut [0]).await, Ok(0)) {
         return Ok(None);
     }
-    let mut stream = TlsAcceptor::from(server)
-        .accept(stream)
-        .await
-        .map_err(to_message)?;
+    let mut stream = TlsAcceptor::from(server).accept(stream).await?;
     let name = client_instance_name(
         &shared.store,
         &shared.instance,
         stream.get_ref().1.peer_certificates(),
     )?;
     let mut reader = FrameReader::default();
-    let first = reader.read_frame(&mut stream).await.map_err(to_message)?;
+    let first = reader.read_frame(&mut stream).await?;
     let hello = Hello::parse(
-        &first.ok_or("the client closed the connection before sending a hello message")?,
-    )
-    .map_err(to_message)?;
+        &first.context("the client closed the connection before sending a hello message")?,
+    )?;
     let own_hello = Hello {
         address: shared.advertise,
     };
-    stream
-        .write_all(&own_hello.to_frame().map_err(to_message)?)
-        .await
-        .map_err(to_message)?;
-    stream.flush().await.map_err(to_message)?;
+    stream.write_all(&own_hello.to_frame()?).await?;
+    stream.flush().await?;
     shared.learn_address(&name, hello.address);
     Ok(Some(IncomingConnection {
         name,

@@ -121,11 +121,11 @@ impl Dialer {
                 Err(error) => Some(error),
             };
             if let Some(error) = error {
-                let (peer, reason) = (&self.peer.name, error.message());
+                let peer = &self.peer.name;
                 if outage_logged {
-                    debug!(peer, reason = %reason, "cannot reach another instance manager");
+                    debug!(peer, reason = %error, "cannot reach another instance manager");
                 } else {
-                    info!(peer, reason = %reason, "cannot reach another instance manager");
+                    info!(peer, reason = %error, "cannot reach another instance manager");
                     unreachable_since = started_at;
                 }
                 outage_logged = true;
@@ -186,8 +186,7 @@ impl Dialer {
                             connection = next;
                         }
                         Err(error) => {
-                            self.report_down(format!("{reason}; {}", error.message()))
-                                .await;
+                            self.report_down(format!("{reason}; {error}")).await;
                             return;
                         }
                     }
@@ -297,7 +296,7 @@ impl Dialer {
                         Err(error) => {
                             debug!(
                                 peer = peer.name,
-                                reason = %error.message(),
+                                reason = %error,
                                 "failed to replace the connection to another instance manager; keeping the existing connection"
                             );
                             not_before = Instant::now() + backoff.next_delay();

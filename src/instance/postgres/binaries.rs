@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use tokio::process::Command;
 
 use super::reaper::ChildRegistry;
@@ -38,13 +39,27 @@ impl PostgresBinaries {
     }
 }
 
+/// Why an image has no usable PostgreSQL installation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BinariesError {
+    #[error(
+        "the image has PostgreSQL {0}, but only versions 15 to 18 are supported; set postgres.image to a supported version"
+    )]
+    UnsupportedVersion(String),
+    #[error(
+        "the image has no PostgreSQL server (postgres and initdb were not found in /usr/lib/postgresql/*/bin, /usr/pgsql-*/bin, \
+         /usr/local/bin or PATH); set postgres.image to a PostgreSQL image"
+    )]
+    NotFound,
+}
+
 /// Finds a supported PostgreSQL installation, preferring `preferred_major` and otherwise the newest
 /// version.
 pub async fn find(
     configured_dir: Option<&Path>,
     preferred_major: Option<u32>,
     children: &ChildRegistry,
-) -> Result<PostgresBinaries, String> {
+) -> Result<PostgresBinaries, BinariesError> {
     let mut found = Vec::new();
     let mut unsupported = None;
     for dir in candidate_dirs(configured_dir) {
@@ -63,20 +78,15 @@ pub async fn find(
                     dir,
                     major,
                     version,
-                })
+                });
             }
             Some((_, version)) => unsupported = Some(version),
             None => {}
         }
     }
     found.sort_by_key(|p| (Some(p.major) == preferred_major, p.major));
-    found.pop().ok_or_else(|| match unsupported {
-        Some(version) => format!(
-            "the image has PostgreSQL {version}, but only versions 15 to 18 are supported; set postgres.image to a supported version"
-        ),
-        None => "the image has no PostgreSQL server (postgres and initdb were not found in /usr/lib/postgresql/*/bin, /usr/pgsql-*/bin, \
-            /usr/local/bin or PATH); set postgres.image to a PostgreSQL image"
-            .to_owned(),
+    found.pop().ok_or_else(|| {
+        unsupported.map_or(BinariesError::NotFound, BinariesError::UnsupportedVersion)
     })
 }
 
@@ -85,8 +95,10 @@ pub async fn find(
 async fn find_library_dir(dir: &Path, children: &ChildRegistry) -> Option<PathBuf> {
     let mut command = command(dir, "pg_config");
     command.arg("--pkglibdir");
-    let reported = run_checked(command, Duration::from_secs(20), children).await;
-    let reported = reported.ok().map(|text| PathBuf::from(text.trim()));
+    let reported = run_checked(command, Duration::from_secs(20), children)
+        .await
+        .ok()
+        .map(|text| PathBuf::from(text.trim()));
     let fallbacks = ["../lib", "../lib/postgresql"].map(|lib_dir| dir.join(lib_dir));
     let mut candidates = reported.into_iter().chain(fallbacks);
     candidates.find(|lib_dir| lib_dir.join("plpgsql.so").is_file())
@@ -166,7 +178,7 @@ pub async fn run_checked(
     command: Command,
     timeout: Duration,
     children: &ChildRegistry,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     let out = run_with_timeout(command, timeout, children).await?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
@@ -179,7 +191,7 @@ pub async fn run_checked(
         .chars()
         .take(300)
         .collect::<String>();
-    Err(format!("the command failed ({}): {last_line}", out.status))
+    bail!("the command failed ({}): {last_line}", out.status)
 }
 
 /// Runs a short command and returns its stdout and stderr, regardless of its exit status.
@@ -187,7 +199,7 @@ pub async fn run_unchecked(
     command: Command,
     timeout: Duration,
     children: &ChildRegistry,
-) -> Result<(String, String), String> {
+) -> anyhow::Result<(String, String)> {
     let out = run_with_timeout(command, timeout, children).await?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Ok((text(&out.stdout), text(&out.stderr)))
@@ -197,18 +209,20 @@ async fn run_with_timeout(
     command: Command,
     timeout: Duration,
     children: &ChildRegistry,
-) -> Result<std::process::Output, String> {
+) -> anyhow::Result<std::process::Output> {
     let run = async {
         let child = children
             .spawn(command)
-            .map_err(|e| format!("failed to start the command: {e}"))?;
+            .context("failed to start the command")?;
         let _guard = children.guard(&child);
-        let out = child.wait_with_output().await;
-        out.map_err(|e| format!("failed to wait for the command: {e}"))
+        child
+            .wait_with_output()
+            .await
+            .context("failed to wait for the command")
     };
     tokio::time::timeout(timeout, run)
         .await
-        .map_err(|_| format!("the command timed out after {}s", timeout.as_secs()))?
+        .map_err(|_| anyhow!("the command timed out after {}s", timeout.as_secs()))?
 }
 
 /// Reads the primary's settings that a standby must match or exceed, keyed by their names in
@@ -217,7 +231,7 @@ pub async fn control_settings(
     binaries: &PostgresBinaries,
     data: &Path,
     children: &ChildRegistry,
-) -> Result<BTreeMap<String, u64>, String> {
+) -> anyhow::Result<BTreeMap<String, u64>> {
     let text = run_pg_controldata(binaries, data, children).await?;
     Ok(parse_control_settings(&text))
 }
@@ -227,10 +241,9 @@ pub async fn min_recovery_point(
     binaries: &PostgresBinaries,
     data: &Path,
     children: &ChildRegistry,
-) -> Result<(u32, Lsn), String> {
+) -> anyhow::Result<(u32, Lsn)> {
     let text = run_pg_controldata(binaries, data, children).await?;
-    parse_min_recovery_point(&text)
-        .ok_or_else(|| "failed to parse the output of pg_controldata".to_owned())
+    parse_min_recovery_point(&text).context("failed to parse the output of pg_controldata")
 }
 
 /// Reads the timeline of a data directory that was shut down cleanly.
@@ -238,21 +251,21 @@ pub async fn current_timeline(
     binaries: &PostgresBinaries,
     data: &Path,
     children: &ChildRegistry,
-) -> Result<u32, String> {
+) -> anyhow::Result<u32> {
     let text = run_pg_controldata(binaries, data, children).await?;
-    parse_timeline(&text).ok_or_else(|| "failed to parse the output of pg_controldata".to_owned())
+    parse_timeline(&text).context("failed to parse the output of pg_controldata")
 }
 
 async fn run_pg_controldata(
     binaries: &PostgresBinaries,
     data: &Path,
     children: &ChildRegistry,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     let mut command = command(&binaries.dir, "pg_controldata");
     command.arg("-D").arg(data);
     run_checked(command, Duration::from_secs(20), children)
         .await
-        .map_err(|e| format!("pg_controldata: {e}"))
+        .context("pg_controldata")
 }
 
 fn control_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
@@ -44,9 +45,9 @@ pub struct JobContext {
 }
 
 /// Creates a new data directory with `initdb`.
-pub async fn initdb(context: &JobContext) -> Result<(), String> {
+pub async fn initdb(context: &JobContext) -> anyhow::Result<()> {
     let new_dir = context.volume_root.join("data.new");
-    let mut result = Err("failed to run initdb: no locale is available".to_owned());
+    let mut result = Err(anyhow!("failed to run initdb: no locale is available"));
     for locale in locale_candidates(context.binaries.major) {
         remove_leftovers(&context.volume_root).await?;
         let mut command = binaries::command(&context.binaries.dir, "initdb");
@@ -65,10 +66,10 @@ pub async fn initdb(context: &JobContext) -> Result<(), String> {
     }
     result?;
     if !matches!(data_directory::inspect(&new_dir), VolumeContent::Cluster(_)) {
-        return Err("initdb did not create a valid data directory".to_owned());
+        bail!("initdb did not create a valid data directory");
     }
     volume::publish_staged(&context.volume_root)
-        .map_err(|e| format!("failed to move the new data directory into place: {e}"))
+        .context("failed to move the new data directory into place")
 }
 
 /// Returns the locale arguments for `initdb`, in order of preference.
@@ -128,7 +129,7 @@ pub async fn clone_primary(
     source: &CloneSource,
     replace: bool,
     certificate: &tls::Certificate,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     remove_leftovers(&context.volume_root).await?;
     if replace {
         ensure_space_for_clone(&context.volume_root).await?;
@@ -136,7 +137,7 @@ pub async fn clone_primary(
     let new_dir = context.volume_root.join("data.new");
     certificate
         .install_client(&context.run_dir)
-        .map_err(|e| format!("failed to write the replication client certificate: {e}"))?;
+        .context("failed to write the replication client certificate")?;
     let conninfo = conninfo::render(&source.upstream, &downstream(context, source, "clone"));
     let mut command = binaries::command(&context.binaries.dir, "pg_basebackup");
     command
@@ -161,15 +162,16 @@ pub async fn clone_primary(
     match data_directory::inspect(&new_dir) {
         VolumeContent::Cluster(c) if c.system_identifier == source.system_identifier => {}
         VolumeContent::Cluster(c) => {
-            return Err(format!(
+            bail!(
                 "the system identifier of the clone ({}) differs from the store's ({})",
-                c.system_identifier, source.system_identifier
-            ));
+                c.system_identifier,
+                source.system_identifier
+            );
         }
-        _ => return Err("pg_basebackup did not create a valid data directory".to_owned()),
+        _ => bail!("pg_basebackup did not create a valid data directory"),
     }
     domicile_shared::files::replace_durably(&new_dir.join("standby.signal"), b"", 0o600)
-        .map_err(|e| format!("failed to write standby.signal: {e}"))?;
+        .context("failed to write standby.signal")?;
     let root = context.volume_root.clone();
     let finish = move || {
         // The existing directory is either intact or was removed by `ensure_space_for_clone`.
@@ -180,12 +182,12 @@ pub async fn clone_primary(
     };
     run_blocking(finish)
         .await
-        .map_err(|e| format!("failed to move the cloned data directory into place: {e}"))
+        .context("failed to move the cloned data directory into place")
 }
 
 /// Removes the existing data directory before the clone if it is incomplete, or if the volume
 /// cannot hold both. Otherwise it is kept until the clone has finished.
-async fn ensure_space_for_clone(root: &Path) -> Result<(), String> {
+async fn ensure_space_for_clone(root: &Path) -> anyhow::Result<()> {
     let root = root.to_owned();
     run_blocking(move || {
         let data = root.join("data");
@@ -210,15 +212,15 @@ async fn ensure_space_for_clone(root: &Path) -> Result<(), String> {
         Ok(())
     })
     .await
-    .map_err(|e| format!("failed to free up space for the clone: {e}"))
+    .context("failed to free up space for the clone")
 }
 
 /// Removes the files that an interrupted job left next to PGDATA.
-pub async fn remove_leftovers(root: &Path) -> Result<(), String> {
+pub async fn remove_leftovers(root: &Path) -> anyhow::Result<()> {
     let root = root.to_owned();
     run_blocking(move || volume::remove_leftovers(&root))
         .await
-        .map_err(|e| format!("failed to remove data.new from the volume: {e}"))
+        .context("failed to remove data.new from the volume")
 }
 
 async fn run_blocking<T: Send + 'static>(
@@ -333,11 +335,11 @@ pub(crate) async fn run_tool(
     context: &JobContext,
     stall_timeout: Option<Duration>,
     timeout: Duration,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let mut child = context
         .children
         .spawn(command)
-        .map_err(|e| format!("failed to start {name}: {e}"))?;
+        .with_context(|| format!("failed to start {name}"))?;
     let _guard = context.children.guard(&child);
     let mut group = ProcessGroupGuard(child.id());
     let io_stats_path = child.id().map(|pid| format!("/proc/{pid}/io"));
@@ -369,12 +371,12 @@ pub(crate) async fn run_tool(
         error_line
     });
     let result = tokio::select! {
-        status = child.wait() => status.map_err(|e| format!("failed to wait for {name}: {e}")),
+        status = child.wait() => status.with_context(|| format!("failed to wait for {name}")),
         () = wait_for_stall(&context.volume_root, io_stats_path.as_deref(), stall_timeout) => {
-            Err(format!("{name} was killed after making no progress for {:?}", stall_timeout.unwrap_or_default()))
+            Err(anyhow!("{name} was killed after making no progress for {:?}", stall_timeout.unwrap_or_default()))
         }
         () = tokio::time::sleep(timeout.min(Duration::from_secs(86_400 * 365))) => {
-            Err(format!("{name} timed out after {timeout:?} and was killed"))
+            Err(anyhow!("{name} timed out after {timeout:?} and was killed"))
         }
     };
     let status = result?;
@@ -387,7 +389,7 @@ pub(crate) async fn run_tool(
     if status.success() {
         Ok(())
     } else {
-        Err(format!("{name} failed: {error_line}"))
+        Err(anyhow!("{name} failed: {error_line}"))
     }
 }
 

@@ -80,9 +80,7 @@ pub async fn rewind(
     certificate: &tls::Certificate,
 ) -> anyhow::Result<()> {
     let data = context.volume_root.join(volume::DATA_DIR);
-    jobs::remove_leftovers(&context.volume_root)
-        .await
-        .map_err(anyhow::Error::msg)?;
+    jobs::remove_leftovers(&context.volume_root).await?;
     let result = try_rewind(context, &data, source, origin, certificate).await;
     // Remove the key, so that no later process can replicate unless the manager allows it.
     let _ = tls::remove_client_key(&context.run_dir);
@@ -101,9 +99,8 @@ async fn try_rewind(
         wal::is_shut_down_cleanly(data_dir),
         "PostgreSQL was not shut down cleanly"
     );
-    let local_timeline = binaries::current_timeline(&context.binaries, data_dir, &context.children)
-        .await
-        .map_err(anyhow::Error::msg)?;
+    let local_timeline =
+        binaries::current_timeline(&context.binaries, data_dir, &context.children).await?;
     let switch_points =
         wal::read_history(&data_dir.join("pg_wal"), local_timeline).unwrap_or_default();
     ensure!(
@@ -150,7 +147,7 @@ async fn try_rewind(
         if fingerprint_data_dir(data_dir).await? == fingerprint_before {
             volume::clear_rewind_state(&context.volume_root)?;
         }
-        bail!(e);
+        return Err(e);
     }
     let Some(label) = files::read_bounded(&label, 64 << 10)? else {
         volume::clear_rewind_state(&context.volume_root)?;
@@ -158,9 +155,7 @@ async fn try_rewind(
     };
 
     let (timeline, end_lsn) =
-        binaries::min_recovery_point(&context.binaries, data_dir, &context.children)
-            .await
-            .map_err(anyhow::Error::msg)?;
+        binaries::min_recovery_point(&context.binaries, data_dir, &context.children).await?;
     primary.wait_for_flush(end_lsn).await?;
     for segment_start in segment_starts(start_lsn, end_lsn, segment_size) {
         primary

@@ -19,6 +19,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
+
 use crate::postgres::binaries::{self, PostgresBinaries};
 use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::wal;
@@ -62,10 +64,10 @@ fn timelines_to_remove(segments: &[SegmentFile]) -> Vec<u32> {
 ///
 /// Fails if the WAL cannot be read or a file cannot be removed. A failure loses no needed WAL.
 pub async fn remove_short_segments(
-    programs: &PostgresBinaries,
+    installation: &PostgresBinaries,
     pgdata: &Path,
     children: &ChildRegistry,
-) -> Result<Vec<u32>, String> {
+) -> anyhow::Result<Vec<u32>> {
     let wal_dir = pgdata.join("pg_wal");
     let Some((latest_timeline, history)) = read_latest_history(&wal_dir)? else {
         return Ok(Vec::new());
@@ -108,7 +110,7 @@ pub async fn remove_short_segments(
                 Some(next_path(timeline)).filter(|f| switch_point.is_some() && f.exists());
             let files = [Some(path(timeline)), continuation];
             let Some(end) =
-                last_record_end(programs, files.iter().flatten(), start, children).await?
+                last_record_end(installation, files.iter().flatten(), start, children).await?
             else {
                 segments.clear();
                 break;
@@ -122,20 +124,20 @@ pub async fn remove_short_segments(
         for timeline in timelines_to_remove(&segments) {
             let file = path(timeline);
             std::fs::remove_file(&file)
-                .map_err(|e| format!("failed to remove {}: {e}", file.display()))?;
+                .with_context(|| format!("failed to remove {}", file.display()))?;
             removed.push(timeline);
         }
     }
     if !removed.is_empty() {
         files::sync_parent(&wal_dir.join("0"))
-            .map_err(|e| format!("failed to sync {}: {e}", wal_dir.display()))?;
+            .with_context(|| format!("failed to sync {}", wal_dir.display()))?;
     }
     Ok(removed)
 }
 
 /// Returns the latest timeline and its history.
-fn read_latest_history(wal_dir: &Path) -> Result<Option<(u32, wal::TimelineHistory)>, String> {
-    let entries = std::fs::read_dir(wal_dir).map_err(|e| format!("failed to read pg_wal: {e}"))?;
+fn read_latest_history(wal_dir: &Path) -> anyhow::Result<Option<(u32, wal::TimelineHistory)>> {
+    let entries = std::fs::read_dir(wal_dir).context("failed to read pg_wal")?;
     let names = entries
         .flatten()
         .filter_map(|e| e.file_name().into_string().ok());
@@ -146,31 +148,32 @@ fn read_latest_history(wal_dir: &Path) -> Result<Option<(u32, wal::TimelineHisto
     let Some(latest_timeline) = timelines.max() else {
         return Ok(None);
     };
-    let history = wal::read_history(wal_dir, latest_timeline)
-        .ok_or_else(|| format!("failed to parse the history file of timeline {latest_timeline}"))?;
+    let history = wal::read_history(wal_dir, latest_timeline).with_context(|| {
+        format!("failed to parse the history file of timeline {latest_timeline}")
+    })?;
     Ok(Some((latest_timeline, history)))
 }
 
 /// Returns the end of the last complete record in `files`, the first of which starts at `start`.
 /// Returns `None` if the output of `pg_waldump` is inconclusive.
 async fn last_record_end(
-    programs: &PostgresBinaries,
+    installation: &PostgresBinaries,
     files: impl Iterator<Item = &PathBuf>,
     start: Lsn,
     children: &ChildRegistry,
-) -> Result<Option<Lsn>, String> {
-    let mut command = binaries::command(&programs.dir, "pg_waldump");
+) -> anyhow::Result<Option<Lsn>> {
+    let mut command = binaries::command(&installation.dir, "pg_waldump");
     command.arg("--stats").args(files);
     // Ignore the exit status: `pg_waldump` fails whenever the WAL ends inside the file.
-    let output = binaries::run_unchecked(command, WALDUMP_TIMEOUT, children)
+    let (stdout, stderr) = binaries::run_unchecked(command, WALDUMP_TIMEOUT, children)
         .await
-        .map_err(|e| format!("pg_waldump: {e}"))?;
-    if let Some(end) = parse_waldump_end(&output.0) {
+        .context("pg_waldump")?;
+    if let Some(end) = parse_waldump_end(&stdout) {
         return Ok(Some(end));
     }
-    let is_empty = output.1.contains("could not find a valid record")
+    let is_empty = stderr.contains("could not find a valid record")
         // The error for a zero-filled file.
-        || output.1.contains("WAL segment size");
+        || stderr.contains("WAL segment size");
     Ok(is_empty.then_some(start))
 }
 
