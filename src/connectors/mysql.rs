@@ -139,7 +139,8 @@ impl MySqlConnector {
     async fn release_connection(
         &self,
         slot: &mut Option<MySqlConnection>,
-        (mut connection, reused): (MySqlConnection, bool),
+        mut connection: MySqlConnection,
+        reused: bool,
         error: Option<&ConnectorError>,
     ) -> bool {
         let Some(error) = error else {

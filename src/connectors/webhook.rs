@@ -70,21 +70,26 @@ impl Webhook {
         })
     }
 
-    fn erase_endpoint(&self) -> (&WebhookClient, Endpoint<'_>) {
-        let (field, url) = ("eraseURL", &self.service.erase_url);
-        (&self.erase_client, Endpoint { field, url })
+    fn erase_endpoint(&self) -> Endpoint<'_> {
+        Endpoint {
+            field: "eraseURL",
+            url: &self.service.erase_url,
+        }
     }
 
-    fn probe_endpoint(&self) -> (&WebhookClient, Endpoint<'_>) {
-        let (field, url) = ("probeURL", &self.service.probe_url);
-        (&self.probe_client, Endpoint { field, url })
+    fn probe_endpoint(&self) -> Endpoint<'_> {
+        Endpoint {
+            field: "probeURL",
+            url: &self.service.probe_url,
+        }
     }
 
     /// Calls the endpoint for all data subjects, in as many messages as needed, and returns one
     /// result per data subject.
     async fn call_in_batches<S: ResponseEntry>(
         &self,
-        (client, endpoint): (&WebhookClient, Endpoint<'_>),
+        client: &WebhookClient,
+        endpoint: Endpoint<'_>,
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<S>, TargetError> {
         let names = &self.service.identifiers;
@@ -134,7 +139,7 @@ impl Webhook {
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Evidence>, TargetError> {
         let results = self
-            .call_in_batches::<EraseEntry>(self.erase_endpoint(), subjects)
+            .call_in_batches::<EraseEntry>(&self.erase_client, self.erase_endpoint(), subjects)
             .await?;
         let evidence = results.into_iter().map(|entry| {
             let found = match entry?.state {
@@ -159,7 +164,7 @@ impl Webhook {
         subjects: &[Subject<'_>],
     ) -> Result<SubjectResults<Presence>, TargetError> {
         let results = self
-            .call_in_batches::<ProbeEntry>(self.probe_endpoint(), subjects)
+            .call_in_batches::<ProbeEntry>(&self.probe_client, self.probe_endpoint(), subjects)
             .await?;
         let now = Timestamp::now();
         let presences = results.into_iter().map(|entry| {
@@ -215,10 +220,12 @@ impl Webhook {
     /// signing key and responds correctly.
     async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let (credentials, limits) = (&self.credentials, &self.limits);
-        let (erase_client, endpoint) = self.erase_endpoint();
-        let erase_request = erase_client.call::<EraseEntry>(credentials, limits, endpoint, &[]);
-        let (probe_client, endpoint) = self.probe_endpoint();
-        let probe_request = probe_client.call::<ProbeEntry>(credentials, limits, endpoint, &[]);
+        let erase_request =
+            self.erase_client
+                .call::<EraseEntry>(credentials, limits, self.erase_endpoint(), &[]);
+        let probe_request =
+            self.probe_client
+                .call::<ProbeEntry>(credentials, limits, self.probe_endpoint(), &[]);
         let (erased, probed) = tokio::join!(erase_request, probe_request);
         let mut findings = Vec::new();
         for failure in [erased.err(), probed.err()].into_iter().flatten() {

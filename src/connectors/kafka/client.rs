@@ -156,14 +156,14 @@ impl KafkaClient {
         &mut self,
         names: &[&str],
     ) -> Result<Vec<TopicMetadata>, TargetError> {
-        let topics = names.iter();
-        let topics =
-            topics.map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
-        let versions = (4, 12);
+        let topics = names
+            .iter()
+            .map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
+        let versions = 4..=12;
         // Authorized operations were added in version 8 of the Metadata API.
         let reports_operations = self
             .bootstrap
-            .negotiate_version(ApiKey::Metadata, versions)?
+            .negotiate_version(ApiKey::Metadata, versions.clone())?
             >= 8;
         let request = MetadataRequest::default()
             .with_topics(Some(topics.collect()))
@@ -213,7 +213,7 @@ impl KafkaClient {
         let request = DescribeConfigsRequest::default().with_resources(resources.collect());
         let response: DescribeConfigsResponse = self
             .bootstrap
-            .request(ApiKey::DescribeConfigs, &request, (1, 4))
+            .request(ApiKey::DescribeConfigs, &request, 1..=4)
             .await?;
         let results = response.results.iter().map(|result| {
             let name = result.resource_name.as_str();
@@ -282,7 +282,7 @@ impl KafkaClient {
             .with_topic_data(vec![data]);
         let connection = self.broker_connection(leader).await?;
         let response: ProduceResponse = connection
-            .request(ApiKey::Produce, &request, (3, 12))
+            .request(ApiKey::Produce, &request, 3..=12)
             .await?;
         let partition_responses = response
             .responses

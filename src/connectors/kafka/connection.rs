@@ -6,6 +6,7 @@
 pub mod sasl;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,12 +129,13 @@ impl BrokerConnection {
         !self.broken
     }
 
-    /// Returns the newest version of an API in `oldest..=newest` that the broker supports.
+    /// Returns the newest version of an API within `versions` that the broker supports.
     pub fn negotiate_version(
         &self,
         api_key: ApiKey,
-        (oldest, newest): (i16, i16),
+        versions: RangeInclusive<i16>,
     ) -> Result<i16, TargetError> {
+        let (oldest, newest) = versions.into_inner();
         let supported = self.api_versions.get(&(api_key as i16));
         supported
             .map(|(min, max)| (oldest.max(*min), newest.min(*max)))
@@ -148,22 +150,22 @@ impl BrokerConnection {
 
     /// Sends a request in the newest version within `versions` that the broker supports, and
     /// returns the response.
-    pub async fn request<A: Decodable + HeaderVersion>(
+    pub async fn request<Resp: Decodable + HeaderVersion>(
         &mut self,
         api_key: ApiKey,
         body: &(impl Encodable + HeaderVersion),
-        versions: (i16, i16),
-    ) -> Result<A, TargetError> {
+        versions: RangeInclusive<i16>,
+    ) -> Result<Resp, TargetError> {
         let version = self.negotiate_version(api_key, versions)?;
         self.exchange(api_key, body, version).await
     }
 
-    async fn exchange<Q: Encodable + HeaderVersion, A: Decodable + HeaderVersion>(
+    async fn exchange<Req: Encodable + HeaderVersion, Resp: Decodable + HeaderVersion>(
         &mut self,
         api_key: ApiKey,
-        body: &Q,
+        body: &Req,
         version: i16,
-    ) -> Result<A, TargetError> {
+    ) -> Result<Resp, TargetError> {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let header = RequestHeader::default()
             .with_request_api_key(api_key as i16)
@@ -174,7 +176,7 @@ impl BrokerConnection {
         // Placeholder for the frame length.
         frame.put_i32(0);
         let encoded = header
-            .encode(&mut frame, Q::header_version(version))
+            .encode(&mut frame, Req::header_version(version))
             .and_then(|()| body.encode(&mut frame, version));
         let length = i32::try_from(frame.len().saturating_sub(4));
         let (Ok(()), Ok(length)) = (encoded, length) else {
@@ -198,11 +200,11 @@ impl BrokerConnection {
             let message = "invalid response from a Kafka broker: it is not in the Kafka protocol or does not match the request";
             TargetError::new(FailureReason::Protocol, message).mark_maybe_applied()
         };
-        let header = ResponseHeader::decode(&mut response, A::header_version(version));
+        let header = ResponseHeader::decode(&mut response, Resp::header_version(version));
         if header.map_err(|_| invalid_response())?.correlation_id != self.correlation_id {
             return Err(invalid_response());
         }
-        let response = A::decode(&mut response, version).map_err(|_| invalid_response())?;
+        let response = Resp::decode(&mut response, version).map_err(|_| invalid_response())?;
         self.broken = false;
         Ok(response)
     }

@@ -163,7 +163,7 @@ impl<'t> TopicReader<'t> {
             .with_max_bytes(FETCH_MAX_BYTES)
             .with_topics(vec![topic]);
         let connection = client.broker_connection(leader).await?;
-        let response: FetchResponse = connection.request(ApiKey::Fetch, &request, (4, 12)).await?;
+        let response: FetchResponse = connection.request(ApiKey::Fetch, &request, 4..=12).await?;
         check_error_code(response.error_code, &self.topic.name)?;
         let previous_positions = self.positions.clone();
         let mut records = Vec::new();
@@ -252,7 +252,7 @@ async fn list_offsets(
             .with_topics(vec![topic_request]);
         let connection = client.broker_connection(leader).await?;
         let response: ListOffsetsResponse = connection
-            .request(ApiKey::ListOffsets, &request, (1, 7))
+            .request(ApiKey::ListOffsets, &request, 1..=7)
             .await?;
         for partition in response.topics.iter().flat_map(|t| &t.partitions) {
             check_error_code(partition.error_code, &topic.name)?;

@@ -98,6 +98,15 @@ pub struct ForeignKeyRows {
     pub delete_rules: Vec<Vec<Value>>,
 }
 
+/// The results of the [`catalog_queries`], in the order of the queries.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CatalogRows<'a> {
+    pub tables: &'a [Vec<Value>],
+    pub columns: &'a [Vec<Value>],
+    pub keys: &'a [Vec<Value>],
+    pub indexes: &'a [Vec<Value>],
+}
+
 /// Returns the four catalog queries for the named tables, and the parameters that each of them
 /// takes.
 ///
@@ -118,10 +127,16 @@ impl Catalog {
     #[must_use]
     pub fn new(
         names: &[QualifiedName],
-        [tables, columns, keys, indexes]: [&[Vec<Value>]; 4],
+        rows: CatalogRows<'_>,
         foreign_keys: &ForeignKeyRows,
         database: &str,
     ) -> Self {
+        let CatalogRows {
+            tables,
+            columns,
+            keys,
+            indexes,
+        } = rows;
         let mut catalog = Self::default();
         let mut table_ids: HashMap<QualifiedName, u32> = HashMap::new();
         let mut table_id = |name: QualifiedName| {
@@ -181,8 +196,7 @@ impl Catalog {
                 ));
             }
         }
-        let delete_rules = foreign_keys.delete_rules.iter();
-        let delete_rules = delete_rules.map(|row| {
+        let delete_rules = foreign_keys.delete_rules.iter().map(|row| {
             (
                 ((text_at(row, 0), text_at(row, 1)), text_at(row, 2)),
                 text_at(row, 3),

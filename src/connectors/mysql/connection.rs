@@ -10,7 +10,7 @@ use std::time::Duration;
 use mysql_async::prelude::Queryable as _;
 use mysql_async::{Conn, Params, Row, Value};
 
-use super::catalog::{Catalog, ForeignKeyRows, QualifiedName, catalog_queries};
+use super::catalog::{Catalog, CatalogRows, ForeignKeyRows, QualifiedName, catalog_queries};
 use super::error::{map_driver_error, timeout_error};
 use super::url::parse_url;
 use domicile_erasure::bisection::ConnectorError;
@@ -210,8 +210,14 @@ impl MySqlConnection {
         for (query, rows) in queries.iter().zip(&mut results) {
             *rows = self.catalog_rows(query, parameters.clone()).await?;
         }
-        let results = results.each_ref().map(Vec::as_slice);
-        Ok(Catalog::new(names, results, foreign_keys, &self.database))
+        let [tables, columns, keys, indexes] = results.each_ref().map(Vec::as_slice);
+        let rows = CatalogRows {
+            tables,
+            columns,
+            keys,
+            indexes,
+        };
+        Ok(Catalog::new(names, rows, foreign_keys, &self.database))
     }
 
     /// Returns all rows of a catalog query.

@@ -69,7 +69,7 @@ impl MySqlConnector {
                 let result = Box::pin(self.erase_batch(&mut connection, batch, lock_timeout)).await;
                 let error = result.as_ref().err();
                 if !self
-                    .release_connection(&mut slot, (connection, reused), error)
+                    .release_connection(&mut slot, connection, reused, error)
                     .await
                 {
                     break result;

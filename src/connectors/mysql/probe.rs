@@ -40,7 +40,7 @@ impl MySqlConnector {
                 let result = Box::pin(self.probe_batch(&mut connection, batch)).await;
                 let error = result.as_ref().err();
                 if !self
-                    .release_connection(&mut slot, (connection, reused), error)
+                    .release_connection(&mut slot, connection, reused, error)
                     .await
                 {
                     break result.map_err(|f| f.failure)?;

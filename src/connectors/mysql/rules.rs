@@ -224,7 +224,8 @@ fn refused_error(message: String) -> TargetError {
     TargetError::new(FailureReason::Refused, message)
 }
 
-fn missing_table_error((schema, table): &QualifiedName) -> TargetError {
+fn missing_table_error(name: &QualifiedName) -> TargetError {
+    let (schema, table) = name;
     let message = if schema.is_empty() {
         format!(
             "no database is specified for table {table}: append the database name to the target's URL, or write DATABASE.{table} in the \
@@ -315,8 +316,9 @@ fn primary_key(name: &str, table: &TableInfo) -> Result<Vec<(String, ColumnType)
 fn resolve_rule(
     rule: &TableErasure,
     table: &TableInfo,
-    (schema, table_name): &QualifiedName,
+    qualified: &QualifiedName,
 ) -> Result<ResolvedRule, TargetError> {
+    let (schema, table_name) = qualified;
     check_table(rule, table)?;
     let name = &rule.table;
     let mut columns = Vec::with_capacity(rule.columns.len());

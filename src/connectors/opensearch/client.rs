@@ -343,7 +343,8 @@ impl OpenSearchClient {
         &self,
         index: &str,
         query: &Value,
-        (page_size, max_bytes): (usize, usize),
+        page_size: usize,
+        max_bytes: usize,
         primary_only: bool,
     ) -> Result<Option<ScrollPage>, TargetError> {
         let body = json!({"size": page_size, "sort": ["_doc"], "query": query});

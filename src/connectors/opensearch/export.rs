@@ -79,7 +79,7 @@ impl DocumentExporter<'_> {
             let filter = &query.filter;
             let first_page =
                 self.client
-                    .start_scroll(index, filter, (page_size, max_bytes), primary_only);
+                    .start_scroll(index, filter, page_size, max_bytes, primary_only);
             let Some(mut page) = first_page.await? else {
                 continue;
             };

@@ -112,7 +112,9 @@ fn only_filter_terms(
         );
         TargetError::new(FailureReason::Refused, message)
     };
-    let values = field.search_terms(value).map_err(refused)?;
+    let values = field
+        .search_terms(value)
+        .map_err(|cause| refused(&cause.to_string()))?;
     if values.is_empty() {
         return Err(refused("is not valid for the field's type"));
     }
@@ -213,10 +215,26 @@ pub fn any_of(queries: &[&Value]) -> Value {
     json!({"bool": {"should": queries, "minimum_should_match": 1}})
 }
 
+/// Why a query cannot reliably find a value in a field. The text continues a sentence that begins
+/// with the value.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum UnsearchableValueError {
+    #[error("exceeds the field's ignore_above limit, and longer values are not indexed")]
+    IgnoreAbove,
+    #[error(
+        "is not a valid number for the field, and such values are stored without being indexed (ignore_malformed)"
+    )]
+    IgnoreMalformed,
+    #[error(
+        "equals the field's null_value, so it would match every document in which the field is null"
+    )]
+    NullValue,
+}
+
 impl FieldMapping {
     /// Converts an identifier to the field's terms, one per spelling. The result is empty if the
     /// field cannot hold the identifier.
-    fn search_terms(&self, identifier: &str) -> Result<Vec<Value>, &'static str> {
+    fn search_terms(&self, identifier: &str) -> Result<Vec<Value>, UnsearchableValueError> {
         let (texts, values) = match self.kind {
             FieldKind::Keyword => {
                 let mut texts = spellings(identifier);
@@ -228,9 +246,7 @@ impl FieldMapping {
                     limit.is_some_and(|limit| text.encode_utf16().count() > limit)
                 };
                 if texts.iter().any(too_long) {
-                    return Err(
-                        "exceeds the field's ignore_above limit, and longer values are not indexed",
-                    );
+                    return Err(UnsearchableValueError::IgnoreAbove);
                 }
                 let values = texts.iter().map(|text| json!(text)).collect();
                 (texts, values)
@@ -240,9 +256,7 @@ impl FieldMapping {
                 let number = number.filter(|n| (min..=max).contains(n));
                 let Some(number) = number else {
                     return if self.ignore_malformed {
-                        Err(
-                            "is not a valid number for the field, and such values are stored without being indexed (ignore_malformed)",
-                        )
+                        Err(UnsearchableValueError::IgnoreMalformed)
                     } else {
                         Ok(Vec::new())
                     };
@@ -261,9 +275,7 @@ impl FieldMapping {
                 .any(|n| n.to_lowercase() == lowercase)
         };
         if texts.iter().any(is_null_value) {
-            return Err(
-                "equals the field's null_value, so it would match every document in which the field is null",
-            );
+            return Err(UnsearchableValueError::NullValue);
         }
         Ok(values)
     }

@@ -41,6 +41,15 @@ pub enum KeyOperation {
 /// For each data subject, the number of keys per template or a failure.
 pub type KeyCounts = Vec<Result<Vec<u64>, TargetError>>;
 
+/// Keys of one data subject and one template, which are sent in one command.
+struct KeyGroup {
+    /// Index of the data subject in the [`KeyCounts`].
+    owner: usize,
+    /// Index of the template.
+    template: usize,
+    keys: Vec<Vec<u8>>,
+}
+
 /// One full scan of the keyspace.
 struct KeyspaceScan<'p> {
     glob: Vec<u8>,
@@ -64,7 +73,11 @@ impl Redis {
         for (owner, member) in batch.iter().enumerate() {
             for (template, pattern) in &member.patterns {
                 match pattern.exact_key() {
-                    Some(key) => exact_keys.push((owner, *template, vec![key.to_vec()])),
+                    Some(key) => exact_keys.push(KeyGroup {
+                        owner,
+                        template: *template,
+                        keys: vec![key.to_vec()],
+                    }),
                     None => wildcard_patterns
                         .entry(*template)
                         .or_default()
@@ -132,7 +145,11 @@ impl Redis {
             let mut key_groups = Vec::new();
             for (owner, keys) in keys_by_owner {
                 for keys in keys.chunks(MAX_BATCH_SIZE) {
-                    key_groups.push((owner, scan.template, keys.to_vec()));
+                    key_groups.push(KeyGroup {
+                        owner,
+                        template: scan.template,
+                        keys: keys.to_vec(),
+                    });
                 }
             }
             self.apply_operation(connection, &key_groups, operation, counts)
@@ -153,12 +170,11 @@ impl Redis {
         }
     }
 
-    /// Deletes keys or counts the existing ones. Each group holds an owner, a template index and
-    /// the keys.
+    /// Deletes keys or counts the existing ones.
     async fn apply_operation(
         &self,
         connection: &mut MultiplexedConnection,
-        key_groups: &[(usize, usize, Vec<Vec<u8>>)],
+        key_groups: &[KeyGroup],
         operation: KeyOperation,
         counts: &mut KeyCounts,
     ) -> Result<(), TargetError> {
@@ -170,9 +186,9 @@ impl Redis {
             let mut pipeline = redis::pipe();
             // An error for one data subject must not fail the others.
             pipeline.ignore_errors();
-            for (_, _, keys) in chunk {
+            for group in chunk {
                 let command = pipeline.cmd(command);
-                for key in keys {
+                for key in &group.keys {
                     command.arg(key.as_slice());
                 }
             }
@@ -187,10 +203,10 @@ impl Redis {
                     ),
                 ));
             }
-            for ((owner, template, _), reply) in chunk.iter().zip(replies) {
-                if let Some(count) = counts.get_mut(*owner) {
+            for (group, reply) in chunk.iter().zip(replies) {
+                if let Some(count) = counts.get_mut(group.owner) {
                     let reply = reply.map_err(|e| classify_error(&e, description));
-                    record_reply(count, *template, reply);
+                    record_reply(count, group.template, reply);
                 }
             }
         }
@@ -202,11 +218,11 @@ impl Redis {
 /// `false`, because the rejection may apply to only some keys.
 async fn none_exist(
     connection: &mut MultiplexedConnection,
-    key_groups: &[(usize, usize, Vec<Vec<u8>>)],
+    key_groups: &[KeyGroup],
 ) -> Result<bool, TargetError> {
     for chunk in key_groups.chunks(MAX_BATCH_SIZE) {
         let mut exists = redis::cmd("EXISTS");
-        for key in chunk.iter().flat_map(|(_, _, keys)| keys) {
+        for key in chunk.iter().flat_map(|group| &group.keys) {
             exists.arg(key.as_slice());
         }
         let reply: RedisResult<u64> = exists.query_async(connection).await;

@@ -73,7 +73,7 @@ pub async fn authenticate(
     };
     let request = SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(name));
     let response: SaslHandshakeResponse = connection
-        .request(ApiKey::SaslHandshake, &request, (1, 1))
+        .request(ApiKey::SaslHandshake, &request, 1..=1)
         .await?;
     if response.error_code.is_err() {
         let message = format!(
@@ -115,7 +115,7 @@ async fn exchange_sasl_message(
 ) -> Result<String, TargetError> {
     let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
     let response: SaslAuthenticateResponse = connection
-        .request(ApiKey::SaslAuthenticate, &request, (0, 2))
+        .request(ApiKey::SaslAuthenticate, &request, 0..=2)
         .await?;
     if response.error_code.is_err() {
         let message =

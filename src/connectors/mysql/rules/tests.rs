@@ -1,6 +1,6 @@
 //! Tests rule validation, its error messages and the erasure order.
 
-use super::super::catalog::ForeignKeyRows;
+use super::super::catalog::{CatalogRows, ForeignKeyRows};
 use super::*;
 use domicile_api::rights_targets::{Comparison, ComparisonMode};
 use domicile_erasure::rule_graph::KeyConstraint;
@@ -264,7 +264,11 @@ fn catalog_orders_key_columns_and_matches_table_case() {
     let keys = [part(2, "y", "v"), part(1, "x", "w")];
     let catalog_snapshot = Catalog::new(
         &names,
-        [&tables, &[], &keys, &[]],
+        CatalogRows {
+            tables: &tables,
+            keys: &keys,
+            ..CatalogRows::default()
+        },
         &ForeignKeyRows::default(),
         "shop",
     );
@@ -283,7 +287,10 @@ fn catalog_orders_key_columns_and_matches_table_case() {
     assert!(
         Catalog::new(
             &names,
-            [&other, &[], &[], &[]],
+            CatalogRows {
+                tables: &other,
+                ..CatalogRows::default()
+            },
             &ForeignKeyRows::default(),
             "shop"
         )
