@@ -143,22 +143,10 @@ impl KafkaConnector {
         };
         subjects.iter().map(keys_for).collect()
     }
+}
 
-    /// Applies the timeout for a whole operation.
-    async fn with_timeout<T>(
-        &self,
-        operation: impl Future<Output = Result<T, TargetError>> + Send,
-    ) -> Result<T, TargetError> {
-        let timeout = self.limits.operation;
-        let result = tokio::time::timeout(timeout, Box::pin(operation)).await;
-        result.unwrap_or_else(|_| {
-            let message = format!(
-                "timed out after {}s reading the Kafka topics",
-                timeout.as_secs()
-            );
-            Err(TargetError::new(FailureReason::Timeout, message).mark_maybe_applied())
-        })
-    }
+fn timeout_message(seconds: u64) -> String {
+    format!("timed out after {seconds}s reading the Kafka topics")
 }
 
 /// Caches a client for the next operation.
@@ -210,7 +198,9 @@ impl Connector for KafkaConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.with_timeout(self.erase_subjects(subjects)).boxed()
+        self.limits
+            .with_timeout_message(self.erase_subjects(subjects), timeout_message)
+            .boxed()
     }
 
     fn probe<'a>(
@@ -218,7 +208,8 @@ impl Connector for KafkaConnector {
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.with_timeout(self.probe_subjects(subjects, erased))
+        self.limits
+            .with_timeout_message(self.probe_subjects(subjects, erased), timeout_message)
             .boxed()
     }
 
@@ -227,12 +218,15 @@ impl Connector for KafkaConnector {
         subject: Subject<'a>,
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.with_timeout(self.export_subject(subject, writer))
+        self.limits
+            .with_timeout_message(self.export_subject(subject, writer), timeout_message)
             .boxed()
     }
 
     fn check(&self) -> BoxFuture<'_, Result<Vec<Finding>, TargetError>> {
-        self.with_timeout(self.check_target()).boxed()
+        self.limits
+            .with_timeout_message(self.check_target(), timeout_message)
+            .boxed()
     }
 
     fn residue(&self) -> Option<Residue> {

@@ -331,21 +331,12 @@ impl NatsConnector {
             residue_until: bounded,
         })
     }
+}
 
-    /// Applies the timeout for a whole operation.
-    async fn with_timeout<T>(
-        &self,
-        operation: impl Future<Output = Result<T, TargetError>>,
-    ) -> Result<T, TargetError> {
-        let result = tokio::time::timeout(self.limits.operation, operation).await;
-        result.unwrap_or_else(|_| {
-            let message = format!(
-                "timed out after {}s searching the JetStream stream; use NATS subjects without wildcards where possible",
-                self.limits.operation.as_secs()
-            );
-            Err(TargetError::new(FailureReason::Timeout, message).mark_maybe_applied())
-        })
-    }
+fn timeout_message(seconds: u64) -> String {
+    format!(
+        "timed out after {seconds}s searching the JetStream stream; use NATS subjects without wildcards where possible"
+    )
 }
 
 /// Runs the tasks with bounded concurrency, and returns their results in order. Stops at the first
@@ -385,7 +376,9 @@ impl Connector for NatsConnector {
         &'a self,
         subjects: &'a [Subject<'a>],
     ) -> BoxFuture<'a, Result<SubjectResults<Evidence>, TargetError>> {
-        self.with_timeout(self.erase_subjects(subjects)).boxed()
+        self.limits
+            .with_timeout_message(self.erase_subjects(subjects), timeout_message)
+            .boxed()
     }
 
     fn probe<'a>(
@@ -393,7 +386,8 @@ impl Connector for NatsConnector {
         subjects: &'a [Subject<'a>],
         erased: &'a [Evidence],
     ) -> BoxFuture<'a, Result<SubjectResults<Presence>, TargetError>> {
-        self.with_timeout(self.probe_subjects(subjects, erased))
+        self.limits
+            .with_timeout_message(self.probe_subjects(subjects, erased), timeout_message)
             .boxed()
     }
 
@@ -402,7 +396,8 @@ impl Connector for NatsConnector {
         subject: Subject<'a>,
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>> {
-        self.with_timeout(self.export_subject(subject, writer))
+        self.limits
+            .with_timeout_message(self.export_subject(subject, writer), timeout_message)
             .boxed()
     }
 
