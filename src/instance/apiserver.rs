@@ -22,7 +22,6 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Client;
 use kube::api::{Api, PostParams};
 use kube::runtime::watcher;
-use rand::Rng as _;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -31,11 +30,14 @@ use self::store_view::StatusPatch;
 use self::writer::StatusWriter;
 use super::config::InstanceConfig;
 use domicile_api::{PrivacyDataStore, names};
+use domicile_shared::backoff::Backoff;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The watch is restarted at this interval. A dead connection is detected slightly later.
 const WATCH_TIMEOUT_SECONDS: u32 = 45;
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+/// Has jitter, so that instances that lost the same API server do not all reconnect at once.
+const RETRY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(250), Duration::from_secs(10)).with_jitter();
 /// Interval at which an unchanged EndpointSlice is read again, in case another client has emptied
 /// it.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
@@ -118,7 +120,7 @@ async fn run(
     store_rx: watch::Receiver<StoreView>,
     desired: watch::Receiver<Option<StatusPatch>>,
 ) {
-    let mut backoff = Backoff::default();
+    let mut backoff = RETRY_BACKOFF;
     let client = loop {
         match create_client().await {
             Ok(client) => break client,
@@ -161,7 +163,7 @@ async fn watch_store(
     let config = watcher::Config::default()
         .fields(&selector)
         .timeout(WATCH_TIMEOUT_SECONDS);
-    let mut backoff = Backoff::default();
+    let mut backoff = RETRY_BACKOFF;
     loop {
         let mut events = watcher(stores.clone(), config.clone()).boxed();
         loop {
@@ -201,23 +203,4 @@ async fn watch_store(
 /// Formats an error and truncates it, because it may embed a whole object.
 fn truncate_error(error: &impl std::fmt::Display) -> String {
     error.to_string().chars().take(300).collect()
-}
-
-#[derive(Default)]
-struct Backoff(Duration);
-
-impl Backoff {
-    fn reset(&mut self) {
-        self.0 = Duration::ZERO;
-    }
-
-    fn next_delay(&mut self) -> Duration {
-        self.0 = (self.0 * 2).clamp(Duration::from_millis(250), MAX_BACKOFF);
-        // Add jitter, so that instances that lost the same API server do not all reconnect at once.
-        self.0.mul_f64(rand::rng().random_range(0.5..1.0))
-    }
-
-    async fn wait(&mut self) {
-        tokio::time::sleep(self.next_delay()).await;
-    }
 }

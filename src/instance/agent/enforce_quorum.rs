@@ -8,11 +8,12 @@ use anyhow::{Context as _, bail};
 use tokio::time::sleep;
 
 use super::postgres::{IN_RECOVERY_SQL, LocalPostgres};
+use crate::postgres::procfs;
 use crate::postgres::session::Session;
 use crate::postgres::settings;
-use crate::postgres::{procfs, wal};
 use crate::replication::synchronous_standbys;
 use domicile_failover::{Lsn, SyncQuorum};
+use domicile_shared::lsn::parse_lsn;
 
 /// Interval between checks whether PostgreSQL has loaded the new setting.
 const RELOAD_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -69,7 +70,7 @@ impl LocalPostgres {
             }
         }
         let position: String = session.query_one(WAL_END_SQL).await?.try_get(0)?;
-        wal::parse_lsn(&position).context("failed to parse the LSN that PostgreSQL returned")
+        parse_lsn(&position).context("failed to parse the LSN that PostgreSQL returned")
     }
 }
 

@@ -27,10 +27,13 @@ use crate::postgres::wal;
 use crate::replication::relay::{LocalWalEnd, Relay};
 use crate::replication::wal_receiver;
 use domicile_failover::Lsn;
+use domicile_shared::backoff::Backoff;
+use domicile_shared::lsn::parse_lsn;
 use domicile_shared::tls::Certificate;
 
 /// Poll interval for state changes that take a few milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
+const REPLAY_POLL_BACKOFF: Backoff = Backoff::new(POLL_INTERVAL, Duration::from_millis(20));
 /// How long the WAL receiver may take to stop before PostgreSQL is stopped instead.
 const RECEIVER_STOP_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long a vote waits for received WAL to be replayed. After that, the vote is sent without a
@@ -234,7 +237,7 @@ impl LocalPostgres {
     /// Waits until a standby without an upstream has replayed all its WAL, and returns the replay
     /// LSN. Fails if PostgreSQL is not a standby.
     pub async fn wait_for_replay(&self) -> anyhow::Result<Lsn> {
-        let mut backoff = POLL_INTERVAL;
+        let mut backoff = REPLAY_POLL_BACKOFF;
         loop {
             let (recovering, idle, replayed) = {
                 let mut session_guard = self.session.lock().await;
@@ -244,7 +247,7 @@ impl LocalPostgres {
                 (
                     row.try_get::<_, bool>(0)?,
                     row.try_get::<_, bool>(1)?,
-                    wal::parse_lsn(&replayed)
+                    parse_lsn(&replayed)
                         .context("failed to parse the LSN that PostgreSQL returned")?,
                 )
             };
@@ -254,8 +257,7 @@ impl LocalPostgres {
             if idle {
                 return Ok(replayed);
             }
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(Duration::from_millis(20));
+            backoff.wait().await;
         }
     }
 
@@ -265,7 +267,7 @@ impl LocalPostgres {
         let session = self.ensure_session(&mut session_guard).await?;
         let row = session.query_one(RECEIVED_LSN_SQL).await?;
         let text: String = row.try_get(0)?;
-        wal::parse_lsn(&text).context("failed to parse the LSN that PostgreSQL returned")
+        parse_lsn(&text).context("failed to parse the LSN that PostgreSQL returned")
     }
 
     /// Configures the standby to stream from `upstream`, through the relay if the upstream is
@@ -377,11 +379,11 @@ impl LocalPostgres {
         let mut status = ReplicationStatus::default();
         for row in session.query_all(STANDBY_POSITIONS_SQL).await? {
             let position: String = row.try_get(0)?;
-            status.position = wal::parse_lsn(&position)
-                .context("failed to parse the LSN that PostgreSQL returned")?;
+            status.position =
+                parse_lsn(&position).context("failed to parse the LSN that PostgreSQL returned")?;
             let name: Option<String> = row.try_get(1)?;
             let flushed: Option<String> = row.try_get(2)?;
-            if let (Some(name), Some(flushed)) = (name, flushed.and_then(|f| wal::parse_lsn(&f))) {
+            if let (Some(name), Some(flushed)) = (name, flushed.and_then(|f| parse_lsn(&f))) {
                 status.flushed.insert(name, flushed);
             }
         }

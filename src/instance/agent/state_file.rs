@@ -94,7 +94,7 @@ impl StateFile {
         if body.len() + DIGEST_HEX_LEN + 2 > FILE_SIZE {
             bail!("the election state exceeds the size of its file");
         }
-        let mut bytes = sha256_hex(&body).into_bytes();
+        let mut bytes = hex::encode(Sha256::digest(&body)).into_bytes();
         bytes.push(b'\n');
         bytes.extend_from_slice(&body);
         bytes.push(b'\n');
@@ -111,13 +111,6 @@ impl StateFile {
         self.seq = seq;
         Ok(())
     }
-}
-
-fn sha256_hex(body: &[u8]) -> String {
-    Sha256::digest(body)
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect()
 }
 
 /// Extends the file to its full size, so that later writes need no free space.
@@ -158,7 +151,7 @@ fn read_state_file(path: &Path) -> anyhow::Result<FileContent> {
         return Ok(FileContent::Blank);
     }
     let body = lines.next().unwrap_or_default();
-    if sha256_hex(body).as_bytes() != digest {
+    if hex::encode(Sha256::digest(body)).as_bytes() != digest {
         return Ok(FileContent::Torn);
     }
     Ok(
@@ -208,7 +201,7 @@ mod tests {
             r#"{{"seq":7,"state":{{"promised":3001,"coordinator":"s-2/b","configuration":{{"term":3000,"version":2,"primary":"s-1/a","voters":["s-1/a","s-2/b"],"witness":null,"sync":{{"members":["s-2/b"],"acks":1}},"durability":"Required","may_be_primary":["s-1/a"]}},"rebuilding":true,"history":[{}]}}}}"#,
             eras.join(",")
         );
-        let text = format!("{}\n{body}\n", sha256_hex(body.as_bytes()));
+        let text = format!("{}\n{body}\n", hex::encode(Sha256::digest(body.as_bytes())));
         std::fs::write(dir.path().join(FILE_NAMES[0]), text).unwrap();
         let (file, last) = StateFile::open(dir.path()).unwrap();
         let last = last.unwrap();

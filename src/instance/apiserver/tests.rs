@@ -67,15 +67,6 @@ fn own_fields_exclude_operator_fields() {
     assert_eq!((own.region, own.node, own.ready), (None, None, Some(true)));
 }
 
-#[test]
-fn backoff_grows_up_to_maximum() {
-    let mut backoff = Backoff::default();
-    for _ in 0..20 {
-        assert!(backoff.next_delay() <= MAX_BACKOFF);
-    }
-    assert!(backoff.next_delay() >= MAX_BACKOFF / 2);
-}
-
 /// A fake API server that holds one object, accepts status patches, and records all requests.
 #[derive(Default)]
 struct FakeApiServer {

@@ -18,7 +18,7 @@ use tracing::{debug, warn};
 
 use super::endpoint_slices::sync_slice;
 use super::store_view::{self, Endpoints, StatusPatch};
-use super::{Backoff, REQUEST_TIMEOUT, RESYNC_INTERVAL, StoreView, truncate_error};
+use super::{REQUEST_TIMEOUT, RESYNC_INTERVAL, RETRY_BACKOFF, StoreView, truncate_error};
 use crate::config::InstanceConfig;
 use crate::manager::readiness;
 use domicile_api::privacy_data_store::{
@@ -88,7 +88,7 @@ impl StatusWriter {
         mut desired: watch::Receiver<Option<StatusPatch>>,
         mut store: watch::Receiver<StoreView>,
     ) {
-        let mut backoff = Backoff::default();
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let patch = desired.borrow_and_update().clone();
             let view = store.borrow_and_update().clone();

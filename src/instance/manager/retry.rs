@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use tracing::error;
 
 use crate::config::InstanceTiming;
+use domicile_shared::backoff::Backoff;
 
 /// Consecutive failures and the current backoff.
 #[derive(Default)]
@@ -21,10 +22,7 @@ impl RetryState {
     /// Records a failure and doubles the delay before the next attempt, up to the maximum.
     pub(super) fn record_failure(&mut self, reason: String, timing: &InstanceTiming) {
         self.failures = self.failures.saturating_add(1);
-        let delay = timing
-            .backoff
-            .saturating_mul(1u32.checked_shl(self.failures - 1).unwrap_or(u32::MAX))
-            .min(timing.backoff_max);
+        let delay = Backoff::new(timing.backoff, timing.backoff_max).delay_after(self.failures);
         error!(
             failures = self.failures,
             error = %reason,
@@ -85,7 +83,7 @@ mod tests {
             assert!(delay > Duration::from_secs(seconds - 50), "{delay:?}");
             assert!(delay <= Duration::from_secs(seconds), "{delay:?}");
         }
-        retry.delay_retry("the lease was over", &timing);
+        retry.delay_retry("the lease expired", &timing);
         assert!(retry.remaining_delay().unwrap() <= timing.backoff);
         assert_eq!(
             retry.failures, 4,

@@ -3,15 +3,14 @@
 //! A peer is reported as down only after it has closed or refused a connection and a confirming
 //! dial has failed too. A timeout alone never causes that report.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng as _;
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_rustls::client::TlsStream;
 use tracing::{debug, info};
 
@@ -21,18 +20,22 @@ use super::dial::{
 };
 use super::peer::Peer;
 use super::{PeerEvent, SharedState};
+use domicile_shared::backoff::Backoff;
 
 /// The minimum time between two `Down` events for the same outage.
 const DOWN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection that lasts this long resets the backoff. After a shorter one, the next dial is
 /// delayed.
 const STABLE_CONNECTION_AGE: Duration = Duration::from_secs(1);
-/// The maximum time between the starts of two dials, provided that the first has failed by then.
-const MAX_DIAL_BACKOFF: Duration = Duration::from_millis(500);
+/// The time between the starts of two dials, provided that the first has failed by then. It has
+/// jitter, so that instances that lost the same peer do not redial in lockstep.
+const DIAL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_millis(500)).with_jitter();
 /// How long after the start of an outage an unreachable peer is redialed without a gap.
 const FAST_REDIAL_PERIOD: Duration = Duration::from_secs(60);
-/// The maximum delay between attempts to replace a working connection.
-const MAX_RENEWAL_BACKOFF: Duration = Duration::from_secs(30);
+/// The delay between attempts to replace a working connection.
+const RENEWAL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(50), Duration::from_secs(30)).with_jitter();
 
 /// Why a connection ended.
 enum Disconnect {
@@ -40,26 +43,6 @@ enum Disconnect {
     ClosedByPeer(String),
     /// A timeout or another error after which the peer may still be running.
     Unreachable(String),
-}
-
-/// Exponential backoff with jitter, starting at 50 ms.
-struct Backoff {
-    next: Duration,
-    max: Duration,
-}
-
-impl Backoff {
-    fn new(max: Duration) -> Self {
-        let next = Duration::from_millis(50);
-        Self { next, max }
-    }
-
-    fn next_delay(&mut self) -> Duration {
-        let delay = self.next;
-        self.next = (delay * 2).min(self.max);
-        // Add jitter, so that instances that lost the same peer do not redial in lockstep.
-        delay.mul_f64(rand::rng().random_range(0.75..1.25))
-    }
 }
 
 /// Maintains a connection to the peer until the task is aborted.
@@ -87,7 +70,7 @@ struct Dialer {
 
 impl Dialer {
     async fn run(&mut self) {
-        let mut backoff = Backoff::new(MAX_DIAL_BACKOFF);
+        let mut backoff = DIAL_BACKOFF;
         // Log at info level only once per outage.
         let mut outage_logged = false;
         let mut unreachable_since = Instant::now();
@@ -171,14 +154,14 @@ impl Dialer {
             let disconnect = self.run_connection(connection).await;
             let was_stable = started_at.elapsed() >= STABLE_CONNECTION_AGE;
             if was_stable {
-                *backoff = Backoff::new(MAX_DIAL_BACKOFF);
+                backoff.reset();
             }
             match disconnect {
                 Disconnect::ClosedByPeer(reason) => {
                     if !was_stable {
                         // Avoid a busy loop if two instances keep dropping each other's
                         // connections.
-                        sleep(backoff.next_delay()).await;
+                        backoff.wait().await;
                     }
                     match self.confirm_by_redial().await {
                         Ok(next) => {
@@ -243,7 +226,7 @@ impl Dialer {
     async fn run_connection(&mut self, mut connection: PeerConnection) -> Disconnect {
         let (shared, peer) = (self.shared.clone(), self.peer.clone());
         let mut identity = shared.identity.clone();
-        let mut backoff = Backoff::new(MAX_RENEWAL_BACKOFF);
+        let mut backoff = RENEWAL_BACKOFF;
         let mut renewal_requested = false;
         let mut not_before = Instant::now();
         let mut renewal: Option<Renewal> = None;
@@ -291,7 +274,7 @@ impl Dialer {
                             renewal_requested = false;
                             // Rate-limit renewals, in case the peer keeps requesting them.
                             not_before = Instant::now() + STABLE_CONNECTION_AGE;
-                            backoff = Backoff::new(MAX_RENEWAL_BACKOFF);
+                            backoff.reset();
                         }
                         Err(error) => {
                             debug!(
@@ -346,15 +329,16 @@ async fn flush_outbox(
 }
 
 fn classify_io_error(e: &io::Error) -> Disconnect {
-    use io::ErrorKind as Kind;
     match e.kind() {
         // The stream ended without a TLS `close_notify`, as it does when the process is killed.
-        Kind::UnexpectedEof => Disconnect::ClosedByPeer(CLOSED_BY_PEER.to_owned()),
-        Kind::ConnectionReset
-        | Kind::ConnectionAborted
-        | Kind::ConnectionRefused
-        | Kind::BrokenPipe
-        | Kind::WriteZero => Disconnect::ClosedByPeer(format!("the connection was closed: {e}")),
+        ErrorKind::UnexpectedEof => Disconnect::ClosedByPeer(CLOSED_BY_PEER.to_owned()),
+        ErrorKind::ConnectionReset
+        | ErrorKind::ConnectionAborted
+        | ErrorKind::ConnectionRefused
+        | ErrorKind::BrokenPipe
+        | ErrorKind::WriteZero => {
+            Disconnect::ClosedByPeer(format!("the connection was closed: {e}"))
+        }
         // A kernel timeout, an unreachable error from a router, or a TLS-level rejection.
         _ => Disconnect::Unreachable(e.to_string()),
     }

@@ -12,8 +12,8 @@ use anyhow::{Context as _, anyhow, bail};
 use tokio::process::Command;
 
 use super::reaper::ChildRegistry;
-use super::wal;
 use domicile_failover::Lsn;
+use domicile_shared::lsn::parse_lsn;
 
 pub const SUPPORTED_MAJOR_VERSIONS: std::ops::RangeInclusive<u32> = 15..=18;
 
@@ -276,7 +276,7 @@ fn control_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 fn parse_min_recovery_point(text: &str) -> Option<(u32, Lsn)> {
     let timeline = control_field(text, "Min recovery ending loc's timeline:")?;
     let end = control_field(text, "Minimum recovery ending location:")?;
-    Some((timeline.parse().ok()?, wal::parse_lsn(end)?))
+    Some((timeline.parse().ok()?, parse_lsn(end)?))
 }
 
 /// Returns the later of the recovery and checkpoint timelines, because a standby can be ahead of

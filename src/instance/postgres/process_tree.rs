@@ -24,9 +24,14 @@ use anyhow::{Context as _, bail};
 use nix::sys::signal::Signal;
 
 use super::procfs::{self, ProcessId, ProcessStat};
+use domicile_shared::backoff::Backoff;
 
 /// How long PostgreSQL gets to exit after SIGQUIT before it is killed.
 const SIGQUIT_GRACE_PERIOD: Duration = Duration::from_millis(300);
+/// Delays between checks while PostgreSQL exits by itself.
+const EXIT_POLL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(10));
+const KILL_ROUND_INTERVAL: Duration = Duration::from_millis(2);
 /// After this many rounds, a postmaster that has not stopped (because it is blocked on disk I/O) is
 /// killed anyway.
 const MAX_ROUNDS_BEFORE_KILL: u32 = 5;
@@ -183,7 +188,8 @@ async fn terminate(
         let result = tree.postmaster.signal(Signal::SIGQUIT);
         result.context("failed to send SIGQUIT to PostgreSQL")?;
     }
-    let mut delay = Duration::from_millis(1);
+    let mut backoff = EXIT_POLL_BACKOFF;
+    let mut delay = backoff.next_delay();
     loop {
         if live.is_empty() {
             return Ok(started_at.elapsed());
@@ -200,12 +206,12 @@ async fn terminate(
         // children.
         tokio::time::sleep(delay).await;
         live = if started_at.elapsed() < grace_period && tree.postmaster.is_alive() {
-            delay = (delay * 2).min(Duration::from_millis(10));
+            delay = backoff.next_delay();
             tree.live_processes()
         } else {
             // Also kill if the postmaster has exited and left orphans, because nothing else will
             // stop them.
-            delay = Duration::from_millis(2);
+            delay = KILL_ROUND_INTERVAL;
             tree.kill_round()
         }
         .context("failed to kill the PostgreSQL processes")?;

@@ -46,6 +46,7 @@ use super::wal;
 use crate::peers;
 use domicile_api::names::REPLICATION_ROLE;
 use domicile_failover::{Era, EraHistory, Lsn};
+use domicile_shared::lsn::{format_lsn, parse_lsn};
 use domicile_shared::{files, tls};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -185,8 +186,8 @@ async fn try_rewind(
         &RewindState::Done,
     )?;
     info!(
-        from = wal::format_lsn(replay_start),
-        to = wal::format_lsn(end_lsn),
+        from = format_lsn(replay_start),
+        to = format_lsn(end_lsn),
         kept = missing.len(),
         "rewound the data directory; PostgreSQL will replay WAL from the last common checkpoint"
     );
@@ -433,7 +434,7 @@ fn parse_backup_label(label: &str) -> Option<(u32, Lsn)> {
     let (lsn, file) = line.split_once(" (file ")?;
     Some((
         u32::from_str_radix(file.get(..8)?, 16).ok()?,
-        wal::parse_lsn(lsn)?,
+        parse_lsn(lsn)?,
     ))
 }
 
@@ -541,7 +542,7 @@ mod tests {
         for path in [name(1, 4), name(2, 4), name(2, 5)] {
             std::fs::write(pg_wal.join(path), "theirs").unwrap();
         }
-        let switch_lsn = wal::format_lsn(4 * SEGMENT_SIZE + 7);
+        let switch_lsn = format_lsn(4 * SEGMENT_SIZE + 7);
         std::fs::write(
             pg_wal.join("00000002.history"),
             format!("1\t{switch_lsn}\tno\n"),

@@ -217,7 +217,7 @@ pub fn render(input: &ConfigurationInput<'_>) -> String {
 #[must_use]
 pub fn append_fingerprint(mut text: String) -> (String, String) {
     let digest = Sha256::digest(text.as_bytes());
-    let fingerprint: String = digest.iter().take(8).map(|b| format!("{b:02x}")).collect();
+    let fingerprint = hex::encode(&digest[..8]);
     let _ = writeln!(text, "{FINGERPRINT_SETTING} = {}", quote(&fingerprint));
     (text, fingerprint)
 }

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use domicile_failover::Lsn;
 use domicile_shared::files;
+use domicile_shared::lsn::parse_lsn;
 
 const DB_SHUTDOWNED: u32 = 1;
 const DB_SHUTDOWNED_IN_RECOVERY: u32 = 2;
@@ -126,21 +127,6 @@ pub fn has_valid_page_addresses(bytes: &[u8], lsn: Lsn) -> bool {
             })
 }
 
-/// Formats an LSN in PostgreSQL's `X/X` notation.
-#[must_use]
-pub fn format_lsn(lsn: Lsn) -> String {
-    format!("{:X}/{:X}", lsn >> 32, lsn & 0xFFFF_FFFF)
-}
-
-/// Parses an LSN in PostgreSQL's `X/X` notation.
-#[must_use]
-pub fn parse_lsn(text: &str) -> Option<Lsn> {
-    let (high, low) = text.split_once('/')?;
-    let high = u64::from_str_radix(high, 16).ok()?;
-    let low = u64::from_str_radix(low, 16).ok()?;
-    (low <= 0xFFFF_FFFF && high <= 0xFFFF_FFFF).then_some((high << 32) | low)
-}
-
 /// The ancestors of a timeline, oldest first, each with its switch point to the next timeline.
 pub type TimelineHistory = Vec<(u32, Lsn)>;
 
@@ -191,15 +177,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats_segment_names_and_lsns() {
+    fn formats_segment_names() {
         let segment_bytes = 16 << 20;
         assert_eq!(
             segment_name(2, 0x1_0300_0028, segment_bytes),
             "000000020000000100000003"
         );
-        assert_eq!(parse_lsn("1/3000028"), Some(0x1_0300_0028));
-        assert_eq!(parse_lsn("1"), None);
-        assert_eq!(format_lsn(0x1_0300_0028), "1/3000028");
     }
 
     #[test]

@@ -26,6 +26,7 @@ use crate::postgres::reaper::ChildRegistry;
 use crate::postgres::wal;
 use domicile_failover::Lsn;
 use domicile_shared::files;
+use domicile_shared::lsn::parse_lsn;
 
 /// Timeout for running `pg_waldump` on one segment.
 const WALDUMP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -182,7 +183,7 @@ fn parse_waldump_end(text: &str) -> Option<Lsn> {
         .lines()
         .find_map(|l| l.strip_prefix("WAL statistics between "))?;
     let (_, end) = line.split_once(" and ")?;
-    wal::parse_lsn(end.trim_end_matches(':'))
+    parse_lsn(end.trim_end_matches(':'))
 }
 
 #[cfg(test)]

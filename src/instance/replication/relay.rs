@@ -63,6 +63,7 @@ use tracing::{debug, info, warn};
 use crate::peers;
 use crate::postgres::conninfo::Upstream;
 use crate::postgres::wal;
+use domicile_shared::lsn::format_lsn;
 use domicile_shared::tls::{self, Certificate};
 pub use proxy::LocalWalEnd;
 use proxy::RouteState;
@@ -201,7 +202,7 @@ impl Relay {
         }
         info!(
             upstream = upstream.name,
-            end = local_end.map(|l| wal::format_lsn(l.lsn)),
+            end = local_end.map(|l| format_lsn(l.lsn)),
             begins = local_end.and_then(|l| l.next_timeline),
             "this standby is streaming through the replication relay, a local proxy for its connection to a distant upstream"
         );

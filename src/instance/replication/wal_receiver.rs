@@ -45,7 +45,11 @@ use crate::postgres::conninfo::{self, Downstream, Upstream};
 use crate::postgres::process_kind::{ProcessKind, children, classify_process, is_client_backend};
 use crate::postgres::procfs::{self, ProcessId};
 use crate::postgres::settings;
+use domicile_shared::backoff::Backoff;
 use domicile_shared::{files, tls};
+
+const EXIT_POLL_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 
 /// Configures the standby to stream from `upstream`. Takes effect at the next reload. `major` is
 /// the database cluster's major version.
@@ -141,7 +145,7 @@ pub async fn detach(
     if !postmaster.is_alive() {
         bail!("PostgreSQL exited while it was being detached from its upstream");
     }
-    let mut backoff = Duration::from_millis(1);
+    let mut backoff = EXIT_POLL_BACKOFF;
     let mut candidates = children.clone();
     let mut needs_second_pass = true;
     loop {
@@ -162,8 +166,7 @@ pub async fn detach(
         }
         // Poll, because the receivers are not children of this process and cannot be waited for.
         // They exit quickly.
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(Duration::from_millis(20));
+        backoff.wait().await;
     }
 }
 

@@ -10,8 +10,8 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use jiff::Timestamp;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use crate::postgres::wal;
 use domicile_failover::Lsn;
+use domicile_shared::lsn::{format_lsn, parse_lsn};
 
 /// Limits a single frame, not the stream. The largest expected frame is a timeline history.
 pub const MAX_FRAME_SIZE: usize = 4 << 20;
@@ -159,7 +159,7 @@ fn parse_start_replication<'a>(
         tokens.next()?;
     }
     let _ = tokens.next_if_eq(&"PHYSICAL");
-    let lsn = wal::parse_lsn(tokens.next()?)?;
+    let lsn = parse_lsn(tokens.next()?)?;
     if tokens.next()? != "TIMELINE" {
         return None;
     }
@@ -231,7 +231,7 @@ pub fn encode_copy_done() -> Bytes {
 /// Encodes the result that follows CopyDone: the timeline ended at `lsn`, where `next_timeline`
 /// starts.
 pub fn encode_end_of_timeline(next_timeline: u32, lsn: Lsn) -> Bytes {
-    let (next_timeline, lsn) = (next_timeline.to_string(), wal::format_lsn(lsn));
+    let (next_timeline, lsn) = (next_timeline.to_string(), format_lsn(lsn));
     let row = [
         ("next_tli", INT8, Some(&next_timeline[..])),
         ("next_tli_startpos", TEXT, Some(&lsn[..])),
@@ -241,7 +241,7 @@ pub fn encode_end_of_timeline(next_timeline: u32, lsn: Lsn) -> Bytes {
 
 /// Encodes the response to `IDENTIFY_SYSTEM`.
 pub fn encode_identify_system(system_identifier: &str, timeline: u32, lsn: Lsn) -> Bytes {
-    let (timeline, lsn) = (timeline.to_string(), wal::format_lsn(lsn));
+    let (timeline, lsn) = (timeline.to_string(), format_lsn(lsn));
     let row = [
         ("systemid", TEXT, Some(system_identifier)),
         ("timeline", INT8, Some(&timeline[..])),

@@ -17,6 +17,7 @@ use super::protocol::{self, Frame, ReplicationCommand};
 use super::session::RelaySession;
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn, held_eras};
+use domicile_shared::lsn::{format_lsn, parse_lsn};
 
 /// The end of a standby's local WAL, which is a prefix of its upstream's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -285,7 +286,7 @@ where
                 let local_end = prefetched.local_end;
                 self.prefetched = None;
                 let segment = self.local_segment_path(lsn, local_end).with_context(|| {
-                    let (lsn, end) = (wal::format_lsn(lsn), wal::format_lsn(local_end.lsn));
+                    let (lsn, end) = (format_lsn(lsn), format_lsn(local_end.lsn));
                     format!("the WAL receiver asked to stream from {lsn}, but the local WAL ends at {end}")
                 })?;
                 self.receiver
@@ -376,7 +377,7 @@ where
             ensure!(
                 wal::has_valid_page_addresses(chunk, lsn),
                 "WAL segment {name} is incomplete before {}",
-                wal::format_lsn(end)
+                format_lsn(end)
             );
             self.receiver
                 .write_all(&protocol::encode_xlog_data(lsn, end, chunk))
@@ -446,7 +447,7 @@ where
                 let text = |bytes: Vec<u8>| String::from_utf8(bytes).ok();
                 Some((
                     text(next_timeline)?.parse::<u32>().ok()?,
-                    wal::parse_lsn(&text(lsn)?)?,
+                    parse_lsn(&text(lsn)?)?,
                 ))
             });
         let Some((next_timeline, lsn)) = next_timeline else {
@@ -482,7 +483,7 @@ fn start_replication_command(route: &RouteState, lsn: Lsn, timeline: u32) -> Str
     };
     format!(
         "START_REPLICATION {slot}{} TIMELINE {timeline}",
-        wal::format_lsn(lsn)
+        format_lsn(lsn)
     )
 }
 
@@ -521,9 +522,9 @@ async fn read_prefetched<S: AsyncRead + AsyncWrite + Unpin>(
         switch_point == (local_end.timeline, local_end.lsn),
         "the upstream forked from timeline {} at {}, but the local WAL ends on timeline {} at {}",
         switch_point.0,
-        wal::format_lsn(switch_point.1),
+        format_lsn(switch_point.1),
         local_end.timeline,
-        wal::format_lsn(local_end.lsn)
+        format_lsn(local_end.lsn)
     );
     Ok(PrefetchedResponses {
         timeline,

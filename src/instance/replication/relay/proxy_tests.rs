@@ -18,6 +18,7 @@ use super::proxy::{self, LocalWalEnd, RouteState};
 use super::session::RelaySession;
 use crate::postgres::wal;
 use domicile_failover::{Era, Lsn};
+use domicile_shared::lsn::format_lsn;
 
 /// The WAL segment size in these tests: eight pages.
 const SEGMENT_SIZE: u64 = 64 << 10;
@@ -180,7 +181,7 @@ impl ProxyFixture {
     async fn expect_prefetch(&mut self, end: Lsn, history: &[u8]) {
         self.upstream.expect_query("IDENTIFY_SYSTEM").await;
         self.upstream.expect_query("TIMELINE_HISTORY 2").await;
-        let end = wal::format_lsn(end);
+        let end = format_lsn(end);
         let start = format!("START_REPLICATION SLOT \"s_2\" {end} TIMELINE 2");
         self.upstream.expect_query(&start).await;
         self.upstream.send(&identity_response()).await;
@@ -402,7 +403,7 @@ async fn streams_missing_wal_to_early_receiver() {
     fixture.route.local_end.set(Some(lagging)).unwrap();
     let start_at_local_end = format!(
         "START_REPLICATION SLOT \"s_2\" {} TIMELINE 1",
-        wal::format_lsn(LOCAL_END)
+        format_lsn(LOCAL_END)
     );
     fixture.upstream.expect_query(&start_at_local_end).await;
     fixture.receiver.expect_frames("W").await;
@@ -417,7 +418,7 @@ async fn streams_missing_wal_to_early_receiver() {
 #[tokio::test]
 async fn serves_whole_segment_or_nothing_at_segment_boundary() {
     for start_lsn in [SEGMENT_START, SEGMENT_START + SEGMENT_SIZE] {
-        let start_lsn_text = wal::format_lsn(start_lsn);
+        let start_lsn_text = format_lsn(start_lsn);
         let mut fixture = ProxyFixture::new(Some(local_end_at(SEGMENT_START + SEGMENT_SIZE))).await;
         let segment = fixture.write_segment();
         let history = history_response("1\t0/3010000\tx\n");
