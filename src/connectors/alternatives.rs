@@ -1,7 +1,7 @@
 //! Records in the evidence which rules did not apply to a request.
 //!
-//! A request may carry only one of several alternative identifiers. Data that only the others would find is not searched, and a proof
-//! must not suggest otherwise.
+//! A request may carry only one of several alternative identifiers. Data that only the others would
+//! find is not searched, and a proof must not suggest otherwise.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;

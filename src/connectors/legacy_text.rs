@@ -1,8 +1,9 @@
 //! The texts that earlier releases gave to the omissions of these connectors.
 //!
-//! These texts are frozen. An entry of `spec.acceptedOmissions` can name an omission by its whole text, so changing one character
-//! would void existing acceptances and keep requests open after an upgrade. The texts are only matched, never displayed. A new kind
-//! of omission needs no entry here.
+//! These texts are frozen. An entry of `spec.acceptedOmissions` can name an omission by its whole
+//! text, so changing one character would void existing acceptances and keep requests open after an
+//! upgrade. The texts are only matched, never displayed. A new kind of omission needs no entry
+//! here.
 
 use crate::collateral_loss::CollateralLoss;
 
@@ -73,7 +74,8 @@ pub fn gridfs_chunks(name: &str, bucket: &str) -> String {
     )
 }
 
-/// NATS: the server refused to list the streams. `error` is the current message, which identifies the earlier one.
+/// NATS: the server refused to list the streams. `error` is the current message, which identifies
+/// the earlier one.
 pub fn unlisted_streams(stream: &str, error: &str) -> String {
     let cause = if error.contains("_INBOX.>") {
         "the server doesn't let the URL's user hear answers: allow it to subscribe to _INBOX.>"

@@ -5,9 +5,11 @@
 //! that all connectors share are in the `domicile-erasure` crate. The other modules here are:
 //!
 //! - `templates`: name templates for targets that address data by key, NATS subject or object name
-//! - `shared_documents`: checks for rules that would erase other data subjects' data from document
-//!   databases
+//! - `shared_documents` and `collateral_loss`: checks for rules that would erase other data
+//!   subjects' data from document databases
 //! - `withholding`: the export filter that wraps every connector
+//! - `alternatives`: a wrapper that records in the evidence which rules did not apply to a request
+//! - `legacy_text`: the frozen texts by which omissions were accepted in earlier releases
 //!
 //! See docs/dev/worker.md for how to add a connector. Every connector must pass the suite in
 //! tests/rights/connectors.
@@ -71,15 +73,18 @@ pub fn build_connector(
             credentials_dir,
             limits,
         )?),
-        System::OpenSearch { erase } => Box::new(opensearch::OpenSearch::new(
+        System::OpenSearch { erase } => Box::new(opensearch::OpenSearchConnector::new(
             target,
             erase,
             credentials_dir,
             limits,
         )?),
-        System::Redis { keys } => {
-            Box::new(redis::Redis::new(target, keys, credentials_dir, limits)?)
-        }
+        System::Redis { keys } => Box::new(redis::RedisConnector::new(
+            target,
+            keys,
+            credentials_dir,
+            limits,
+        )?),
         System::Nats {
             stream,
             subjects,
@@ -98,8 +103,13 @@ pub fn build_connector(
             credentials_dir,
             limits,
         )?),
-        System::S3(location) => Box::new(s3::S3::new(target, location, credentials_dir, limits)?),
-        System::Webhook(service) => Box::new(webhook::Webhook::new(
+        System::S3(location) => Box::new(s3::S3Connector::new(
+            target,
+            location,
+            credentials_dir,
+            limits,
+        )?),
+        System::Webhook(service) => Box::new(webhook::WebhookConnector::new(
             target,
             service,
             credentials_dir,

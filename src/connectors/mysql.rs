@@ -187,8 +187,8 @@ impl MySqlConnector {
             .await
     }
 
-    /// Reads the listed tables and those in `names` from the catalog, and resolves the rules against them. The foreign keys of
-    /// other tables may be up to `max_age` old.
+    /// Reads the listed tables and those in `names` from the catalog, and resolves the rules
+    /// against them. The foreign keys of other tables may be up to `max_age` old.
     async fn resolve_with_catalog(
         &self,
         connection: &mut MySqlConnection,

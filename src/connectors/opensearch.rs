@@ -44,7 +44,7 @@ use domicile_ledger::workflow_file::Target;
 use domicile_shared::target_error::TargetError;
 
 /// The connector for one cluster.
-pub struct OpenSearch {
+pub struct OpenSearchConnector {
     /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     rules: Vec<IndexErasure>,
@@ -64,7 +64,7 @@ struct BatchMember {
     failure: Option<TargetError>,
 }
 
-impl OpenSearch {
+impl OpenSearchConnector {
     /// Creates the connector without connecting. Fails if a rule would match every document or miss
     /// part of a data subject's data.
     pub fn new(
@@ -297,7 +297,7 @@ fn collect_results<T>(
     merge_results(failures, results)
 }
 
-impl Connector for OpenSearch {
+impl Connector for OpenSearchConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],

@@ -44,7 +44,7 @@ const RUN_ID_KEY: &str = "server";
 const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The connector for one Redis or Valkey server.
-pub struct Redis {
+pub struct RedisConnector {
     /// The directory that holds `url` and optionally `ca.crt`.
     credentials: PathBuf,
     templates: Vec<Template>,
@@ -57,7 +57,7 @@ pub struct Redis {
     snapshot_requested_at: Mutex<Option<Instant>>,
 }
 
-impl Redis {
+impl RedisConnector {
     /// Creates the connector without connecting. Fails if a key template is invalid.
     pub fn new(
         target: &Target,
@@ -323,7 +323,7 @@ impl Redis {
     }
 }
 
-impl Connector for Redis {
+impl Connector for RedisConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],

@@ -43,7 +43,7 @@ use domicile_ledger::workflow_file::{ObjectStore, Target};
 use domicile_shared::target_error::TargetError;
 
 /// The connector for one bucket.
-pub struct S3 {
+pub struct S3Connector {
     config: ObjectStore,
     /// The directory that holds `access-key-id`, `secret-access-key` and optionally `ca.crt`.
     credentials: PathBuf,
@@ -54,7 +54,7 @@ pub struct S3 {
     probe_client: CachedClient,
 }
 
-impl S3 {
+impl S3Connector {
     /// Creates the connector without connecting. Fails if a prefix or object template is invalid.
     pub fn new(
         target: &Target,
@@ -206,7 +206,7 @@ impl S3 {
     }
 }
 
-impl Connector for S3 {
+impl Connector for S3Connector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],

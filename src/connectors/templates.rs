@@ -343,7 +343,7 @@ pub struct KeyPattern {
 
 impl fmt::Debug for KeyPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pattern(..)")
+        f.write_str("KeyPattern(..)")
     }
 }
 

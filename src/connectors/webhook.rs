@@ -34,7 +34,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 const MAX_SUBJECTS_PER_MESSAGE: usize = 100;
 
 /// The connector for one webhook service.
-pub struct Webhook {
+pub struct WebhookConnector {
     service: Service,
     /// The directory that holds `signing-key` and optionally `ca.crt`.
     credentials: PathBuf,
@@ -44,7 +44,7 @@ pub struct Webhook {
     probe_client: WebhookClient,
 }
 
-impl Webhook {
+impl WebhookConnector {
     /// Creates the connector without connecting. Fails if the target lists no identifiers.
     pub fn new(
         target: &Target,
@@ -240,7 +240,7 @@ impl Webhook {
     }
 }
 
-impl Connector for Webhook {
+impl Connector for WebhookConnector {
     fn erase<'a>(
         &'a self,
         subjects: &'a [Subject<'a>],

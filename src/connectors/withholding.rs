@@ -1,10 +1,12 @@
-//! Filters the exports of every connector: applies the target's `withhold` list and flags possible secrets.
+//! Filters the exports of every connector: applies the target's `withhold` list and flags possible
+//! secrets.
 //!
 //! - [`selectors`]: parses the entries and validates them against the target
 //! - [`redaction`]: replaces the selected values in a record
 //! - [`secrets`]: recognizes names that suggest a secret
 //!
-//! The filter fails closed. An entry that cannot match fails the export, and a value that cannot be inspected is withheld whole.
+//! The filter fails closed. An entry that cannot match fails the export, and a value that cannot be
+//! inspected is withheld whole.
 
 mod redaction;
 mod secrets;

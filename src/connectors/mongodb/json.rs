@@ -23,7 +23,8 @@ pub struct ValueFile {
 
 type ValueFiles = Vec<ValueFile>;
 
-/// Converts the document with this number in the export. Files are named after the number, because `_id` may be withheld.
+/// Converts the document with this number in the export. Files are named after the number, because
+/// `_id` may be withheld.
 #[must_use]
 pub fn to_export_record(collection: &str, number: u64, document: Document) -> (Value, ValueFiles) {
     let mut files = ValueFiles::new();

@@ -91,7 +91,10 @@ fn equals_double(candidate: &Bson, actual: f64) -> bool {
         .as_i64()
         .filter(|n| (-MAX_EXACT_INTEGER..=MAX_EXACT_INTEGER).contains(n));
     integer.is_some_and(|n| {
-        #[expect(clippy::cast_precision_loss, reason = "no larger than what is exact")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "a double represents integers in this range exactly"
+        )]
         let candidate = n as f64;
         (candidate - actual).abs() < f64::EPSILON
     })

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable as _;
-use mysql_async::{Row, Value as Sql};
+use mysql_async::{Row, Value as SqlValue};
 use serde_json::{Map, Value, json};
 
 use jiff::Timestamp;
@@ -110,7 +110,8 @@ impl MySqlConnector {
                         continue;
                     }
                     let reference_rule = references_only.then_some(rule);
-                    // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
+                    // A shared row, such as an address, is the data subject's data too, although an
+                    // erasure keeps it.
                     for search in rule_queries_with_shared(&rules, &criteria, at) {
                         self.export_rows(
                             &mut row_connection,
@@ -215,14 +216,14 @@ fn export_expression(column: &ColumnInfo, expression: &str) -> String {
 }
 
 /// Converts a column value to JSON.
-fn value_to_json(column: &ColumnInfo, value: &Sql) -> Value {
+fn value_to_json(column: &ColumnInfo, value: &SqlValue) -> Value {
     match value {
-        Sql::NULL => Value::Null,
-        Sql::Int(n) => json!(n),
-        Sql::UInt(n) => json!(n),
-        Sql::Float(n) => json_or_string(&n.to_string()),
-        Sql::Double(n) => json_or_string(&n.to_string()),
-        Sql::Bytes(bytes) => match (&column.kind, std::str::from_utf8(bytes)) {
+        SqlValue::NULL => Value::Null,
+        SqlValue::Int(n) => json!(n),
+        SqlValue::UInt(n) => json!(n),
+        SqlValue::Float(n) => json_or_string(&n.to_string()),
+        SqlValue::Double(n) => json_or_string(&n.to_string()),
+        SqlValue::Bytes(bytes) => match (&column.kind, std::str::from_utf8(bytes)) {
             // Keep fractions as strings, because a JSON parser would turn 19.90 into 19.9.
             (ColumnType::Decimal { .. }, Ok(text)) if text.contains('.') => json!(text),
             (ColumnType::Decimal { .. }, Ok(text)) => json_or_string(text),
@@ -231,7 +232,7 @@ fn value_to_json(column: &ColumnInfo, value: &Sql) -> Value {
             _ => export_values::text_or_bytes(bytes),
         },
         // Not expected, because dates and times are selected as strings.
-        Sql::Date(..) | Sql::Time(..) => json!(value.as_sql(true)),
+        SqlValue::Date(..) | SqlValue::Time(..) => json!(value.as_sql(true)),
     }
 }
 
@@ -272,8 +273,8 @@ impl TableExporter<'_> {
     async fn export_row(
         &mut self,
         columns: &[(String, ColumnInfo)],
-        key: Vec<Sql>,
-        values: &[Sql],
+        key: Vec<SqlValue>,
+        values: &[SqlValue],
         writer: &mut dyn ExportWriter,
         timeout: Duration,
     ) -> Result<(), ConnectorError> {
@@ -283,11 +284,11 @@ impl TableExporter<'_> {
         let mut record = Map::new();
         for ((name, column), value) in columns.iter().zip(values.chunks(2)) {
             let length = match value.get(1) {
-                Some(Sql::Int(n)) => usize::try_from(*n).unwrap_or(0),
-                Some(Sql::UInt(n)) => usize::try_from(*n).unwrap_or(0),
+                Some(SqlValue::Int(n)) => usize::try_from(*n).unwrap_or(0),
+                Some(SqlValue::UInt(n)) => usize::try_from(*n).unwrap_or(0),
                 _ => 0,
             };
-            let inline_value = value.first().unwrap_or(&Sql::NULL);
+            let inline_value = value.first().unwrap_or(&SqlValue::NULL);
             let json_value = if length > MAX_INLINE_VALUE_BYTES {
                 let file = format!("{}/{}/{name}", self.rule.name, self.row_count + 1);
                 writer
@@ -313,7 +314,7 @@ impl TableExporter<'_> {
         &mut self,
         name: &str,
         column: &ColumnInfo,
-        key: &[Sql],
+        key: &[SqlValue],
         writer: &mut dyn ExportWriter,
         timeout: Duration,
     ) -> Result<(), ConnectorError> {
@@ -331,10 +332,10 @@ impl TableExporter<'_> {
         );
         let mut position = 1;
         loop {
-            let parameters = [vec![Sql::from(position)], keys.clone()].concat();
+            let parameters = [vec![SqlValue::from(position)], keys.clone()].concat();
             let mut chunk = Vec::new();
             let on_row = |row: Row| {
-                if let Some(Sql::Bytes(bytes)) = row.unwrap().into_iter().next() {
+                if let Some(SqlValue::Bytes(bytes)) = row.unwrap().into_iter().next() {
                     chunk = bytes;
                 }
                 true

@@ -22,7 +22,8 @@ use domicile_erasure::coverage;
 use domicile_erasure::rule_graph::{ReadAccess, RuleGraph};
 use domicile_ledger::model::{Finding, Severity};
 
-/// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a database to list them.
+/// How long erasures reuse the foreign keys of unlisted tables. MariaDB opens every table of a
+/// database to list them.
 pub(super) const FOREIGN_KEYS_MAX_AGE: Duration = Duration::from_secs(60);
 
 impl MySqlConnector {

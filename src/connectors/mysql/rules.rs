@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::{Catalog, ColumnInfo as Facts, QualifiedName, TableInfo};
+use super::catalog::{Catalog, ColumnInfo, QualifiedName, TableInfo};
 use super::cleared_column::ClearedColumn;
 use super::columns::{ColumnMatcher, ColumnType, OnlyFilter};
 use super::{quote_identifier, quote_table_name};
@@ -245,7 +245,7 @@ fn require_column<'t>(
     name: &str,
     table: &'t TableInfo,
     column: &str,
-) -> Result<&'t Facts, TargetError> {
+) -> Result<&'t ColumnInfo, TargetError> {
     table.columns.get(column).ok_or_else(|| {
         let message = format!(
             "the database user can see no column {column} in table {name}: correct the rule in the workflow (names are matched exactly), \
@@ -436,7 +436,8 @@ pub fn erasure_order(rules: &[ResolvedRule], catalog: &Catalog) -> Vec<Vec<usize
         }
     }
     let mut join_edges: BTreeSet<(u32, u32)> = BTreeSet::new();
-    // The rows of a `referencedBy` rule are collected beforehand, so it needs no other table's rows to remain.
+    // The rows of a `referencedBy` rule are collected beforehand, so it needs no other table's rows
+    // to remain.
     for rule in rules
         .iter()
         .filter(|rule| rule.exclusions.referrers.is_empty())

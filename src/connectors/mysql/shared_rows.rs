@@ -1,7 +1,8 @@
 //! Finds the rows of `referencedBy` rules, and leaves out those that other data subjects share.
 //!
-//! MySQL checks foreign keys row by row, so the referencing rows are erased first, and no join leads to their parents
-//! afterwards. The parents' primary keys are therefore collected before anything changes.
+//! MySQL checks foreign keys row by row, so the referencing rows are erased first, and no join
+//! leads to their parents afterwards. The parents' primary keys are therefore collected before
+//! anything changes.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +17,8 @@ use super::{MySqlConnector, quote_identifier, quote_table_name};
 use domicile_erasure::bisection::ConnectorError;
 use domicile_erasure::joins::{Referrer, RuleJoins, dependency_order};
 
-/// Whether the rows found are locked until the transaction ends. Two erasures of the last two data subjects of a shared row
-/// then run one after the other, and the second one erases it.
+/// Whether the rows found are locked until the transaction ends. Two erasures of the last two data
+/// subjects of a shared row then run one after the other, and the second one erases it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Locking {
     ForUpdate,

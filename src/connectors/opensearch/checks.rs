@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::OpenSearch;
+use super::OpenSearchConnector;
 use super::array_elements::removal_script;
 use super::client::OpenSearchClient;
 use super::indices::ResolvedIndices;
@@ -20,7 +20,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 /// Maximum number of index names in a finding.
 const MAX_LISTED_NAMES: usize = 3;
 
-impl OpenSearch {
+impl OpenSearchConnector {
     /// Runs the checks for every rule.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let client = self.client(&self.probe_client)?;

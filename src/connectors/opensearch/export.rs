@@ -9,7 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 
 use serde_json::Value;
 
-use super::OpenSearch;
+use super::OpenSearchConnector;
 use super::array_elements::extract_subject_elements;
 use super::client::OpenSearchClient;
 use super::error::unexpected_response;
@@ -35,7 +35,7 @@ struct DocumentExporter<'a> {
     writer: &'a mut dyn ExportWriter,
 }
 
-impl OpenSearch {
+impl OpenSearchConnector {
     /// Exports the documents that each rule matches.
     pub(super) async fn export_subject(
         &self,

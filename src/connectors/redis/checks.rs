@@ -5,7 +5,7 @@
 
 use redis::{ErrorKind, RedisResult, ServerErrorKind, Value};
 
-use super::Redis;
+use super::RedisConnector;
 use super::connection::Connection;
 use super::error::classify_error;
 use super::remnants::MAX_RECHECK_DELAY;
@@ -26,7 +26,7 @@ const EXPORT_COMMANDS: [(&str, &[&str]); 7] = [
     ("XRANGE", &["-", "+"]),
 ];
 
-impl Redis {
+impl RedisConnector {
     /// Runs all checks on a dedicated connection, because a long scan blocks the shared ones.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let mut connection = self.connect().await?;

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, RedisResult, TlsCertificates};
 
-use super::Redis;
+use super::RedisConnector;
 use super::error::{classify_error, connect_timeout};
 use super::server_info::ServerInfo;
 use domicile_erasure::credentials::read_url_and_ca;
@@ -22,7 +22,7 @@ pub struct Connection {
     config_denied: bool,
 }
 
-impl Redis {
+impl RedisConnector {
     /// Opens a new connection with the current credentials.
     pub(super) async fn connect(&self) -> Result<Connection, TargetError> {
         let (url, ca) = read_url_and_ca(&self.credentials)?;

@@ -10,7 +10,7 @@ use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 use serde_json::{Map, Value, json};
 
-use super::Redis;
+use super::RedisConnector;
 use super::error::classify_error;
 use super::keyspace::scan_page;
 use super::values::{CollectionType, Element, PagePosition, total_bytes};
@@ -34,7 +34,7 @@ struct KeyExporter<'e> {
     exported: HashSet<Vec<u8>>,
 }
 
-impl Redis {
+impl RedisConnector {
     pub(super) async fn export_subject(
         &self,
         subject: Subject<'_>,

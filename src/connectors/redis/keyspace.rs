@@ -10,7 +10,7 @@ use std::time::Instant;
 use redis::RedisResult;
 use redis::aio::MultiplexedConnection;
 
-use super::Redis;
+use super::RedisConnector;
 use super::error::classify_error;
 use crate::templates::{KeyPattern, PatternIndex};
 use domicile_shared::target_error::{FailureReason, TargetError};
@@ -58,7 +58,7 @@ struct KeyspaceScan<'p> {
     started_at: Instant,
 }
 
-impl Redis {
+impl RedisConnector {
     /// Deletes or counts the keys of these data subjects.
     pub(super) async fn process_keys(
         &self,

@@ -167,9 +167,8 @@ impl ServerInfo {
     }
 }
 
-/// Parses a replica line, such as
-/// `slave0:ip=…,port=…,state=online,offset=12,lag=0`. Returns `None` for other lines, and `Some(None)`
-/// if the replica is not online or has no offset.
+/// Parses a replica line, such as `slave0:ip=…,port=…,state=online,offset=12,lag=0`. Returns `None`
+/// for other lines, and `Some(None)` if the replica is not online or has no offset.
 fn parse_replica_offset(line: &str) -> Option<Option<u64>> {
     let (name, attributes) = line.split_once(':')?;
     let number = name.strip_prefix("slave")?;

@@ -78,7 +78,8 @@ fn parse_destinations(rules: &XmlElement, templates: &[ObjectKeyTemplate]) -> Bu
             let plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
             let is_valid_name =
                 !bucket.is_empty() && bucket.len() <= 63 && bucket.chars().all(plain);
-            // The fallback is the name of an omission in spec.acceptedOmissions and must not change.
+            // The fallback is the name of an omission in spec.acceptedOmissions and must not
+            // change.
             buckets.push(
                 if is_valid_name {
                     bucket

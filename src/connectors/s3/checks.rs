@@ -4,7 +4,7 @@
 
 use futures::future::join_all;
 
-use super::S3;
+use super::S3Connector;
 use super::bucket_config::{BucketReplication, read_noncurrent_expiration, read_replication};
 use super::key_templates::ObjectKeyTemplate;
 use super::probe_result::MAX_LOCK_WAIT_DAYS;
@@ -21,7 +21,7 @@ use domicile_shared::target_error::{FailureReason, TargetError};
 const RECOMMENDED_LIFECYCLE_RULE: &str =
     "a lifecycle rule with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker";
 
-impl S3 {
+impl S3Connector {
     /// Checks the permissions and, if they are sufficient, the bucket's settings.
     pub(super) async fn check_target(&self) -> Result<Vec<Finding>, TargetError> {
         let store = self.open_store(&self.probe_client).await?;

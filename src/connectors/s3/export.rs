@@ -21,14 +21,14 @@ pub struct ExportSummary {
 pub async fn export_objects(
     store: &ObjectStoreClient,
     locations: &[ObjectLocation],
-    names: usize,
+    template_count: usize,
     writer: &mut dyn ExportWriter,
 ) -> Result<ExportSummary, TargetError> {
     let mut exported = ExportSummary {
-        versions: vec![0; names],
+        versions: vec![0; template_count],
         bytes: 0,
     };
-    let mut names = FileNamer::default();
+    let mut namer = FileNamer::default();
     for (position, location) in locations.iter().enumerate() {
         let earlier_locations = locations.get(..position).unwrap_or_default();
         let mut next = None;
@@ -41,7 +41,7 @@ pub async fn export_objects(
                 if entry.is_delete_marker || already_exported {
                     continue;
                 }
-                let name = names.file_name(entry);
+                let name = namer.file_name(entry);
                 // The version may have been deleted since it was listed.
                 let Some(mut content) = open_version(store, &entry.version).await? else {
                     continue;

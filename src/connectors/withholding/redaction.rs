@@ -36,17 +36,20 @@ pub fn covers(cursors: Vec<Cursor<'_>>, field: &[&str]) -> bool {
     !remaining.is_empty()
 }
 
-/// Parses a string that holds a JSON object or array, as MariaDB's JSON columns and many Redis values do.
+/// Parses a string that holds a JSON object or array, as MariaDB's JSON columns and many Redis
+/// values do.
 pub fn embedded_json(text: &str) -> Option<Value> {
     let structured = text.trim_start().starts_with(['{', '[']);
-    // The first parse rejects excessive nesting, which bounds the callers' recursion. The second keeps numbers exact.
+    // The first parse rejects excessive nesting, which bounds the callers' recursion. The second
+    // keeps numbers exact.
     let valid = structured && serde_json::from_str::<Value>(text).is_ok();
     valid.then(|| parse_json_lossless(text)).flatten()
 }
 
 /// Redacts the records of one export.
 pub struct Redactor<'a> {
-    /// Whether `{"name": N, "value": V}` stands for the field N, as in a Redis hash with a binary field name.
+    /// Whether `{"name": N, "value": V}` stands for the field N, as in a Redis hash with a binary
+    /// field name.
     name_value_pairs: bool,
     /// The number of withheld values, by entry.
     pub counts: BTreeMap<&'a str, u64>,
@@ -93,7 +96,8 @@ impl<'a> Redactor<'a> {
         changed
     }
 
-    /// Returns whether the value has changed. Null stays null, so that the export does not claim data that does not exist.
+    /// Returns whether the value has changed. Null stays null, so that the export does not claim
+    /// data that does not exist.
     fn redact(&mut self, value: &mut Value, cursors: &[Cursor<'a>]) -> bool {
         if cursors.is_empty() || value.is_null() {
             return false;
@@ -115,7 +119,8 @@ impl<'a> Redactor<'a> {
                     }
                     return changed;
                 }
-                // Text in another format, such as YAML, may hold the field if it contains the field's name.
+                // Text in another format, such as YAML, may hold the field if it contains the
+                // field's name.
                 None => cursors.iter().find(|cursor| {
                     let name = cursor.rest.last();
                     name.is_some_and(|name| name == WILDCARD || text.contains(name.as_str()))

@@ -1,6 +1,8 @@
-//! Recognizes columns and fields whose names suggest a password, token, government ID or account number.
+//! Recognizes columns and fields whose names suggest a password, token, government ID or account
+//! number.
 //!
-//! Results are written as `withhold` entries. They are stored in the evidence, so they must not contain personal data.
+//! Results are written as `withhold` entries. They are stored in the evidence, so they must not
+//! contain personal data.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::LazyLock;
@@ -143,7 +145,8 @@ impl<'a> SecretScanner<'a> {
         }
     }
 
-    /// Writes a path as an entry. The keys of a map can be personal data, so only the outermost and the innermost name are kept.
+    /// Writes a path as an entry. The keys of a map can be personal data, so only the outermost and
+    /// the innermost name are kept.
     fn entry(&self, collection: &str, path: &[&str]) -> String {
         let collection = match self.layout {
             Layout::Tables => quote(&split(collection).1),

@@ -18,7 +18,8 @@ pub enum Layout {
     Tables,
     /// MongoDB collections with these names.
     Collections(Vec<String>),
-    /// OpenSearch indices. Documents are exported under the concrete index, which the rules may not name.
+    /// OpenSearch indices. Documents are exported under the concrete index, which the rules may not
+    /// name.
     Indices,
     /// Redis keys.
     Keys,
@@ -103,7 +104,8 @@ impl Layout {
     }
 }
 
-/// One interpretation of an entry. `a.b.c` can be a schema, table and column, or a table, column and nested field.
+/// One interpretation of an entry. `a.b.c` can be a schema, table and column, or a table, column
+/// and nested field.
 #[derive(Clone, Debug)]
 pub struct Selector<'a> {
     entry: &'a str,
@@ -123,7 +125,8 @@ impl Selector<'_> {
         self.field.first().is_some_and(|first| matches(first, name))
     }
 
-    /// A missing schema on either side matches any schema, because rules may or may not qualify their tables.
+    /// A missing schema on either side matches any schema, because rules may or may not qualify
+    /// their tables.
     fn matches_table(&self, schema: Option<&str>, table: &str) -> bool {
         let schemas = self.schema.as_deref().zip(schema);
         matches(&self.collection, table)
@@ -141,7 +144,8 @@ impl Selector<'_> {
                 .iter()
                 .filter(|t| self.matches_table(Some(&t.schema), &t.table))
         };
-        // A table of the same name in another schema must not hide that the exported table lacks the column.
+        // A table of the same name in another schema must not hide that the exported table lacks
+        // the column.
         let exported = named().any(|table| table.exported);
         let has_column = |table: &TableColumns| table.columns.iter().any(|c| self.starts_with(c));
         let found = named().filter(|table| table.exported == exported && has_column(table));
@@ -151,7 +155,8 @@ impl Selector<'_> {
             && named().all(|t| !t.exported || !found.contains(&t.table) || has_column(t))
     }
 
-    /// A partition that a rule lists is exported under its own name. Returns the selectors for such partitions of this table.
+    /// A partition that a rule lists is exported under its own name. Returns the selectors for such
+    /// partitions of this table.
     fn partition_variants(&self, catalog: &[TableColumns]) -> Vec<Self> {
         let partitions = catalog.iter().filter(|table| {
             let mut parents = table.partition_of.iter();
@@ -166,8 +171,9 @@ impl Selector<'_> {
         variants.collect()
     }
 
-    /// A message payload is exported as `json`, `text`, `base64` or `file`, depending on its content and size. Returns the
-    /// selectors for the other three forms. The last two cannot be inspected, so they are selected whole.
+    /// A message payload is exported as `json`, `text`, `base64` or `file`, depending on its
+    /// content and size. Returns the selectors for the other three forms. The last two cannot be
+    /// inspected, so they are selected whole.
     fn payload_variants(&self) -> [Self; 3] {
         let nested = self.field.get(1..).unwrap_or_default();
         [("text", nested), ("base64", &[][..]), ("file", &[][..])].map(|(form, nested)| Self {
@@ -207,8 +213,8 @@ pub fn table_names(entries: &[String]) -> Vec<String> {
 
 /// Resolves all entries except `*` to selectors.
 ///
-/// # Errors
-/// If an entry cannot match anything: a misspelled name must not disclose the value that it was meant to withhold.
+/// # Errors If an entry cannot match anything: a misspelled name must not disclose the value that
+/// it was meant to withhold.
 pub fn resolve<'a>(
     entries: &'a [String],
     layout: &Layout,

@@ -33,7 +33,7 @@ pub struct SaslCredentials {
 
 impl fmt::Debug for SaslCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Login(..)")
+        f.write_str("SaslCredentials(..)")
     }
 }
 

@@ -28,8 +28,8 @@ fn with_cleared_columns(rule: TableErasure, columns: &[&str]) -> TableErasure {
     }
 }
 
-fn column(kind: ColumnType, type_name: &str) -> Facts {
-    Facts {
+fn column(kind: ColumnType, type_name: &str) -> ColumnInfo {
+    ColumnInfo {
         kind,
         type_name: type_name.into(),
         max_length: (type_name == "varchar(10)").then_some(10),
@@ -49,7 +49,7 @@ fn table(number: u32) -> TableInfo {
     let columns = [
         (
             "id",
-            Facts {
+            ColumnInfo {
                 in_primary_key: true,
                 nullable: false,
                 ..column(integer.clone(), "bigint")
@@ -59,14 +59,14 @@ fn table(number: u32) -> TableInfo {
         ("name", column(text.clone(), "varchar(10)")),
         (
             "must",
-            Facts {
+            ColumnInfo {
                 nullable: false,
                 ..column(text.clone(), "text")
             },
         ),
         (
             "made",
-            Facts {
+            ColumnInfo {
                 generated: true,
                 ..column(text, "text")
             },
