@@ -234,8 +234,12 @@ mod tests {
             identifiers: &identifiers,
         };
         let items: Vec<BatchItem<'_>> = (0..9).map(|index| BatchItem { index, subject }).collect();
-        let mut bisection =
-            BatchBisection::new(&items, vec![None; 9], 6, &ConnectorLimits::default());
+        // The time budget must not end the bisection, however slowly the test runs.
+        let limits = ConnectorLimits {
+            bisection: Duration::from_hours(1),
+            ..ConnectorLimits::default()
+        };
+        let mut bisection = BatchBisection::new(&items, vec![None; 9], 6, &limits);
         let mut attempts = 0;
         while let Some((batch, _)) = bisection.next_batch() {
             attempts += 1;

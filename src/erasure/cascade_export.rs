@@ -37,7 +37,8 @@ pub struct CascadeExport {
     pub rules: Vec<CascadeRule>,
     /// Tables that the worker's role cannot read, and tables that are reachable only through those.
     pub unreadable: BTreeSet<String>,
-    /// Tables in which a cascade can reach rows that are not exported, since they may be another data subject's.
+    /// Tables in which a cascade can reach rows that are not exported, since they may be another
+    /// data subject's.
     pub partial: BTreeSet<String>,
 }
 
@@ -55,7 +56,8 @@ impl CascadeExport {
     }
 }
 
-/// A rule before the indexes of all rules are known: the keys that must lead to the data subject, and those that must be NULL.
+/// A rule before the indexes of all rules are known: the keys that must lead to the data subject,
+/// and those that must be NULL.
 struct DraftRule<'a> {
     followed: Vec<ForeignKey<'a>>,
     null_keys: Vec<ForeignKey<'a>>,
@@ -164,7 +166,8 @@ fn other_owner_keys<'a>(graph: &RuleGraph<'a>, key: &ForeignKey<'a>) -> Vec<Fore
 /// Returns whether a foreign key refers to the data subjects' table and is named like an owner
 /// column, such as `comments.user_id`.
 fn is_owner_key(graph: &RuleGraph<'_>, key: &ForeignKey<'_>) -> bool {
-    // Posts that a rule finds by their author's e-mail address, and that refer to `users`, are not the data subjects.
+    // Posts that a rule finds by their author's e-mail address, and that refer to `users`, are not
+    // the data subjects.
     let mut parent_keys = graph.outgoing(key.parent).iter();
     let mut columns = key.columns.iter();
     graph.identifies_subjects(key.parent)

@@ -47,7 +47,8 @@ where
             .collect();
         let mut reported = BTreeSet::new();
         let mut warnings = Vec::new();
-        // A cascade within one table reaches other data subjects' replies. Coverage reports cascades among the data subjects themselves.
+        // A cascade within one table reaches other data subjects' replies. Coverage reports
+        // cascades among the data subjects themselves.
         let is_relevant = |key: &&ForeignKeyEdge<'_>| {
             key.child != key.parent || (key.cascades && !subject_tables.contains(&key.child))
         };
@@ -68,8 +69,8 @@ where
             let mut others = others.filter(|other| {
                 let is_direct = subject_tables.contains(&other.parent);
                 if !is_followed {
-                    // No rule has decided about this cascade, and equal column names prove nothing: a comment and its post both
-                    // have a user_id.
+                    // No rule has decided about this cascade, and equal column names prove nothing:
+                    // a comment and its post both have a user_id.
                     let has_owner = || {
                         other.parent != key.child
                             && !self.owner_columns(other.parent, &subject_tables).is_empty()

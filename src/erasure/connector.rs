@@ -119,7 +119,8 @@ pub trait Connector: Send + Sync {
         writer: &'a mut dyn ExportWriter,
     ) -> BoxFuture<'a, Result<Evidence, TargetError>>;
 
-    /// Reads the columns of the exported tables, and of the tables with these names in any schema. Only SQL targets have a catalog.
+    /// Reads the columns of the exported tables, and of the tables with these names in any schema.
+    /// Only SQL targets have a catalog.
     fn table_columns<'a>(
         &'a self,
         _tables: &'a [String],

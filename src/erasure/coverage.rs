@@ -86,7 +86,8 @@ pub fn findings(graph: &RuleGraph<'_>, columns: &ColumnsByTable) -> Vec<Finding>
             ..uncovered_child(graph, key)?
         })
     });
-    // A parent row is found only through the data subject's row, which the erasure deletes or anonymizes.
+    // A parent row is found only through the data subject's row, which the erasure deletes or
+    // anonymizes.
     let parents = parents.filter_map(|key| {
         Some(Finding {
             blocks_erasure: true,

@@ -129,7 +129,8 @@ fn follow_joins(
 /// subject's own rows. For example, the lines of an order belong to the customer, not to the
 /// seller.
 fn source_rules(graph: &RuleGraph<'_>, index: usize, table: u32) -> Result<Vec<usize>, JoinError> {
-    // A rule that clears `reply_to` starts from the subject's messages, not from the replies that it finds itself.
+    // A rule that clears `reply_to` starts from the subject's messages, not from the replies that
+    // it finds itself.
     let usable = |(rule_index, rule): &(usize, &TableErasure)| {
         *rule_index != index || !clears_only_matched_columns(rule)
     };

@@ -1,7 +1,8 @@
 //! The texts that earlier releases gave to omissions. They are frozen and never displayed.
 //!
-//! `spec.acceptedOmissions` can name an omission by its whole text. Changing a single character here would void such an acceptance and
-//! keep the target's requests open. New kinds of omissions need no entry. See [`domicile_ledger::model::Finding::legacy_detail`].
+//! `spec.acceptedOmissions` can name an omission by its whole text. Changing a single character
+//! here would void such an acceptance and keep the target's requests open. New kinds of omissions
+//! need no entry. See [`domicile_ledger::model::Finding::legacy_detail`].
 
 /// How many omissions of one kind earlier releases listed before they counted the rest.
 pub const MAX_LISTED_PER_KIND: usize = 500;

@@ -176,8 +176,8 @@ impl PostgreSqlConnector {
         limits: ConnectorLimits,
     ) -> Self {
         let requirements = match source {
-            // A restore drops rules that do not fit the backup. The remaining ones must still be replayed for a data subject who
-            // was erased by a dropped alternative.
+            // A restore drops rules that do not fit the backup. The remaining ones must still be
+            // replayed for a data subject who was erased by a dropped alternative.
             ConnectionSource::Socket(_) => IdentifierRequirements::default(),
             ConnectionSource::Store { .. } | ConnectionSource::Url(_) => {
                 target.system.requirements()
@@ -235,7 +235,8 @@ impl PostgreSqlConnector {
         let session = connecting
             .await
             .map_err(|e| error::from_connect_error(&e))?;
-        // A generic plan of the catalog queries assumes a few tables, and is ten times slower for hundreds of tenants.
+        // A generic plan of the catalog queries assumes a few tables, and is ten times slower for
+        // hundreds of tenants.
         let use_prepared = !matches!(self.source, ConnectionSource::Url(_)) && !self.has_patterns();
         Ok(TargetConnection::new(session, use_prepared))
     }

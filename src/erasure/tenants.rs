@@ -31,7 +31,8 @@ pub struct ExpandedRules {
 pub struct TenantSchemas(BTreeMap<String, String>);
 
 impl TenantSchemas {
-    /// Replaces the tenant's schema in a table or column name with its pattern. Returns `None` for any other name.
+    /// Replaces the tenant's schema in a table or column name with its pattern. Returns `None` for
+    /// any other name.
     #[must_use]
     pub fn generalize(&self, name: &str) -> Option<String> {
         let schema = table_name::split(name).0?;

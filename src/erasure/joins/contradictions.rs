@@ -21,7 +21,8 @@ pub(super) struct ColumnRef<'a> {
     pub name: &'a String,
 }
 
-/// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users` or `auth_user`.
+/// Like [`match_name`], but `user_id` is unrelated to a table `group_users` that refers to `users`
+/// or `auth_user`.
 fn match_table(graph: &RuleGraph<'_>, name: &str, table: u32) -> NameMatch {
     let mut parents = graph.outgoing(table).iter().map(|key| key.parent);
     let name_match = match_name(name, graph.table_name(table));
@@ -171,7 +172,8 @@ struct KeyMatch<'a> {
 /// Key matches, grouped by identifier and schema.
 type KeyMatches<'a> = BTreeMap<(&'a String, String), Vec<KeyMatch<'a>>>;
 
-/// Checks the joins that `where` implies: all columns that are compared with one identifier must hold the same key.
+/// Checks the joins that `where` implies: all columns that are compared with one identifier must
+/// hold the same key.
 pub(super) fn check_identifiers(graph: &RuleGraph<'_>) -> Result<(), JoinError> {
     // Group by schema too, because two tenants have the same identifier in unrelated keys.
     let mut matches: KeyMatches<'_> = BTreeMap::new();

@@ -119,7 +119,8 @@ pub(super) fn add_exclusions(
                     key.columns.join(", ")
                 )));
             }
-            // A rule that depends on this one cannot be evaluated first. Its rows count as sharing, which erases less.
+            // A rule that depends on this one cannot be evaluated first. Its rows count as sharing,
+            // which erases less.
             let own_rules = graph
                 .own_rules_of(key.child)
                 .map(|(rule_index, _)| rule_index);

@@ -11,8 +11,9 @@ fn resolve_rules(keys: &str, rules: &Value) -> Result<Vec<RuleJoins>, JoinError>
     with_graph(keys, rules, resolve)
 }
 
-/// Builds the graph of `rules` and of keys written as `table.column` (a primary key) or `table.column>parent.column`. `+` after a
-/// primary key makes its last column auto-increment, and `!` after a foreign key makes it `ON DELETE CASCADE`.
+/// Builds the graph of `rules` and of keys written as `table.column` (a primary key) or
+/// `table.column>parent.column`. `+` after a primary key makes its last column auto-increment, and
+/// `!` after a foreign key makes it `ON DELETE CASCADE`.
 fn with_graph<T>(keys: &str, rules: &Value, inspect: impl FnOnce(&RuleGraph<'_>) -> T) -> T {
     let table_id = |name: &str| {
         name.bytes()

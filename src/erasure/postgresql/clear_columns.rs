@@ -153,7 +153,8 @@ impl ClearedColumn {
             Replacement::Literal(..) => {
                 format!("{column} OPERATOR(pg_catalog.<>) {}", self.value_sql())
             }
-            // Compared as text, because PostgreSQL has no equality operator for a domain over an enum.
+            // Compared as text, because PostgreSQL has no equality operator for a domain over an
+            // enum.
             Replacement::EnumLabel(_) => {
                 format!("{text} OPERATOR(pg_catalog.<>) {}", self.value_sql())
             }

@@ -131,7 +131,7 @@ pub enum RedactedArray {
 
 impl fmt::Debug for RedactedArray {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Hidden(..)")
+        f.write_str("RedactedArray(..)")
     }
 }
 
@@ -295,7 +295,7 @@ mod tests {
                         RedactedArray::Texts(v) => v.len(),
                     };
                     prop_assert_eq!(count, 1);
-                    prop_assert_eq!(format!("{:?}", parameter), "Hidden(..)");
+                    prop_assert_eq!(format!("{:?}", parameter), "RedactedArray(..)");
                 }
             }
         }

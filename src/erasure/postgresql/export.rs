@@ -117,7 +117,8 @@ impl PostgreSqlConnector {
         Ok(Evidence(evidence))
     }
 
-    /// Appends rules for the data subject's rows in tables that a deletion would reach by `ON DELETE CASCADE`.
+    /// Appends rules for the data subject's rows in tables that a deletion would reach by
+    /// `ON DELETE CASCADE`.
     async fn add_cascade_rules(
         &self,
         connection: &TargetConnection,

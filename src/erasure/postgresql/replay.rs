@@ -1,7 +1,8 @@
 //! Selects the stored rules that a restore can replay.
 //!
-//! An earlier release accepted joins that contradict the keys, and the erasure journal still holds such rules. Replaying
-//! one would erase other data subjects' rows again; failing on it would make the backup impossible to restore.
+//! An earlier release accepted joins that contradict the keys, and the erasure journal still holds
+//! such rules. Replaying one would erase other data subjects' rows again; failing on it would make
+//! the backup impossible to restore.
 
 use tokio_postgres::types::Type;
 

@@ -31,8 +31,9 @@ pub fn begin_erasure_sql(lock_timeout_ms: u128, statement_timeout_ms: u128) -> S
     )
 }
 
-/// Serializes the erasures of targets with `referencedBy` rules. Two transactions that each erase one of the last two data
-/// subjects of a shared row would otherwise both keep it. A row lock would need the UPDATE privilege.
+/// Serializes the erasures of targets with `referencedBy` rules. Two transactions that each erase
+/// one of the last two data subjects of a shared row would otherwise both keep it. A row lock would
+/// need the UPDATE privilege.
 pub const LOCK_SHARED_ROWS_SQL: &str = "SELECT pg_catalog.pg_advisory_xact_lock(1685024105, 1)";
 
 /// Returns the SQL that starts a read-only transaction for a probe or a coverage scan.

@@ -179,7 +179,8 @@ impl PostgreSqlConnector {
         Ok(())
     }
 
-    /// Gives expanded rules their declared names, so that the evidence has one count per rule instead of one per tenant.
+    /// Gives expanded rules their declared names, so that the evidence has one count per rule
+    /// instead of one per tenant.
     pub(super) fn with_declared_names(
         &self,
         mut rules: Vec<ResolvedRule>,

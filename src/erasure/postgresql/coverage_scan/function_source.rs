@@ -27,7 +27,7 @@ pub struct FunctionDefinition {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is an answer of the catalogue"
+    reason = "each flag is a separate privilege"
 )]
 pub struct ReferencedTable {
     pub oid: u32,

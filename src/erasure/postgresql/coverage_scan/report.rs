@@ -90,7 +90,8 @@ pub struct ReportBuilder {
     findings: BTreeMap<(Severity, &'static str), Vec<Finding>>,
     /// The objects that have already been reported as omissions.
     omitted_objects: HashSet<String>,
-    /// The objects for which any finding blocks erasures, including a finding that was dropped as a duplicate.
+    /// The objects for which any finding blocks erasures, including a finding that was dropped as a
+    /// duplicate.
     blocking: HashSet<String>,
     tenants: TenantSchemas,
 }
@@ -167,7 +168,8 @@ impl ReportBuilder {
                 failures.insert(kind, details.collect());
             }
             if severity == Severity::Omission {
-                // Earlier releases listed fewer omissions, and users accepted the rest under the name of their summary.
+                // Earlier releases listed fewer omissions, and users accepted the rest under the
+                // name of their summary.
                 for finding in group.iter_mut().skip(legacy_text::MAX_LISTED_PER_KIND) {
                     finding.legacy_detail = Some(format!("more {kind}"));
                 }

@@ -234,7 +234,8 @@ fn report_other_subjects_rows(
     covered: &CoveredTables<'_>,
     report: &mut ReportBuilder,
 ) {
-    // Earlier releases did not report a key of which a rule matches a part, and an upgrade must not make a working target unready.
+    // Earlier releases did not report a key of which a rule matches a part, and an upgrade must not
+    // make a working target unready.
     let is_partly_matched = key.columns.iter().any(|c| is_matched(c, key, covered));
     let severity = if is_partly_matched {
         Severity::Advice

@@ -98,7 +98,8 @@ pub fn export_sql(
     columns: &[ExportColumn],
 ) -> String {
     let mut builder = StatementBuilder::new(rules, layout);
-    // A shared row, such as an address, is the data subject's data too, although an erasure keeps it.
+    // A shared row, such as an address, is the data subject's data too, although an erasure keeps
+    // it.
     let mut row_ids =
         builder.row_ids_sql_with(&group.rules, StatementBuilder::select_rows_with_shared);
     if !group.excluded_rules.is_empty() {

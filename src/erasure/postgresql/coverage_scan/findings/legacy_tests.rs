@@ -1,4 +1,5 @@
-//! Omissions must still match the names and texts by which `spec.acceptedOmissions` accepted them in earlier releases.
+//! Omissions must still match the names and texts by which `spec.acceptedOmissions` accepted them
+//! in earlier releases.
 //!
 //! The literals are the output of commit 19dc5ed. Never update them.
 
