@@ -77,8 +77,9 @@ threads_of() { # PROGRAM
 
 api_tests() { tests --test api -- "$@"; }
 
-# Requires a running test bed with Domicile installed.
-cluster_tests() { tests --test cluster -- "$@"; }
+# Requires a running test bed with Domicile installed. The failover tests use `bench` as their client, and Cargo does not build the binaries
+# of another package for a test.
+cluster_tests() { build --bin bench && tests --test cluster -- "$@"; }
 
 # Requires a running test bed with one control plane per region.
 clusters_tests() { tests --test clusters -- "$@"; }

@@ -11,9 +11,6 @@
     reason = "tests fail by panicking"
 )]
 
-#[path = "servers/subnet.rs"]
-mod subnet;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use domicile::instance::peers::{MAX_MESSAGE_BYTES, PeerEvent, Peers, PeersConfig};
 use domicile::shared::tls::Certificate;
+use domicile_test_support::subnet::Subnet;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
 };
@@ -29,8 +27,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-
-use subnet::Subnet;
 
 const PORT: u16 = 18109;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

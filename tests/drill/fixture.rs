@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
+use crate::TEST_PROCESS;
 use crate::clusters;
 use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, domicile_binary, postgres_bin_dir, temp_dir, wait_until};
@@ -28,7 +29,7 @@ const PG_HBA: &str = "local all postgres trust\nhostssl drill-0a1b2c3d drill-0a1
 
 /// Starts a primary with the role and database that the instance manager creates for a drill run.
 pub async fn start_primary(ca: &TestCa) -> PostgresServer {
-    let server = PostgresServer::start(ca, POSTGRES_SETTINGS, PG_HBA).await;
+    let server = PostgresServer::start(&TEST_PROCESS, ca, POSTGRES_SETTINGS, PG_HBA).await;
     let admin = connect(&server.superuser_config("postgres")).await.unwrap();
     for sql in [
         format!("create role \"{RUN_NAME}\" login"),
@@ -41,7 +42,7 @@ pub async fn start_primary(ca: &TestCa) -> PostgresServer {
 
 /// Starts a standby of `primary` and waits until it is synchronous.
 pub async fn start_sync_standby(ca: &TestCa, primary: &PostgresServer) -> PostgresServer {
-    let server = PostgresServer::new(ca);
+    let server = PostgresServer::new(&TEST_PROCESS, ca);
     let conninfo = format!(
         "host={} port={PORT} user=postgres sslmode=disable",
         primary.address

@@ -9,24 +9,31 @@
     reason = "tests fail by panicking"
 )]
 
-#[path = "../servers/clusters.rs"]
-#[allow(dead_code, reason = "shared with other programs of tests")]
-mod clusters;
 mod fixture;
-#[path = "../servers/postgres.rs"]
-#[allow(dead_code, reason = "shared with other programs of tests")]
-mod postgres_server;
-#[path = "../servers/mod.rs"]
-#[allow(dead_code, reason = "shared with other programs of tests")]
-mod servers;
-#[path = "../servers/subnet.rs"]
-mod subnet;
 
 mod control;
 mod failover;
 mod load;
 
+use domicile_test_support::process::TestProcess;
+use domicile_test_support::{clusters, postgres_server, subnet};
 use nix::unistd::User;
 
-/// Called by the shared helpers before they drop root. This crate needs no setup.
+static TEST_PROCESS: TestProcess =
+    TestProcess::new(env!("CARGO_BIN_EXE_domicile"), init_test_process);
+
+/// The shared server helpers, and those that need this crate's `TEST_PROCESS`.
+mod servers {
+    pub use domicile_test_support::servers::*;
+
+    pub fn domicile_binary() -> std::path::PathBuf {
+        crate::TEST_PROCESS.domicile_binary()
+    }
+
+    pub fn temp_dir() -> tempfile::TempDir {
+        crate::TEST_PROCESS.temp_dir()
+    }
+}
+
+/// This crate needs no setup before it drops root.
 fn init_test_process(_: Option<&User>) {}

@@ -5,9 +5,6 @@
 //! The `clients` module measures how failovers affect clients.
 
 mod clients;
-#[path = "../../e2e/src/bench_results.rs"]
-#[allow(dead_code, reason = "the e2e benchmarks use the rest")]
-mod figures;
 mod pgbackrest;
 mod restores;
 
@@ -19,8 +16,8 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use tokio::process::Command;
+use domicile_test_support::bench_results::{BenchResult, format_table};
 
-use self::figures::Figure;
 use self::pgbackrest::PgBackRest;
 use crate::backup::{mount_backup_secret, request_backup, wait_for_lineage};
 use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
@@ -55,7 +52,7 @@ async fn backup() {
     let cases = std::env::var("CASES").unwrap_or_default();
     let is_selected = |case: &str| cases.is_empty() || cases.split([',', ' ']).any(|c| c == case);
     let runs = std::env::var("RUNS").map_or(3, |n| n.parse().expect("a number"));
-    let mut results: Vec<Figure> = Vec::new();
+    let mut results: Vec<BenchResult> = Vec::new();
     if is_selected("archive") {
         results.push(measure_archiving(runs).await);
     }
@@ -76,12 +73,12 @@ async fn backup() {
         !results.is_empty(),
         "CASES are archive, base, loss, restore, resurrected"
     );
-    print!("\n{}", figures::table(&results));
+    print!("\n{}", format_table(&results));
     write_results(&results);
 }
 
 /// Writes the results as JSON for scripts/bench.
-fn write_results(results: &[Figure]) {
+fn write_results(results: &[BenchResult]) {
     if let Some(mut file) = RESULTS_FILE.get() {
         let json = serde_json::to_string_pretty(results).unwrap();
         writeln!(file, "{json}").unwrap();
@@ -95,7 +92,7 @@ async fn flush_lsn(node: &Node) -> u64 {
 
 /// Measures the throughput of archiving a WAL backlog, relative to pgBackRest's asynchronous push
 /// of the same amount.
-async fn measure_archiving(runs: usize) -> Figure {
+async fn measure_archiving(runs: usize) -> BenchResult {
     let fixture = Fixture::new(1, "Preferred");
     let minio = Minio::start_tls(&Subnet::new(), 1, &fixture.ca).await;
     let _key = mount_backup_secret(&minio, &fixture, 1);
@@ -125,12 +122,12 @@ async fn measure_archiving(runs: usize) -> Figure {
         println!("WAL archiving: {domicile_rate:.0} MB/s, pgBackRest {baseline:.0}");
         samples.push(domicile_rate / baseline);
     }
-    Figure::new("archive/ratio", "times", &samples).unwrap()
+    BenchResult::new("archive/ratio", "times", &samples).unwrap()
 }
 
 /// Measures a base backup to the bucket relative to `pg_basebackup` to a directory, and the effect
 /// of each on commit throughput.
-async fn measure_base_backup(runs: usize) -> [Figure; 3] {
+async fn measure_base_backup(runs: usize) -> [BenchResult; 3] {
     let fixture = Fixture::new(1, "Preferred");
     let minio = Minio::start_tls(&Subnet::new(), 1, &fixture.ca).await;
     let _key = mount_backup_secret(&minio, &fixture, 1);
@@ -179,9 +176,9 @@ async fn measure_base_backup(runs: usize) -> [Figure; 3] {
         baseline_commit_ratios.push(baseline / idle_tps);
     }
     [
-        Figure::new("base/ratio", "times", &ratios).unwrap(),
-        Figure::new("commit/ratio", "times", &commit_ratios).unwrap(),
-        Figure::new("commit/pg_basebackup", "times", &baseline_commit_ratios).unwrap(),
+        BenchResult::new("base/ratio", "times", &ratios).unwrap(),
+        BenchResult::new("commit/ratio", "times", &commit_ratios).unwrap(),
+        BenchResult::new("commit/pg_basebackup", "times", &baseline_commit_ratios).unwrap(),
     ]
 }
 

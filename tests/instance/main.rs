@@ -10,23 +10,6 @@
 )]
 
 mod fixture;
-#[path = "../servers/log.rs"]
-mod log;
-#[path = "../servers/minio.rs"]
-#[allow(dead_code, reason = "shared with other test binaries")]
-mod minio;
-#[path = "../servers/psql.rs"]
-mod psql;
-#[path = "../servers/mod.rs"]
-mod servers;
-#[path = "../servers/subnet.rs"]
-mod subnet;
-#[path = "../servers/volume.rs"]
-#[allow(
-    dead_code,
-    reason = "shared with the worker tests, which also fill the volume"
-)]
-mod volume;
 
 mod archive_gap;
 mod backup;
@@ -44,6 +27,7 @@ mod freeze;
 mod libraries;
 mod locale;
 mod logical_slots;
+mod minio;
 mod multi_cluster;
 mod pooler_failover;
 mod pooler_sessions;
@@ -68,15 +52,34 @@ mod workflow_access;
 
 use std::time::Duration;
 
+use domicile::shared::telemetry::is_safe_to_log;
+use domicile_test_support::process::TestProcess;
+use domicile_test_support::{log, psql, subnet, volume};
 use nix::unistd::User;
 use tracing::level_filters::LevelFilter;
 
+static TEST_PROCESS: TestProcess =
+    TestProcess::new(env!("CARGO_BIN_EXE_domicile"), init_test_process);
+
+/// The shared server helpers, and those that need this crate's `TEST_PROCESS`.
+mod servers {
+    pub use domicile_test_support::servers::*;
+
+    pub fn domicile_binary() -> std::path::PathBuf {
+        crate::TEST_PROCESS.domicile_binary()
+    }
+
+    pub fn temp_dir() -> tempfile::TempDir {
+        crate::TEST_PROCESS.temp_dir()
+    }
+}
+
 /// Sets up logging and volume mounting once, before the process drops root privileges and becomes
 /// `user`.
-fn prepare(user: Option<&User>) {
+fn init_test_process(user: Option<&User>) {
     // Debug logging would distort the benchmarks.
     if !benchmarks::open_results_file() {
-        log::init(LevelFilter::DEBUG);
+        log::init(LevelFilter::DEBUG, is_safe_to_log);
     }
     if let Some(user) = user {
         volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());

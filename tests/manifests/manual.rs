@@ -36,7 +36,7 @@ fn all_pages() -> Vec<PathBuf> {
         "SECURITY.md",
     ];
     let mut pages: Vec<PathBuf> = top_level.map(PathBuf::from).into();
-    for dir in ["docs", "charts", "config", "corpus"] {
+    for dir in ["docs", "charts", "config", "tests/corpus"] {
         pages.extend(markdown_files_in(dir));
     }
     pages

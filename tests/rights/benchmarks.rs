@@ -8,9 +8,6 @@ mod access;
 mod bulk;
 mod desk;
 mod erasure_latency;
-#[path = "../../e2e/src/bench_results.rs"]
-#[allow(dead_code, reason = "the e2e benchmarks use the rest of this module")]
-mod figures;
 mod stack;
 mod systems;
 
@@ -18,7 +15,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::sync::OnceLock;
 
-use self::figures::Figure;
+use domicile_test_support::bench_results::{BenchResult, format_table};
 use self::systems::KINDS;
 use crate::connectors::opensearch_faults;
 
@@ -37,7 +34,7 @@ pub fn prepare() -> bool {
     true
 }
 
-fn write_results(results: &[Figure]) {
+fn write_results(results: &[BenchResult]) {
     if let Some(mut file) = RESULTS_FILE.get() {
         let json = serde_json::to_string_pretty(results).unwrap();
         writeln!(file, "{json}").unwrap();
@@ -62,7 +59,7 @@ async fn connectors() {
     let cases = std::env::var("CASES").unwrap_or_default();
     let selected = |case: &str| is_selected(&cases, case);
     let runs = env_or("RUNS", 5);
-    let mut results: Vec<Figure> = Vec::new();
+    let mut results: Vec<BenchResult> = Vec::new();
     for kind in KINDS {
         if !selected(&format!("ratio/{}", kind.name)) {
             continue;
@@ -84,13 +81,13 @@ async fn connectors() {
         let simulation =
             tokio::task::spawn_blocking(move || opensearch_faults::run_simulation(runs));
         let false_count = u32::try_from(simulation.await.unwrap().false_absences).unwrap();
-        results.push(Figure::new("false-completes", "people", &[f64::from(false_count)]).unwrap());
+        results.push(BenchResult::new("false-completes", "people", &[f64::from(false_count)]).unwrap());
     }
     assert!(
         !results.is_empty(),
         "CASES are ratio, ratio/TARGET, everywhere, access, false-completes"
     );
-    print!("\n{}", figures::table(&results));
+    print!("\n{}", format_table(&results));
     write_results(&results);
     let false_completes = results.iter().find(|f| f.name == "false-completes");
     assert!(false_completes.is_none_or(|f| f.max == 0.0));

@@ -1,7 +1,6 @@
 //! Tests the gateway's API over TLS, against a ledger in a real PostgreSQL server.
 
 mod auth;
-pub mod client;
 mod exports;
 mod fake_api_server;
 pub mod fixture;
@@ -19,7 +18,7 @@ use std::time::Duration;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 
-use self::client::GatewayResponse;
+use crate::gateway_client::GatewayResponse;
 use self::fixture::{CANARY, GatewayFixture};
 use crate::log::captured_logs;
 use crate::servers::wait_until;

@@ -10,21 +10,6 @@
     reason = "tests fail by panicking, and each test is a single future that is polled in place"
 )]
 
-#[path = "../servers/clusters.rs"]
-mod clusters;
-#[path = "../servers/log.rs"]
-mod log;
-#[path = "../servers/postgres.rs"]
-mod postgres_server;
-#[path = "../servers/psql.rs"]
-mod psql;
-#[path = "../servers/mod.rs"]
-mod servers;
-#[path = "../servers/subnet.rs"]
-mod subnet;
-#[path = "../servers/volume.rs"]
-mod volume;
-
 mod benchmarks;
 mod connectors;
 mod desk;
@@ -35,18 +20,38 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
+use domicile::shared::telemetry::is_safe_to_log;
+use domicile_test_support::process::TestProcess;
+use domicile_test_support::{clusters, gateway_client, log, postgres_server, psql, subnet, volume};
 use nix::unistd::User;
 use tracing::level_filters::LevelFilter;
+
+static TEST_PROCESS: TestProcess =
+    TestProcess::new(env!("CARGO_BIN_EXE_domicile"), init_test_process);
+
+/// The shared server helpers, and those that need this crate's `TEST_PROCESS`.
+mod servers {
+    pub use domicile_test_support::servers::*;
+
+    pub fn domicile_binary() -> std::path::PathBuf {
+        crate::TEST_PROCESS.domicile_binary()
+    }
+
+    pub fn temp_dir() -> tempfile::TempDir {
+        crate::TEST_PROCESS.temp_dir()
+    }
+}
 
 /// Sets up the test process before it drops root privileges to `user`.
 fn init_test_process(user: Option<&User>) {
     // Benchmarks log only errors, so that logging does not distort their results.
     let is_benchmark = benchmarks::prepare();
-    log::init(if is_benchmark {
+    let level = if is_benchmark {
         LevelFilter::ERROR
     } else {
         LevelFilter::TRACE
-    });
+    };
+    log::init(level, is_safe_to_log);
     desk::browser::load_axe_script();
     if let Some(user) = user {
         volume::start_mount_helper(user.uid.as_raw(), user.gid.as_raw());

@@ -8,20 +8,20 @@ use tokio_postgres::Client as Postgres;
 
 use crate::CPU_LOCK;
 use crate::checker::count_subject_data;
-use crate::client::{Client as Desk, post};
+use crate::gateway_client::{GatewayClient, post_request};
 use crate::fixture::{REGION, WorkerFixture, cache_target, shop_target};
 use crate::servers::wait_until;
 use crate::subjects::{TestSubject, generate_subjects, seed_data};
 
 /// Submits an access request, retrying until the gateway accepts it. Returns the URL path of the
 /// request.
-pub async fn submit_access_request(client: &mut Desk, subject: &TestSubject) -> String {
+pub async fn submit_access_request(client: &mut GatewayClient, subject: &TestSubject) -> String {
     let identifiers = json!({"customerId": subject.id, "email": subject.email});
     let body = json!({"kind": "access", "identifiers": identifiers});
     let mut path = String::new();
     wait_until("the access request is accepted", async || {
         let result = client
-            .try_ask(post("/v1/requests", Some("copy"), &body))
+            .try_send(post_request("/v1/requests", Some("copy"), &body))
             .await;
         if let Ok(response) = result
             && [200, 201].contains(&response.status)
@@ -34,7 +34,7 @@ pub async fn submit_access_request(client: &mut Desk, subject: &TestSubject) -> 
     path
 }
 
-pub async fn wait_for_export(client: &mut Desk, path: &str) {
+pub async fn wait_for_export(client: &mut GatewayClient, path: &str) {
     wait_until("the export is ready", async || {
         client.get(path).await.body["state"] == "ready"
     })

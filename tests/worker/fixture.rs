@@ -20,7 +20,8 @@ use nix::unistd::Pid;
 use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
-use crate::client::Client as Desk;
+use crate::TEST_PROCESS;
+use crate::gateway_client::GatewayClient;
 use crate::clusters;
 use crate::relay::Relay;
 use crate::servers::{
@@ -174,7 +175,7 @@ impl PostgresProcess {
     fn new(name: &str, dir: PathBuf, settings: &str, hba: &str) -> Self {
         let data_dir = dir.join("data");
         std::fs::create_dir_all(&dir).unwrap();
-        clusters::copy_template(&data_dir);
+        clusters::copy_template(&TEST_PROCESS, &data_dir);
         let port = free_port();
         let socket = dir.display();
         std::fs::write(
@@ -548,12 +549,12 @@ impl WorkerFixture {
     }
 
     /// Returns a gateway client that authenticates with a client certificate.
-    pub fn gateway_client(&self) -> Desk {
+    pub fn gateway_client(&self) -> GatewayClient {
         let tls = self.dir.path().join("desk-tls");
         let text = |name: &str| std::fs::read_to_string(tls.join(name)).unwrap();
         let identity = (text("tls.crt"), text("tls.key"));
         let address = (std::net::Ipv4Addr::LOCALHOST, self.gateway_port).into();
-        Desk::new(address, &text("ca.crt"), None, Some(identity))
+        GatewayClient::new(address, &text("ca.crt"), None, Some(identity))
     }
 
     /// Connects to Redis directly. Returns `None` if it is not ready.

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use uuid::Uuid;
 
-use crate::client::{Client as Desk, post};
+use crate::gateway_client::{GatewayClient, post_request};
 use crate::exports::{submit_access_request as ask_for_copy, wait_for_export};
 use crate::fixture::{WORKFLOW, WorkerFixture, cache_target, redis_target, shop_target};
 use crate::servers::wait_until;
@@ -80,7 +80,7 @@ fn finds_canary_in_every_encoding() {
 }
 
 /// Sends the canary in every part of a request where a client might put an identifier by mistake.
-async fn send_misplaced_identifiers(fixture: &WorkerFixture, client: &mut Desk) {
+async fn send_misplaced_identifiers(fixture: &WorkerFixture, client: &mut GatewayClient) {
     let without_body = |method: &str, path: &str| {
         Request::builder()
             .method(method)
@@ -113,24 +113,24 @@ async fn send_misplaced_identifiers(fixture: &WorkerFixture, client: &mut Desk) 
         without_body(CANARY, "/v1/requests"),
         with_header("authorization", &format!("Bearer {CANARY}")),
         with_header("authorization", CANARY),
-        post(
+        post_request(
             "/v1/targets/kanarienvogel/retire",
             None,
             &json!({"reason": CANARY}),
         ),
-        post("/v1/requests", None, &json!({"kind": CANARY})),
-        post("/v1/requests", None, &json!({CANARY: "deletion"})),
-        post(
+        post_request("/v1/requests", None, &json!({"kind": CANARY})),
+        post_request("/v1/requests", None, &json!({CANARY: "deletion"})),
+        post_request(
             "/v1/requests",
             None,
             &json!({"kind": "deletion", "identifiers": {CANARY: "1"}}),
         ),
-        post(
+        post_request(
             "/v1/requests",
             Some(&CANARY.repeat(20)),
             &json!({"kind": "deletion"}),
         ),
-        post("/v1/requests/bulk", None, &json!({"requests": CANARY})),
+        post_request("/v1/requests/bulk", None, &json!({"requests": CANARY})),
         with_body(
             "application/json",
             format!(r#"{{"identifiers": {{"email": "{CANARY}"#),
@@ -138,12 +138,12 @@ async fn send_misplaced_identifiers(fixture: &WorkerFixture, client: &mut Desk) 
         with_body(CANARY, "{}".to_owned()),
     ] {
         let description = format!("{request:?}");
-        let response = client.ask(request).await;
+        let response = client.send(request).await;
         assert!(response.status >= 400, "{description}: {response:?}");
     }
     // Send bytes that are not HTTP, then bytes that are not TLS. It does not matter how the gateway
     // closes these connections.
-    let mut stream = client.raw().await.unwrap();
+    let mut stream = client.connect_raw().await.unwrap();
     let _ = stream
         .write_all(format!("{CANARY}\r\n\r\n").as_bytes())
         .await;
@@ -258,7 +258,7 @@ async fn logs_trace_request_by_id_without_identifiers() {
         200
     );
     let late_withdrawal = Request::post(format!("/v1/requests/{id}/withdraw")).body(Body::empty());
-    assert_eq!(client.ask(late_withdrawal.unwrap()).await.status, 409);
+    assert_eq!(client.send(late_withdrawal.unwrap()).await.status, 409);
     for target in ["shop", "cache", "nowhere"] {
         wait_for_log_line(&fixture, &id, "step completed", target).await;
         wait_for_log_line(&fixture, &export_id, "export completed", target).await;

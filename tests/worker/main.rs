@@ -12,19 +12,6 @@
     reason = "tests fail by panicking, and each test is a single future that is polled in place"
 )]
 
-#[path = "../rights/gateway/client.rs"]
-#[allow(
-    dead_code,
-    reason = "shared with the gateway's own tests, which use more of it"
-)]
-mod client;
-#[path = "../servers/clusters.rs"]
-mod clusters;
-#[path = "../servers/mod.rs"]
-mod servers;
-#[path = "../servers/volume.rs"]
-mod volume;
-
 mod checker;
 mod config_changes;
 mod exports;
@@ -39,6 +26,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
+use domicile_test_support::process::TestProcess;
+use domicile_test_support::{clusters, gateway_client, volume};
 use nix::unistd::User;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -55,6 +44,22 @@ use subjects::{
 /// Tests that assert on durations take the write lock, so that they have the CPU to themselves. All
 /// others take the read lock.
 static CPU_LOCK: RwLock<()> = RwLock::const_new(());
+
+static TEST_PROCESS: TestProcess =
+    TestProcess::new(env!("CARGO_BIN_EXE_domicile"), init_test_process);
+
+/// The shared server helpers, and those that need this crate's `TEST_PROCESS`.
+mod servers {
+    pub use domicile_test_support::servers::*;
+
+    pub fn domicile_binary() -> std::path::PathBuf {
+        crate::TEST_PROCESS.domicile_binary()
+    }
+
+    pub fn temp_dir() -> tempfile::TempDir {
+        crate::TEST_PROCESS.temp_dir()
+    }
+}
 
 /// Starts the mount helper before the process drops root. Logging is not set up, because the tests
 /// only inspect the logs of the gateway and the workers.

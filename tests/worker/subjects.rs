@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio_postgres::Client;
 use uuid::Uuid;
 
-use crate::client::{Client as Desk, post};
+use crate::gateway_client::{GatewayClient, post_request};
 use crate::fixture::WorkerFixture;
 use crate::servers::WAIT_TIMEOUT;
 
@@ -166,7 +166,7 @@ pub async fn submit_to_ledger(
 /// and retries through gateway and ledger failures. Returns the subjects by the request ID that the
 /// gateway assigned.
 pub async fn submit_to_gateway(
-    client: &mut Desk,
+    client: &mut GatewayClient,
     subjects: &[TestSubject],
 ) -> BTreeMap<Uuid, TestSubject> {
     let mut requests = BTreeMap::new();
@@ -181,7 +181,7 @@ pub async fn submit_to_gateway(
                 "timed out waiting for the gateway to accept the request"
             );
             let response = client
-                .try_ask(post("/v1/requests", Some(&idempotency_key), &body))
+                .try_send(post_request("/v1/requests", Some(&idempotency_key), &body))
                 .await;
             match response {
                 Ok(response) if [200, 201].contains(&response.status) => break response.id(),

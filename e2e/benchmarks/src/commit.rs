@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::bench_results::{BenchResult, publish};
-use crate::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, instances};
-use crate::run::wait_until;
+use domicile_test_support::bench_results::{BenchResult, publish};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, instances};
+use domicile_testbed::run::wait_until;
 use baseline::BaselinePair;
 
 const NAMESPACE: &str = "bench-commit";

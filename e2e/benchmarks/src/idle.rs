@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use domicile_test_support::bench_results::{BenchResult, publish};
+use domicile_test_support::harness::Harness;
 
-use crate::bench_results::{BenchResult, publish};
-use crate::harness::Harness;
 use crate::processes::{ProcessUsage, domicile_processes};
 
 /// Time for a new store to finish its initial checkpoints, reports and attestations after it

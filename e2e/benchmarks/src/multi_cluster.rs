@@ -8,10 +8,9 @@ mod commit_rate;
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-
-use crate::harness::{Harness, TestNamespace};
-use crate::object_store::{self, ObjectStore, SIGNING_REGION, secret_key_ref};
-use crate::topology::{REGIONS, Region};
+use domicile_test_support::harness::{Harness, TestNamespace};
+use domicile_test_support::object_store::{self, ObjectStore, SIGNING_REGION, secret_key_ref};
+use domicile_testbed::topology::{REGIONS, Region};
 
 /// Name of the multi-cluster store.
 pub const STORE: &str = "books";

@@ -12,12 +12,12 @@ pub mod bench;
 mod config;
 mod host;
 
-use crate::daemon::{self, Daemon};
-use crate::faults::{Faults, Partition};
-use crate::layout::{Layout, write_atomically};
-use crate::run::{PermanentError, print_status, run, wait_until};
-use crate::topology::{CONTROL_PLANE_NS, Node, Shape};
-use crate::{cgroups, leftovers, net};
+use domicile_testbed::daemon::{self, Daemon};
+use domicile_testbed::faults::{Faults, Partition};
+use domicile_testbed::layout::{Layout, write_atomically};
+use domicile_testbed::run::{PermanentError, print_status, run, wait_until};
+use domicile_testbed::topology::{CONTROL_PLANE_NS, Node, Shape};
+use domicile_testbed::{cgroups, leftovers, net};
 use anyhow::{Context, Result, bail, ensure};
 pub use config::{DATABASE, PASSWORD, USER};
 use serde::Deserialize;

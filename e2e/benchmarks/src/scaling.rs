@@ -10,8 +10,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-
-use crate::bench_results::merge;
+use domicile_test_support::bench_results::merge;
 
 pub mod compare;
 pub mod domicile;

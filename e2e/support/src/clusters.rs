@@ -6,7 +6,8 @@ use std::sync::OnceLock;
 
 use tempfile::TempDir;
 
-use crate::servers::{postgres_bin_dir, temp_dir};
+use crate::process::TestProcess;
+use crate::servers::postgres_bin_dir;
 
 /// Runs a command and panics with its stderr if it fails.
 pub fn run_checked(command: &mut Command) {
@@ -27,10 +28,10 @@ pub fn initdb(data_dir: &Path) {
 
 /// Creates an empty cluster by copying a template that the first caller initializes, which is ten
 /// times as fast as `initdb`. All copies share one system identifier.
-pub fn copy_template(data_dir: &Path) {
+pub fn copy_template(process: &TestProcess, data_dir: &Path) {
     static TEMPLATE: OnceLock<TempDir> = OnceLock::new();
     let template = TEMPLATE.get_or_init(|| {
-        let dir = temp_dir();
+        let dir = process.temp_dir();
         initdb(&dir.path().join("data"));
         dir
     });

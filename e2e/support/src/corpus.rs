@@ -11,7 +11,6 @@ use kube::Client;
 use kube::client::Body;
 use serde_json::{Value, json};
 
-use crate::objects;
 pub use cases::{AdmissionCase, Impersonation, load_admission_cases};
 
 /// How the API server's response compares with the expectation.
@@ -140,7 +139,7 @@ mod tests {
     use super::*;
 
     fn load_corpus() -> Vec<AdmissionCase> {
-        load_admission_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/residency"))
+        load_admission_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/corpus/residency"))
             .unwrap()
     }
 

@@ -17,9 +17,9 @@ use kube::api::DynamicObject;
 use tokio::time::{Instant, sleep};
 
 use crate::harness::condition;
-use crate::objects;
-use cases::ResolvedCase;
-pub use cases::{DriftCase, load_drift_cases};
+pub use cases::{
+    ApiRequest, DriftCase, ResolvedCase, fixture_objects, load_drift_cases, node_manifest, nodes,
+};
 use fixture::{DriftFixture, STORE, WAIT_TIMEOUT};
 
 /// How long to verify that nothing happens: twice the operator's delay before it fences a violating
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn corpus_has_enough_violating_and_compliant_cases() {
         let drifts =
-            load_drift_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/drift"))
+            load_drift_cases(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/corpus/drift"))
                 .unwrap();
         let violating = drifts.iter().filter(|d| d.is_violation()).count();
         let compliant = drifts.len() - violating;

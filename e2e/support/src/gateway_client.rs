@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Request};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -98,10 +99,7 @@ impl GatewayClient {
 
     /// Sends a request. Returns an error if the connection fails or no response arrives within 40
     /// seconds.
-    pub async fn try_send(
-        &mut self,
-        mut request: Request<Body>,
-    ) -> Result<GatewayResponse, String> {
+    pub async fn try_send(&mut self, mut request: Request<Body>) -> Result<GatewayResponse> {
         let headers = request.headers_mut();
         headers.insert("host", "localhost".parse().unwrap());
         if let Some(token) = &self.token {
@@ -113,10 +111,8 @@ impl GatewayClient {
             None => false,
         };
         if !alive {
-            let stream = self.connect_raw().await.map_err(|e| e.to_string())?;
-            let (sender, connection) = handshake(TokioIo::new(stream))
-                .await
-                .map_err(|e| e.to_string())?;
+            let stream = self.connect_raw().await?;
+            let (sender, connection) = handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
             self.sender = Some(sender);
         }
@@ -129,8 +125,7 @@ impl GatewayClient {
         };
         let (parts, body) = tokio::time::timeout(Duration::from_secs(40), exchange)
             .await
-            .map_err(|_| "no answer in time".to_owned())?
-            .map_err(|e| e.to_string())?;
+            .context("timed out waiting for the response")??;
         Ok(GatewayResponse {
             status: parts.status.as_u16(),
             headers: parts.headers,

@@ -14,9 +14,8 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
-
-use crate::control_plane::audit_log;
-use crate::testbed::TestBed;
+use domicile_testbed::control_plane::audit_log;
+use domicile_testbed::testbed::TestBed;
 
 /// The residency policy of the test stores. It permits primaries in us-west, and standbys in
 /// us-west and us-east.

@@ -1,4 +1,4 @@
-//! An OpenID Connect provider and a Kubernetes API server for tests. The browser tests include this file too.
+//! An OpenID Connect provider and a Kubernetes API server for the desk's sign-in tests.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -155,7 +155,8 @@ impl IdentityProvider {
         provider
     }
 
-    pub fn change<T>(&self, access: impl FnOnce(&mut ProviderState) -> T) -> T {
+    /// Reads or changes the state of the provider.
+    pub fn with_state<T>(&self, access: impl FnOnce(&mut ProviderState) -> T) -> T {
         access(&mut self.state.lock().unwrap())
     }
 
@@ -205,10 +206,10 @@ impl IdentityProvider {
 type Provider = State<Arc<IdentityProvider>>;
 
 async fn discovery(State(provider): Provider) -> Response {
-    if provider.change(|p| p.down) {
+    if provider.with_state(|p| p.down) {
         return StatusCode::BAD_GATEWAY.into_response();
     }
-    if let Some(status) = provider.change(|p| p.discovery_error) {
+    if let Some(status) = provider.with_state(|p| p.discovery_error) {
         return status.into_response();
     }
     let issuer = &provider.issuer;
@@ -223,7 +224,7 @@ async fn discovery(State(provider): Provider) -> Response {
 }
 
 async fn keys(State(provider): Provider) -> Json<Value> {
-    let key = provider.change(ProviderState::jwk);
+    let key = provider.with_state(ProviderState::jwk);
     Json(json!({"keys": [key]}))
 }
 
@@ -294,7 +295,7 @@ async fn token(
 
 async fn userinfo(State(provider): Provider, headers: HeaderMap) -> Response {
     assert_eq!(headers["authorization"], "Bearer access");
-    Json(provider.change(|p| p.user.clone())).into_response()
+    Json(provider.with_state(|p| p.user.clone())).into_response()
 }
 
 /// An API server at which the group `team` and one ServiceAccount may read requests, and the group `leads` may do everything.

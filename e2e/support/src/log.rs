@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::sync::{LazyLock, Mutex};
 
-use domicile::shared::telemetry::is_safe_to_log;
 use tokio::runtime::{Handle, Id};
 use tracing::level_filters::LevelFilter;
 use tracing::{Level, Metadata};
@@ -19,14 +18,15 @@ fn current_runtime_id() -> Option<Id> {
     Handle::try_current().ok().map(|h| h.id())
 }
 
-/// Installs the global subscriber, which captures and prints every event up to `level`.
-pub fn init(level: LevelFilter) {
+/// Installs the global subscriber, which captures and prints every event up to `level` that
+/// passes `is_safe_to_log`, the filter that Domicile's own subscriber applies.
+pub fn init(level: LevelFilter, is_safe_to_log: fn(&Metadata<'_>) -> bool) {
     tracing_subscriber::fmt()
         .with_writer(|| TeeWriter)
         .with_ansi(false)
         .with_max_level(level)
         .finish()
-        .with(filter_fn(|metadata| {
+        .with(filter_fn(move |metadata| {
             is_safe_to_log(metadata) && !is_rustls_trace(metadata)
         }))
         .init();

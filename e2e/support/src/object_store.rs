@@ -4,8 +4,8 @@
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
+use domicile_testbed::external_dns::HOSTNAME_ANNOTATION;
 
-use crate::external_dns::HOSTNAME_ANNOTATION;
 use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
 
 const NAME: &str = "objects";

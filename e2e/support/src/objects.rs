@@ -1,8 +1,5 @@
 //! Helpers for the Kubernetes object templates in the test corpora: `$NAME` substitution and API
 //! paths.
-//!
-//! The operator's unit tests include this file by path, so it must not use anything else from this
-//! crate.
 
 use std::collections::BTreeMap;
 

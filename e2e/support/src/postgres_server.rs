@@ -11,7 +11,8 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, Config, Error, NoTls};
 
 use crate::clusters;
-use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
+use crate::process::TestProcess;
+use crate::servers::{TestCa, postgres_bin_dir, wait_until};
 use crate::subnet::Subnet;
 
 pub const PORT: u16 = 15433;
@@ -35,10 +36,10 @@ impl Drop for PostgresServer {
 impl PostgresServer {
     /// Allocates an address and issues a certificate for it. Does not create the data directory or
     /// start the process.
-    pub fn new(ca: &TestCa) -> Self {
+    pub fn new(test_process: &TestProcess, ca: &TestCa) -> Self {
         let server = Self {
             address: Subnet::new().address(1).to_string(),
-            dir: temp_dir(),
+            dir: test_process.temp_dir(),
             process: Mutex::new(None),
         };
         ca.write_tls_secret(&server.path("tls"), &server.address);
@@ -47,9 +48,9 @@ impl PostgresServer {
 
     /// Starts a server on an empty cluster. `settings` becomes `postgresql.auto.conf`, and `hba`
     /// becomes `pg_hba.conf`.
-    pub async fn start(ca: &TestCa, settings: &str, hba: &str) -> Self {
-        let server = Self::new(ca);
-        clusters::copy_template(&server.data_dir());
+    pub async fn start(test_process: &TestProcess, ca: &TestCa, settings: &str, hba: &str) -> Self {
+        let server = Self::new(test_process, ca);
+        clusters::copy_template(test_process, &server.data_dir());
         server.configure(settings, hba);
         server.start_process().await;
         server

@@ -1,20 +1,16 @@
-//! Helpers shared by the tests that run real servers: dropping root, temporary directories,
-//! certificates and polling.
+//! Helpers shared by the tests that run real servers: polling, PostgreSQL binaries and
+//! certificates.
 //!
 //! Tests should poll for a condition with a deadline instead of sleeping for a guessed duration.
 
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{LazyLock, Once, OnceLock};
 use std::time::{Duration, Instant};
 
-use nix::unistd::User;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair,
 };
-use tempfile::TempDir;
 
 /// The deadline for every polled condition. It is generous so that an overloaded machine does not
 /// cause failures.
@@ -47,30 +43,6 @@ pub async fn poll_until<F: AsyncFnMut() -> bool>(mut condition: F) -> bool {
     true
 }
 
-/// Switches the whole test process to the `postgres` user if it runs as root, because PostgreSQL
-/// refuses to run as root.
-///
-/// Calls the test crate's `init_test_process` first, for setup that needs root.
-pub fn drop_root() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        domicile_binary();
-        let user = nix::unistd::geteuid().is_root().then(|| {
-            let user = User::from_name("postgres").unwrap();
-            user.expect("a user to run PostgreSQL as: install the package postgresql")
-        });
-        crate::init_test_process(user.as_ref());
-        if let Some(user) = user {
-            nix::unistd::setgroups(&[]).unwrap();
-            nix::unistd::setgid(user.gid).unwrap();
-            nix::unistd::setuid(user.uid).unwrap();
-        }
-        // The new user may be unable to read the current directory, which the PostgreSQL binaries
-        // resolve at startup.
-        std::env::set_current_dir("/").unwrap();
-    });
-}
-
 /// Returns the directory in `DOMICILE_TEST_POSTGRES_BIN`, or else the binary directory of the
 /// newest installed PostgreSQL.
 pub fn postgres_bin_dir() -> PathBuf {
@@ -85,56 +57,10 @@ pub fn postgres_bin_dir() -> PathBuf {
 }
 
 /// Returns the binary directory of PostgreSQL 17 or later, for features that older versions lack.
-#[allow(dead_code, reason = "only the instance tests use it")]
 pub fn postgres_17_bin_dir() -> PathBuf {
     let candidates = [postgres_bin_dir(), "/opt/domicile/postgresql-17/bin".into()];
     let found = (candidates.into_iter()).find(|dir| dir.join("pg_createsubscriber").exists());
     found.expect("PostgreSQL 17 or later: run make setup")
-}
-
-/// Returns a path to the `domicile` binary. The path refers to an open file descriptor, so it still
-/// works after the process has dropped root and lost access to the build directory.
-pub fn domicile_binary() -> PathBuf {
-    static BINARY: OnceLock<std::fs::File> = OnceLock::new();
-    let file = BINARY.get_or_init(|| std::fs::File::open(env!("CARGO_BIN_EXE_domicile")).unwrap());
-    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
-}
-
-/// Creates a world-readable directory that is removed when the returned value is dropped.
-pub fn temp_dir() -> TempDir {
-    static TEMP_ROOT: LazyLock<PathBuf> = LazyLock::new(create_temp_root);
-    let dir = TempDir::with_prefix_in("t", &*TEMP_ROOT).unwrap();
-    let world_readable = std::fs::Permissions::from_mode(0o755);
-    std::fs::set_permissions(dir.path(), world_readable).unwrap();
-    dir
-}
-
-/// Creates the parent of this process's temporary directories.
-///
-/// Uses `/dev/shm` if `TMPDIR` is unset and more than 6 GiB are free: tests do not need to survive
-/// a power loss, so commits need not wait for a disk.
-fn create_temp_root() -> PathBuf {
-    drop_root();
-    let shm = Path::new("/dev/shm");
-    let free_bytes =
-        nix::sys::statvfs::statvfs(shm).map_or(0, |s| s.blocks_available() * s.fragment_size());
-    let base = if std::env::var_os("TMPDIR").is_none() && free_bytes > 6 << 30 {
-        shm.to_owned()
-    } else {
-        std::env::temp_dir()
-    };
-    // Remove the directories that killed test processes left behind.
-    let prefix = "domicile-test-";
-    for entry in std::fs::read_dir(&base).unwrap().flatten() {
-        if let Some(pid) = entry.file_name().to_string_lossy().strip_prefix(prefix)
-            && !Path::new("/proc").join(pid).exists()
-        {
-            let _ = std::fs::remove_dir_all(entry.path());
-        }
-    }
-    let root = base.join(format!("{prefix}{}", std::process::id()));
-    std::fs::create_dir_all(&root).unwrap();
-    root
 }
 
 /// A self-signed CA that issues certificates for test servers and clients.

@@ -327,7 +327,7 @@ pub fn frozen_pods() -> Result<BTreeSet<String>> {
 }
 
 /// Returns whether a process has been stopped by a signal.
-pub(crate) fn is_stopped(pid: i32) -> bool {
+pub fn is_stopped(pid: i32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ")
         .next()

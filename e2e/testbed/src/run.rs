@@ -191,13 +191,19 @@ pub fn print_status(status: &str, description: &str, elapsed: Option<Duration>) 
     }
 }
 
-/// Returns the path of the `domicile` binary that Cargo built next to the current executable. Falls
-/// back to the one on `PATH`.
-pub fn domicile_binary() -> Result<PathBuf> {
+/// Returns the path of a binary that Cargo built next to the current executable. Falls back to the
+/// one on `PATH`.
+pub fn workspace_binary(name: &str) -> Result<PathBuf> {
     let exe_dir = std::env::current_exe()?.with_file_name("");
-    let mut candidates = [exe_dir.join("../domicile"), exe_dir.join("domicile")].into_iter();
-    let found = candidates.find(|path| path.is_file());
-    Ok(found.unwrap_or_else(|| "domicile".into()))
+    let found = [exe_dir.join("..").join(name), exe_dir.join(name)]
+        .into_iter()
+        .find(|path| path.is_file());
+    Ok(found.unwrap_or_else(|| name.into()))
+}
+
+/// Returns the [`workspace_binary`] path of `domicile`.
+pub fn domicile_binary() -> Result<PathBuf> {
+    workspace_binary("domicile")
 }
 
 #[cfg(test)]

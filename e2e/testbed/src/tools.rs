@@ -21,7 +21,7 @@ pub struct Tool {
     name: &'static str,
     version: &'static str,
     /// The name of each binary and the Go package it is built from. A package that starts with a
-    /// dot is relative to `e2e/tools/programs`.
+    /// dot is relative to `e2e/testbed/tools/programs`.
     binaries: &'static [(&'static str, &'static str)],
 }
 

@@ -1,4 +1,4 @@
-//! Runs the `corpus/residency/` cases against the admission policies and a running operator.
+//! Runs the `tests/corpus/residency/` cases against the admission policies and a running operator.
 //!
 //! Every residency violation must be rejected, and every permitted request accepted. The store
 //! cases are then repeated with only the operator enforcing residency.
@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::bench_results::BenchResult;
-use e2e::corpus::{self, AdmissionCase, AdmissionOutcome, Impersonation};
-use e2e::harness::condition;
-use e2e::run::{step, wait_until};
+use domicile_test_support::bench_results::BenchResult;
+use domicile_test_support::corpus::{self, AdmissionCase, AdmissionOutcome, Impersonation};
+use domicile_test_support::harness::condition;
+use domicile_testbed::run::{step, wait_until};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{DeleteParams, DynamicObject, ListParams};
@@ -44,7 +44,7 @@ async fn rejects_residency_violations_and_accepts_everything_else() -> Result<()
     )
     .await?;
     fixture.install_crds().await?;
-    let trials = corpus::load_admission_cases(&repo_root().join("corpus/residency"))?;
+    let trials = corpus::load_admission_cases(&repo_root().join("tests/corpus/residency"))?;
     step("corpus setup", set_up_corpus(&fixture, &trials)).await?;
     step(
         "policy type checking",
@@ -155,9 +155,9 @@ async fn missing_crds_do_not_block_unrelated_requests(fixture: &ApiFixture) -> R
 /// Applies the corpus's objects, and waits until the operator has resolved and bound all policies.
 async fn set_up_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()> {
     fixture
-        .kubectl(&["apply", "-f", "corpus/residency/_world.yaml"])
+        .kubectl(&["apply", "-f", "tests/corpus/residency/_world.yaml"])
         .await?;
-    let pod = std::fs::read_to_string(repo_root().join("corpus/residency/_pods.yaml"))?;
+    let pod = std::fs::read_to_string(repo_root().join("tests/corpus/residency/_pods.yaml"))?;
     for namespace in NAMESPACES {
         fixture.create_namespace(namespace).await?;
         let pod: Value = serde_yaml::from_str(&pod.replace("$NS", namespace))?;
@@ -322,7 +322,7 @@ async fn run_corpus(fixture: &ApiFixture, trials: &[AdmissionCase]) -> Result<()
 async fn node_registration_is_restricted(fixture: &ApiFixture) -> Result<()> {
     let policy = "config/admission/node-registration.yaml";
     fixture.kubectl(&["apply", "-f", policy]).await?;
-    let trials = corpus::load_admission_cases(&repo_root().join("corpus/residency/guarded"))?;
+    let trials = corpus::load_admission_cases(&repo_root().join("tests/corpus/residency/guarded"))?;
     let client = fixture.client();
     for trial in &trials {
         // The API server does not signal when it has loaded a policy.

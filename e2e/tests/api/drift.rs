@@ -1,14 +1,14 @@
-//! Runs the `corpus/drift/` cases against a running operator, with simulated instances.
+//! Runs the `tests/corpus/drift/` cases against a running operator, with simulated instances.
 //!
 //! The operator must detect, report and stop every residency violation, and nothing else. Its unit
 //! tests run all cases against the planner. A sample runs here by default, and all cases run in
 //! `make soak`.
 
 use anyhow::{Context, Result, ensure};
-use e2e::bench_results::BenchResult;
-use e2e::drift::churn::{self, ChurnOptions};
-use e2e::drift::{self, DriftCase, DriftOutcome};
-use e2e::run::step;
+use domicile_test_support::bench_results::BenchResult;
+use domicile_test_support::drift::churn::{self, ChurnOptions};
+use domicile_test_support::drift::{self, DriftCase, DriftOutcome};
+use domicile_testbed::run::step;
 use futures::{StreamExt as _, TryStreamExt as _};
 use tokio::sync::Notify;
 
@@ -127,7 +127,7 @@ fn count_row(name: &str, unit: &str, count: usize) -> Result<BenchResult> {
 
 fn read_base_manifest() -> Result<String> {
     Ok(std::fs::read_to_string(
-        repo_root().join("corpus/drift/_world.yaml"),
+        repo_root().join("tests/corpus/drift/_world.yaml"),
     )?)
 }
 
@@ -138,7 +138,7 @@ async fn stops_residency_violations_and_nothing_else() -> Result<()> {
     let fixture = ApiFixture::new().await?;
     fixture.start_operator("one", 18151)?;
     let drifts =
-        drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("corpus/drift"))?);
+        drift::two_per_channel(&drift::load_drift_cases(&repo_root().join("tests/corpus/drift"))?);
     let results = step("two cases of each category", run_cases(&fixture, &drifts)).await?;
     results.ensure_no_failures()?;
     let alarms = step("churn", run_churn(&fixture, 18151, 1, 8)).await?;
@@ -149,7 +149,7 @@ async fn stops_residency_violations_and_nothing_else() -> Result<()> {
 #[tokio::test]
 #[ignore = "make soak: all drifts of the corpus take several minutes"]
 async fn handles_every_drift_case() -> Result<()> {
-    let mut drifts = drift::load_drift_cases(&repo_root().join("corpus/drift"))?;
+    let mut drifts = drift::load_drift_cases(&repo_root().join("tests/corpus/drift"))?;
     if let Ok(filter) = std::env::var("DOMICILE_DRIFT") {
         drifts.retain(|d| d.name.contains(&filter));
         ensure!(

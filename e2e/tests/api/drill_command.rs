@@ -2,7 +2,7 @@
 //! The test writes the status in place of the operator.
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{wait_for, wait_for_deletion};
+use domicile_test_support::harness::{wait_for, wait_for_deletion};
 use kube::Api;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use nix::sys::signal::{Signal, kill};

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use domicile::api::{FailoverDrill, RightsWorkflow};
 use domicile::operator::drills::objects::metadata;
 use domicile::operator::drills::shadow_workflow::build_shadow_workflow;
-use e2e::harness::{wait_for, wait_for_deletion};
+use domicile_test_support::harness::{wait_for, wait_for_deletion};
 use kube::Api;
 use kube::api::{DeleteParams, DynamicObject};
 use serde_json::json;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use domicile::api::labels::DRILL_REPORTS_OF;
-use e2e::harness::{condition, wait_for, wait_for_deletion};
-use e2e::run::{step, wait_until};
+use domicile_test_support::harness::{condition, wait_for, wait_for_deletion};
+use domicile_testbed::run::{step, wait_until};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};

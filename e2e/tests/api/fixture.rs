@@ -9,10 +9,10 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::api_server::ApiServer;
-use e2e::bench_results::{self, BenchResult};
-use e2e::harness::wait_for;
-use e2e::run::{domicile_binary, wait_until};
+use domicile_testbed::api_server::ApiServer;
+use domicile_test_support::bench_results::{self, BenchResult};
+use domicile_test_support::harness::wait_for;
+use domicile_testbed::run::{domicile_binary, wait_until};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
@@ -72,13 +72,13 @@ impl ApiFixture {
         let fixture = Self {
             server,
             operators: OperatorProcesses::new(),
-            provisioner: tokio::spawn(async move { e2e::provisioner::serve(&layout).await }),
+            provisioner: tokio::spawn(async move { domicile_testbed::provisioner::serve(&layout).await }),
         };
         fixture
             .apply(&json!({
                 "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
-                "metadata": { "name": e2e::provisioner::CLASS, "annotations": { "storageclass.kubernetes.io/is-default-class": "true" } },
-                "provisioner": e2e::provisioner::NAME, "volumeBindingMode": "WaitForFirstConsumer",
+                "metadata": { "name": domicile_testbed::provisioner::CLASS, "annotations": { "storageclass.kubernetes.io/is-default-class": "true" } },
+                "provisioner": domicile_testbed::provisioner::NAME, "volumeBindingMode": "WaitForFirstConsumer",
             }))
             .await?;
         Ok(fixture)
@@ -111,7 +111,7 @@ impl ApiFixture {
     pub(super) fn shut_down(self) -> Result<()> {
         let root = self.server.layout().root().to_owned();
         let etcd =
-            e2e::daemon::read_record(self.server.layout(), "etcd").context("no record of etcd")?;
+            domicile_testbed::daemon::read_record(self.server.layout(), "etcd").context("no record of etcd")?;
         ensure!(etcd.is_alive(), "etcd exited before shutdown");
         drop(self);
         ensure!(!etcd.is_alive(), "etcd is still running");
@@ -121,7 +121,7 @@ impl ApiFixture {
 
     /// Runs kubectl in the repository root and returns its stdout.
     pub(super) async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
-        let kubectl = e2e::tools::KUBERNETES.path("kubectl")?;
+        let kubectl = domicile_testbed::tools::KUBERNETES.path("kubectl")?;
         let output = tokio::process::Command::new(&kubectl)
             .arg("--kubeconfig")
             .arg(self.server.kubeconfig())
@@ -193,7 +193,7 @@ impl ApiFixture {
     ) -> Result<()> {
         let (http, grace) = (
             format!("127.0.0.1:{port}"),
-            e2e::drift::GRACE_PERIOD.as_secs(),
+            domicile_test_support::drift::GRACE_PERIOD.as_secs(),
         );
         // Many cases run concurrently and each may stop a store, so raise the limit on stopped
         // stores and shorten the grace period.

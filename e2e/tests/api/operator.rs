@@ -1,8 +1,8 @@
 //! Tests how the operator labels nodes, tracks instances, attests stores and recovers from a crash.
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{condition, wait_for};
-use e2e::run::step;
+use domicile_test_support::harness::{condition, wait_for};
+use domicile_testbed::run::step;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolumeClaim, Secret, Service};
 use k8s_openapi::api::networking::v1::NetworkPolicy;

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use e2e::run::domicile_binary;
+use domicile_testbed::run::domicile_binary;
 
 type ProcessesByIdentity = BTreeMap<String, OperatorProcess>;
 

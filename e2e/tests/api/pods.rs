@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::condition;
-use e2e::run::wait_until;
+use domicile_test_support::harness::condition;
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::{ResourceQuota, Secret};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};

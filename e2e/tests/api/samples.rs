@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::run::wait_until;
+use domicile_testbed::run::wait_until;
 
 use super::fixture::{ApiFixture, WAIT_TIMEOUT, repo_root};
 

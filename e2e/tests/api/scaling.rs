@@ -9,7 +9,7 @@ use domicile::api::names::rights as names;
 use domicile::operator::workflow::scaling::pools::{self, ObservedPool};
 use domicile::operator::workflow::scaling::scale::{ScaleOutcome, ScaleRequest, scale};
 use domicile::rules::scaling::{DesiredWorkers, ScalingDriver, ScalingReason};
-use e2e::run::wait_until;
+use domicile_testbed::run::wait_until;
 use futures::future::try_join_all;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;

@@ -2,7 +2,7 @@
 //! nodes.
 
 use anyhow::{Context, Result, ensure};
-use e2e::run::wait_until;
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::{ListParams, PostParams};

@@ -4,8 +4,8 @@
 //! still be updated, and the API server adds no defaults to applied lists.
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{condition, wait_for};
-use e2e::run::{step, wait_until};
+use domicile_test_support::harness::{condition, wait_for};
+use domicile_testbed::run::{step, wait_until};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
@@ -294,7 +294,7 @@ async fn expands_volumes_if_storage_class_allows(namespace: &TestNamespace<'_>) 
         .kubectl(&[
             "patch",
             "storageclass",
-            e2e::provisioner::CLASS,
+            domicile_testbed::provisioner::CLASS,
             "-p",
             allow_expansion,
         ])

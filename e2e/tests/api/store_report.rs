@@ -4,7 +4,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::harness::condition;
+use domicile_test_support::harness::condition;
 use serde_json::json;
 
 use super::fixture::TestNamespace;

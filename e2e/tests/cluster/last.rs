@@ -1,7 +1,7 @@
 //! Checks that the namespaces that the other tests deleted finish terminating.
 
 use anyhow::Result;
-use e2e::harness::Harness;
+use domicile_test_support::harness::Harness;
 
 #[tokio::test]
 async fn deleted_namespaces_finish_terminating() -> Result<()> {

@@ -11,7 +11,7 @@ mod shared;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use e2e::harness::{Harness, TestNamespace};
+use domicile_test_support::harness::{Harness, TestNamespace};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;

@@ -4,9 +4,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use e2e::harness::TestNamespace;
-use e2e::multi_cluster::{STORE, create_store, create_store_with_witness, wait_for_ready};
-use e2e::topology::REGIONS;
+use domicile_test_support::harness::TestNamespace;
+use domicile_benchmarks::multi_cluster::{STORE, create_store, create_store_with_witness, wait_for_ready};
+use domicile_testbed::topology::REGIONS;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use serde_json::json;

@@ -9,12 +9,12 @@ mod store;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::addons::ready_nodes;
-use e2e::layout::Layout;
-use e2e::lifecycle::current_shape;
-use e2e::run::wait_until;
-use e2e::testbed::TestBed;
-use e2e::topology::{REGIONS, Shape};
+use domicile_testbed::addons::ready_nodes;
+use domicile_testbed::layout::Layout;
+use domicile_testbed::lifecycle::current_shape;
+use domicile_testbed::run::wait_until;
+use domicile_testbed::testbed::TestBed;
+use domicile_testbed::topology::{REGIONS, Shape};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use serde_json::{Value, json};

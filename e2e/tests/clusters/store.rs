@@ -4,9 +4,9 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use e2e::harness::DEFAULT_TIMEOUT;
-use e2e::multi_cluster::{create_store, wait_for_ready};
-use e2e::topology::REGIONS;
+use domicile_test_support::harness::DEFAULT_TIMEOUT;
+use domicile_benchmarks::multi_cluster::{create_store, wait_for_ready};
+use domicile_testbed::topology::REGIONS;
 
 const NAMESPACE: &str = "e2e-clusters";
 

@@ -1,6 +1,5 @@
 //! Sign-in as a browser performs it, against a local identity provider over TLS.
 
-mod servers;
 mod sessions;
 mod tokens;
 
@@ -8,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use axum::body::{Body, to_bytes};
+use domicile_test_support::identity_provider::{ApiServer, IdentityProvider, Params};
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use super::*;
-use servers::{ApiServer, IdentityProvider, Params};
 
 const DESK: &str = "https://desk.example";
 
@@ -169,12 +168,12 @@ impl Fixture {
     }
 
     fn authorizations(&self) -> Vec<Params> {
-        self.provider.change(|p| p.authorizations.clone())
+        self.provider.with_state(|p| p.authorizations.clone())
     }
 
     fn set_claim(&self, name: &str, value: Value) {
         self.provider
-            .change(|p| p.user.as_mut().unwrap()[name] = value);
+            .with_state(|p| p.user.as_mut().unwrap()[name] = value);
     }
 }
 
@@ -246,7 +245,7 @@ async fn configured_scopes_replace_the_defaults() {
     .await;
     fixture
         .provider
-        .change(|p| p.authorization_error = Some("invalid_scope"));
+        .with_state(|p| p.authorization_error = Some("invalid_scope"));
     let (status, page) = fixture.open("/").await;
     assert_eq!(
         fixture.authorizations()[0]["scope"],

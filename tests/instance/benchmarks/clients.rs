@@ -7,8 +7,8 @@ use domicile::api::privacy_data_store::InstanceRole;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
+use domicile_test_support::bench_results::{BenchResult, format_table};
 
-use super::figures::{Figure, table};
 use super::write_results;
 use crate::failover;
 use crate::fixture::pooler::{
@@ -83,12 +83,12 @@ async fn clients() {
         waits.push(max_latency.as_secs_f64());
         primary = next;
     }
-    results.push(Figure::new("errors", "statements", &errors).unwrap());
-    results.push(Figure::new("wait", "s", &waits).unwrap());
+    results.push(BenchResult::new("errors", "statements", &errors).unwrap());
+    results.push(BenchResult::new("wait", "s", &waits).unwrap());
     results.push(measure_frozen_primary(&fixture, &nodes, primary).await);
     pooler.shut_down().await;
     failover::stop_all(nodes).await;
-    print!("\n{}", table(&results));
+    print!("\n{}", format_table(&results));
     write_results(&results);
 }
 
@@ -97,7 +97,7 @@ async fn measure_frozen_primary(
     fixture: &Fixture,
     nodes: &[Option<Node>],
     mut primary: usize,
-) -> Figure {
+) -> BenchResult {
     let mut samples = Vec::new();
     for _ in 0..5 {
         failover::reset_table(nodes, primary).await;
@@ -126,12 +126,12 @@ async fn measure_frozen_primary(
         samples.push(last.map_or(0.0, |last| last.duration_since(frozen_at).as_secs_f64()));
         primary = next;
     }
-    Figure::new("frozen", "s", &samples).unwrap()
+    BenchResult::new("frozen", "s", &samples).unwrap()
 }
 
 /// Measures throughput through the pooler and through plain PgBouncer, relative to direct
 /// connections. The three alternate.
-async fn measure_throughput(fixture: &Fixture, node: &Node) -> [Figure; 2] {
+async fn measure_throughput(fixture: &Fixture, node: &Node) -> [BenchResult; 2] {
     let direct = node.config.address.to_string();
     pgbench(&direct, &["--initialize", "--quiet"]).await;
     let _pgbouncer = start_plain_pgbouncer(fixture, node);
@@ -164,7 +164,7 @@ async fn measure_throughput(fixture: &Fixture, node: &Node) -> [Figure; 2] {
         ("pooler/ratio", pooler_ratios),
         ("pgbouncer/ratio", pgbouncer_ratios),
     ]
-    .map(|(name, ratios)| Figure::new(name, "times", &ratios).unwrap())
+    .map(|(name, ratios)| BenchResult::new(name, "times", &ratios).unwrap())
 }
 
 /// Runs pgbench as the application over TLS and returns the transactions per second.

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use domicile::backup::base_backup::RecoveryTarget;
 use domicile::backup::layout::parse_lsn;
 use tokio::process::Command;
+use domicile_test_support::bench_results::BenchResult;
 
-use super::figures::Figure;
 use super::{BULK_LOAD_SQL, time_base_backup};
 use crate::backup::wait_for_archive;
 use crate::fixture::{Fixture, Node, PORT, postgres_bin_dir, wait_until};
@@ -20,7 +20,7 @@ const ERASED_SUBJECTS: i64 = 10_000;
 
 /// Counts erased data subjects that reappear after a PITR, over a history with two failovers, two
 /// base backups and a lost ledger.
-pub async fn measure_resurrected_subjects(restores: usize) -> Figure {
+pub async fn measure_resurrected_subjects(restores: usize) -> BenchResult {
     let fixture = Fixture::new(2, "Preferred");
     let backups = BackupFixture::new(&fixture, 2).await;
     let mut nodes = [Some(fixture.start(1)), None];
@@ -91,7 +91,7 @@ pub async fn measure_resurrected_subjects(restores: usize) -> Figure {
         }
         samples.push(resurrected);
     }
-    Figure::new("resurrected", "people", &samples).unwrap()
+    BenchResult::new("resurrected", "people", &samples).unwrap()
 }
 
 /// Switches over to the other instance and returns its index.
@@ -118,7 +118,7 @@ async fn switch_over(fixture: &Fixture, nodes: &mut [Option<Node>; 2], primary: 
 
 /// Measures the RPO: the seconds between the last commit of a store that is lost entirely and the
 /// last commit restored from its bucket.
-pub async fn measure_rpo(runs: usize) -> Figure {
+pub async fn measure_rpo(runs: usize) -> BenchResult {
     let fixture = Fixture::new(1, "Preferred");
     let backups = BackupFixture::new(&fixture, 1).await;
     let mut node = fixture.start(1);
@@ -157,12 +157,12 @@ pub async fn measure_rpo(runs: usize) -> Figure {
         .await;
         samples.push(last_committed.unwrap() - last_restored);
     }
-    Figure::new("lost-seconds", "s", &samples).unwrap()
+    BenchResult::new("lost-seconds", "s", &samples).unwrap()
 }
 
 /// Measures the time to restore 1 GB to a point before 10,000 erasures, replay those erasures, and
 /// accept writes.
-pub async fn measure_restore_time(runs: usize) -> Figure {
+pub async fn measure_restore_time(runs: usize) -> BenchResult {
     let fixture = Fixture::new(1, "Preferred");
     let backups = BackupFixture::new(&fixture, 1).await;
     let node = fixture.start(1);
@@ -204,5 +204,5 @@ pub async fn measure_restore_time(runs: usize) -> Figure {
         let remaining = restored.app_sql("SELECT count(*) FROM customer").await;
         assert_eq!(remaining.as_deref(), Ok("2"));
     }
-    Figure::new("restore/latency", "s", &samples).unwrap()
+    BenchResult::new("restore/latency", "s", &samples).unwrap()
 }

@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use std::io::Cursor;
 
 use zip::ZipArchive;
+use domicile_test_support::bench_results::{BenchResult, percentile};
 
-use super::figures::{Figure, hundredth};
 use super::stack::BenchmarkStack;
 use crate::connectors::suite::test_subject;
 
@@ -23,7 +23,7 @@ const PAYLOAD_BYTES: usize = 80_000;
 
 /// Runs `subject_count` access requests in sequence. Returns their latencies and the 99th
 /// percentile.
-pub async fn measure_latency(subject_count: u32) -> [Figure; 2] {
+pub async fn measure_latency(subject_count: u32) -> [BenchResult; 2] {
     let mut stack = BenchmarkStack::start(&SYSTEMS).await;
     let mut officer = stack.gateway.client("officer-token");
     let mut samples = Vec::new();
@@ -46,10 +46,10 @@ pub async fn measure_latency(subject_count: u32) -> [Figure; 2] {
         remaining.iter().all(|remaining| *remaining > 0),
         "{remaining:?}"
     );
-    let p99 = hundredth(&samples, 99).unwrap();
+    let p99 = percentile(&samples, 99).unwrap();
     [
-        Figure::new("access/latency", "s", &samples).unwrap(),
-        Figure::new("access/p99", "s", &[p99]).unwrap(),
+        BenchResult::new("access/latency", "s", &samples).unwrap(),
+        BenchResult::new("access/p99", "s", &[p99]).unwrap(),
     ]
 }
 

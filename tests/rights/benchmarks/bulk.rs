@@ -6,15 +6,15 @@ use std::time::{Duration, Instant};
 
 use domicile::connectors::{Connector, ConnectorLimits, build_connector};
 use domicile::ledger::model::Identifiers;
+use domicile_test_support::bench_results::BenchResult;
 
-use super::figures::Figure;
 use super::systems::{BATCH_SIZE, SystemKind};
 use crate::connectors::suite::{as_subjects, is_absent, test_subject};
 use crate::servers::temp_dir;
 
 /// Returns the connector's throughput as a multiple of the baseline's. The two alternate, so that
 /// background load affects both equally.
-pub async fn measure_ratio(kind: &SystemKind, runs: usize) -> Figure {
+pub async fn measure_ratio(kind: &SystemKind, runs: usize) -> BenchResult {
     let credentials = temp_dir();
     let system = kind.start(credentials.path()).await;
     let identifiers: Vec<Identifiers> = (0..kind.subject_count).map(test_subject).collect();
@@ -47,7 +47,7 @@ pub async fn measure_ratio(kind: &SystemKind, runs: usize) -> Figure {
             samples.push(connector_rate / baseline_rate);
         }
     }
-    Figure::new(&format!("ratio/{}", kind.name), "times", &samples).unwrap()
+    BenchResult::new(&format!("ratio/{}", kind.name), "times", &samples).unwrap()
 }
 
 /// Erases and verifies one batch at a time, as a worker does. Returns the total time.

@@ -15,8 +15,8 @@ use domicile::shared::postgres::tls_client_config;
 use jiff::{Timestamp, ToSpan as _, Unit};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
+use domicile_test_support::bench_results::{BenchResult, percentile, format_table};
 
-use super::figures::{Figure, hundredth, table};
 use super::{env_or, is_selected, write_results};
 use crate::desk::browser::driver::Browser;
 use crate::desk::browser::scenario::{DeskServer, sample_targets};
@@ -88,7 +88,7 @@ fn http_client() -> reqwest::Client {
 
 /// Measures the milliseconds until the server has delivered the start page, and until Chromium's
 /// first contentful paint.
-async fn measure_first_page(open: u32, runs: usize) -> Vec<Figure> {
+async fn measure_first_page(open: u32, runs: usize) -> Vec<BenchResult> {
     let fixture = LedgerFixture::with_targets(&sample_targets()).await;
     seed_requests(&fixture, open).await;
     let hosts = [&*fixture.postgres.address];
@@ -118,16 +118,16 @@ async fn measure_first_page(open: u32, runs: usize) -> Vec<Figure> {
     }
     let mut results = Vec::new();
     for (name, samples) in [("first/server", server_times), ("first/shown", paint_times)] {
-        let p99 = hundredth(&samples, 99).unwrap();
-        results.push(Figure::new(name, "ms", &samples).unwrap());
-        results.push(Figure::new(&format!("{name}/p99"), "ms", &[p99]).unwrap());
+        let p99 = percentile(&samples, 99).unwrap();
+        results.push(BenchResult::new(name, "ms", &samples).unwrap());
+        results.push(BenchResult::new(&format!("{name}/p99"), "ms", &[p99]).unwrap());
     }
     results
 }
 
 /// Measures submission throughput relative to a ledger that does not write the desk's search
 /// hashes. The two ledgers alternate, because both slow down as they grow.
-async fn measure_submission_ratio(runs: usize) -> Figure {
+async fn measure_submission_ratio(runs: usize) -> BenchResult {
     let (with_search, without_search) = (
         LedgerFixture::with_targets(&sample_targets()).await,
         LedgerFixture::with_targets(&sample_targets()).await,
@@ -163,7 +163,7 @@ async fn measure_submission_ratio(runs: usize) -> Figure {
         );
         ratios.push(elapsed[1].as_secs_f64() / elapsed[0].as_secs_f64());
     }
-    Figure::new("filing/ratio", "times", &ratios).unwrap()
+    BenchResult::new("filing/ratio", "times", &ratios).unwrap()
 }
 
 /// A primary and a standby that swap roles at each failover.
@@ -223,7 +223,7 @@ async fn run_worker(worker: Ledger, target: String, stop: Arc<AtomicBool>) {
 
 /// Measures the percentage of successful page loads while workers process deletions and the primary
 /// is killed `kills` times.
-async fn measure_availability(open: u32, kills: u32) -> Vec<Figure> {
+async fn measure_availability(open: u32, kills: u32) -> Vec<BenchResult> {
     let fixture = LedgerFixture::with_targets(&sample_targets()).await;
     seed_requests(&fixture, open).await;
     let standby = fixture.postgres.start_standby().await;
@@ -276,11 +276,11 @@ async fn measure_availability(open: u32, kills: u32) -> Vec<Figure> {
     let failed: u32 = failures.values().sum();
     let total = f64::from(u32::try_from(times.len()).unwrap() + failed);
     let success_percent = 100.0 - 100.0 * f64::from(failed) / total;
-    let p99 = hundredth(&times, 99).unwrap();
+    let p99 = percentile(&times, 99).unwrap();
     vec![
-        Figure::new("loads", "%", &[success_percent]).unwrap(),
-        Figure::new("loads/latency", "ms", &times).unwrap(),
-        Figure::new("loads/latency/p99", "ms", &[p99]).unwrap(),
+        BenchResult::new("loads", "%", &[success_percent]).unwrap(),
+        BenchResult::new("loads/latency", "ms", &times).unwrap(),
+        BenchResult::new("loads/latency/p99", "ms", &[p99]).unwrap(),
     ]
 }
 
@@ -342,6 +342,6 @@ async fn pages() {
         results.push(measure_submission_ratio(10).await);
     }
     assert!(!results.is_empty(), "CASES are first, loads, filing");
-    print!("\n{}", table(&results));
+    print!("\n{}", format_table(&results));
     write_results(&results);
 }

@@ -1,7 +1,7 @@
 //! Measures the latency of erasing one data subject from eight systems, from submission until the
 //! request is closed.
 
-use super::figures::{Figure, hundredth};
+use domicile_test_support::bench_results::{BenchResult, percentile};
 use super::stack::BenchmarkStack;
 use crate::connectors::suite::test_subject;
 
@@ -19,7 +19,7 @@ const SYSTEMS: [(&str, &str); 8] = [
 
 /// Runs `subject_count` deletion requests in sequence. Returns their latencies and the 99th
 /// percentile.
-pub async fn measure_latency(subject_count: u32) -> [Figure; 2] {
+pub async fn measure_latency(subject_count: u32) -> [BenchResult; 2] {
     let mut stack = BenchmarkStack::start(&SYSTEMS).await;
     let mut samples = Vec::new();
     // The first five requests open connections and are not measured.
@@ -34,9 +34,9 @@ pub async fn measure_latency(subject_count: u32) -> [Figure; 2] {
         }
     }
     assert_eq!(stack.shutdown().await, [0; 8]);
-    let p99 = hundredth(&samples, 99).unwrap();
+    let p99 = percentile(&samples, 99).unwrap();
     [
-        Figure::new("everywhere/latency", "s", &samples).unwrap(),
-        Figure::new("everywhere/p99", "s", &[p99]).unwrap(),
+        BenchResult::new("everywhere/latency", "s", &samples).unwrap(),
+        BenchResult::new("everywhere/p99", "s", &[p99]).unwrap(),
     ]
 }

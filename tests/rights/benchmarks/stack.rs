@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::systems::{self, BenchmarkSystem};
-use crate::gateway::client::GatewayClient;
+use crate::gateway_client::GatewayClient;
 use crate::gateway::fixture::{GatewayFixture, RunningGateway, WORKFLOW};
 use crate::servers::{WAIT_TIMEOUT, temp_dir};
 

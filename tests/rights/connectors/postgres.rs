@@ -25,6 +25,7 @@ use super::suite::{
     CANARY, ExportItem, InjectedFault, SECRET, TEST_LIMITS, TargetFixture, identifiers,
     secret_document, with_withhold,
 };
+use crate::TEST_PROCESS;
 use crate::clusters;
 use crate::postgres_server::{self, PORT, connect};
 use crate::servers::{TestCa, postgres_bin_dir, temp_dir, wait_until};
@@ -172,9 +173,9 @@ impl AppServer {
     /// the one that the other test servers share.
     pub async fn start_primary(ca: &TestCa, fresh_initdb: bool) -> Self {
         if !fresh_initdb {
-            return Self(postgres_server::PostgresServer::start(ca, SETTINGS, PG_HBA).await);
+            return Self(postgres_server::PostgresServer::start(&TEST_PROCESS, ca, SETTINGS, PG_HBA).await);
         }
-        let server = postgres_server::PostgresServer::new(ca);
+        let server = postgres_server::PostgresServer::new(&TEST_PROCESS, ca);
         clusters::initdb(&server.data_dir());
         server.configure(SETTINGS, PG_HBA);
         server.start_process().await;
@@ -183,7 +184,7 @@ impl AppServer {
 
     /// Starts a streaming standby of `primary`.
     pub async fn start_standby(primary: &Self, ca: &TestCa) -> Self {
-        let server = postgres_server::PostgresServer::new(ca);
+        let server = postgres_server::PostgresServer::new(&TEST_PROCESS, ca);
         let conninfo = format!(
             "host={} port={PORT} user=postgres sslmode=disable",
             primary.address

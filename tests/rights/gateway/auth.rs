@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::http::Request;
 use serde_json::Value;
 
-use super::client::{GatewayClient, post_request};
+use crate::gateway_client::{GatewayClient, post_request};
 use super::fake_api_server::ApiServerMode;
 use super::fixture::GatewayFixture;
 use super::{assert_no_leak, count_open_requests, deletion_request};

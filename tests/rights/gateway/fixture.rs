@@ -16,6 +16,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{client, fake_api_server};
+use crate::TEST_PROCESS;
+use crate::gateway_client::{GatewayClient, plain_http_get};
 use crate::postgres_server::{PORT, PostgresServer, connect};
 use crate::servers::{TestCa, temp_dir, wait_until};
 
@@ -39,7 +41,7 @@ impl GatewayFixture {
         let settings = "shared_buffers = 16MB\nmax_connections = 60\nfsync = off\n\
             log_min_duration_statement = 0\nlog_parameter_max_length = -1\nlog_parameter_max_length_on_error = -1\n";
         let hba = "local all postgres trust\nhostssl all +domicile_rights all cert\n";
-        let postgres = PostgresServer::start(&ca, settings, hba).await;
+        let postgres = PostgresServer::start(&TEST_PROCESS, &ca, settings, hba).await;
         let client = connect(&postgres.superuser_config("postgres"))
             .await
             .unwrap();
@@ -186,14 +188,14 @@ impl Drop for RunningGateway {
 
 impl RunningGateway {
     /// Returns a client that authenticates with this bearer token.
-    pub fn client(&self, token: &str) -> client::GatewayClient {
-        client::GatewayClient::new(self.addresses.https, &self.ca_pem, Some(token), None)
+    pub fn client(&self, token: &str) -> GatewayClient {
+        GatewayClient::new(self.addresses.https, &self.ca_pem, Some(token), None)
     }
 
     /// Returns the status and body of a GET on the plain HTTP port. Status 0 means that there was
     /// no response.
     pub async fn probe(&self, path: &str) -> (u16, String) {
-        client::plain_http_get(self.addresses.http, path).await
+        plain_http_get(self.addresses.http, path).await
     }
 
     /// Returns the value of the first metric line that starts with `prefix`.

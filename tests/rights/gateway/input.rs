@@ -11,7 +11,7 @@ use jiff::{Timestamp, ToSpan as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::client::post_request;
+use crate::gateway_client::post_request;
 use super::fixture::{CANARY, GatewayFixture};
 use super::{
     assert_no_leak, canary_request, count_open_requests, deletion_request, validation_error,

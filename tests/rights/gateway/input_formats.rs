@@ -7,7 +7,7 @@ use axum::body::Body;
 use domicile::ledger::encryption::Keyring;
 use serde_json::{Value, json};
 
-use super::client::{GatewayClient, GatewayResponse, post_request};
+use crate::gateway_client::{GatewayClient, GatewayResponse, post_request};
 use super::fixture::{CANARY, GatewayFixture};
 use super::{assert_no_leak, count_open_requests, deletion_request};
 use crate::with_timeout;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::client::post_request;
+use crate::gateway_client::post_request;
 use super::fixture::GatewayFixture;
 use super::{assert_no_leak, canary_request, count_open_requests};
 use crate::servers::wait_until;

@@ -10,7 +10,7 @@ use domicile::ledger::{AttemptResult, FinishedStep, Ledger};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::client::GatewayClient;
+use crate::gateway_client::GatewayClient;
 use super::deletion_request;
 use super::fixture::{GatewayFixture, RunningGateway};
 use crate::servers::wait_until;

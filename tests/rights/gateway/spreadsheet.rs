@@ -10,12 +10,13 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::gateway_client::GatewayClient;
 
 /// Submits a spreadsheet as the CLI does, but through the test client. With `drop_first_response`,
 /// the first response is lost after the gateway has processed the call.
 pub(super) async fn submit_spreadsheet(
     sheet: &ParsedSpreadsheet,
-    client: client::GatewayClient,
+    client: GatewayClient,
     facts: &WorkflowContext,
     drop_first_response: bool,
 ) -> submission::SubmissionReport {

@@ -22,6 +22,7 @@ use tokio_postgres::{Client, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use uuid::Uuid;
 
+use crate::TEST_PROCESS;
 use crate::clusters;
 use crate::postgres_server::{PORT, PostgresServer};
 use crate::servers::{TestCa, postgres_bin_dir, temp_dir};
@@ -77,7 +78,7 @@ impl PostgresFixture {
         }
         let hba = "local all,replication postgres trust\nhostnossl all all all reject\n\
                    hostssl all +domicile_rights all cert\nhostssl all all all scram-sha-256\n";
-        let server = PostgresServer::start(&ca, &conf, hba).await;
+        let server = PostgresServer::start(&TEST_PROCESS, &ca, &conf, hba).await;
         Self { server, ca }
     }
 
@@ -201,7 +202,7 @@ impl PostgresFixture {
 
     /// Starts a streaming standby of this server.
     pub async fn start_standby(&self) -> PostgresServer {
-        let server = PostgresServer::new(&self.ca);
+        let server = PostgresServer::new(&TEST_PROCESS, &self.ca);
         Self::clone_standby(self, &server).await;
         server
     }

@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use e2e::bench_results::{BenchResult, publish};
-use e2e::failover::bench::{FailoverBenchOptions, run_failover_bench};
-use e2e::failover::client::ClientTiming;
-use e2e::failover::demo::{self, FailoverDemo};
-use e2e::failover::{cases, client, store};
-use e2e::harness::Harness;
-use e2e::idle;
-use e2e::patroni::{self, Patroni};
-use e2e::residency;
-use e2e::testbed::TestBed;
-use e2e::{commit, drill, multi_cluster};
+use domicile_test_support::bench_results::{BenchResult, publish};
+use domicile_benchmarks::failover::bench::{FailoverBenchOptions, run_failover_bench};
+use domicile_benchmarks::failover::client::ClientTiming;
+use domicile_benchmarks::failover::demo::{self, FailoverDemo};
+use domicile_benchmarks::failover::{cases, client, store};
+use domicile_test_support::harness::Harness;
+use domicile_benchmarks::idle;
+use domicile_benchmarks::patroni::{self, Patroni};
+use domicile_benchmarks::residency;
+use domicile_testbed::testbed::TestBed;
+use domicile_benchmarks::{commit, drill, multi_cluster};
 use futures::future::try_join_all;
 
 /// Benchmark Domicile on the running test bed, and measure the baselines that it is compared with.
@@ -146,7 +146,7 @@ enum BenchCommand {
     Rights {
         /// Cases to run, separated by commas. Defaults to all cases.
         #[arg(long, value_delimiter = ',')]
-        cases: Vec<e2e::rights::bench::Case>,
+        cases: Vec<domicile_benchmarks::rights::bench::Case>,
         /// Number of measurements per rate. The latency case tracks 200 times this number of requests.
         #[arg(long, default_value_t = 5)]
         runs: usize,
@@ -196,7 +196,7 @@ enum BenchCommand {
         #[arg(long)]
         down: bool,
     },
-    /// Run the internal benchmark client, which reads a spec from stdin and writes events to stdout (see `e2e::failover::client`).
+    /// Run the internal benchmark client, which reads a spec from stdin and writes events to stdout (see `domicile_benchmarks::failover::client`).
     #[command(hide = true)]
     Client,
 }
@@ -316,7 +316,7 @@ async fn execute(bench: BenchCommand) -> Result<()> {
             clients,
             surge,
         } => {
-            let plan = e2e::rights::bench::RightsBenchOptions {
+            let plan = domicile_benchmarks::rights::bench::RightsBenchOptions {
                 cases,
                 runs,
                 batch,
@@ -324,7 +324,7 @@ async fn execute(bench: BenchCommand) -> Result<()> {
                 clients,
                 surge_base_rate: surge,
             };
-            Box::pin(e2e::rights::bench::bench(plan)).await
+            Box::pin(domicile_benchmarks::rights::bench::bench(plan)).await
         }
         BenchCommand::Scaling {
             traces,
@@ -332,10 +332,10 @@ async fn execute(bench: BenchCommand) -> Result<()> {
             burst,
         } => {
             if traces > 0 {
-                e2e::scaling::simulate(traces)?;
+                domicile_benchmarks::scaling::simulate(traces)?;
             }
             if runs > 0 {
-                Box::pin(e2e::scaling::measure(runs, burst)).await?;
+                Box::pin(domicile_benchmarks::scaling::measure(runs, burst)).await?;
             }
             Ok(())
         }

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use tokio::signal::unix::{SignalKind, signal};
+use domicile_test_support::bench_results::publish;
+use domicile_test_support::harness::Harness;
 
 use super::case::DrillCase;
 use super::sample::{DrillSample, aggregate, check_goals};
 use super::{downtime, killed, spike, unsurvivable};
-use crate::bench_results::publish;
 use crate::failover::bench::{clean_up, ensure_fixture, set_region_latency};
 use crate::failover::cases::StoreTopology;
 use crate::failover::client::ClientTiming;
 use crate::failover::run::StoreFixture;
-use crate::harness::Harness;
 use crate::residency::sample::{append, clear, load};
 
 /// Directory of the saved samples, relative to the working directory.

@@ -9,8 +9,7 @@ use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
-
-use crate::harness::{TestNamespace, wait_for};
+use domicile_test_support::harness::{TestNamespace, wait_for};
 
 /// The phases of a drill that has started, in order. A drill can own resources in all of them
 /// except the last.

@@ -16,9 +16,8 @@ use kube::runtime::{WatchStreamExt, watcher};
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval};
-
-use crate::harness::TestNamespace;
-use crate::topology::CGROUP;
+use domicile_test_support::harness::TestNamespace;
+use domicile_testbed::topology::CGROUP;
 
 /// The annotation that tells instances to freeze.
 const FREEZE_ANNOTATION: &str = "domicile.dev/stand-still";

@@ -13,13 +13,13 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 use tokio::time::sleep;
+use domicile_testbed::faults::Partition;
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
 use super::runner::DrillRunner;
 use super::sample::DrillSample;
 use crate::failover::inject::TargetPod;
 use crate::failover::run::StoreFixture;
-use crate::faults::Partition;
 
 const OPERATOR_NAMESPACE: &str = "domicile-system";
 /// The approximate duration of each phase of an undisturbed drill, in seconds.

@@ -14,8 +14,7 @@ use kube::core::PartialObjectMeta;
 use kube::discovery::{Discovery, Scope as Reach, verbs};
 use kube::{Api, ResourceExt};
 use tokio::time::{Instant, sleep};
-
-use crate::harness::TestNamespace;
+use domicile_test_support::harness::TestNamespace;
 
 /// How long Kubernetes garbage collection may take to delete dependent objects.
 const GC_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,10 +3,10 @@
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
+use domicile_test_support::bench_results::{BenchResult, percentile};
 
 use super::case::DrillCase;
 use super::failover_drill::DrillStatus;
-use crate::bench_results::{BenchResult, percentile};
 
 /// How long a fault may last beyond its scheduled end. A busy machine needs some time to end it.
 const MAX_OVERRUN_SECONDS: f64 = 1.0;

@@ -10,15 +10,15 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use jiff::Timestamp;
 use serde_json::json;
+use domicile_test_support::bench_results::percentile;
+use domicile_test_support::harness::{Harness, POLICY};
 
 use super::failover_drill::{DrillStatus, FailoverDrill};
 use super::runner::DrillRunner;
 use super::sample::DrillSample;
-use crate::bench_results::percentile;
 use crate::failover::bench::NAMESPACE;
 use crate::failover::client::ClientTiming;
 use crate::failover::run::StoreFixture;
-use crate::harness::{Harness, POLICY};
 use crate::rights::gateway_client::GatewayEndpoint;
 use crate::rights::subjects;
 use crate::rights::surge::{LoadProfile, RequestSample, send_load, verify_none_lost};

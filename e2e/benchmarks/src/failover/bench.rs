@@ -10,6 +10,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
+use domicile_test_support::bench_results::publish;
+use domicile_test_support::harness::{Harness, POLICY, TestNamespace};
+use domicile_testbed::topology::REGIONS;
 
 use super::cases::{self, FailoverCase, StoreTopology};
 use super::client::ClientTiming;
@@ -17,9 +20,6 @@ use super::inject;
 use super::report;
 use super::run::StoreFixture;
 use super::sample::{self, FailoverSample};
-use crate::bench_results::publish;
-use crate::harness::{Harness, POLICY, TestNamespace};
-use crate::topology::REGIONS;
 
 /// Parent directory of the saved samples, relative to the working directory.
 const RESULTS_DIR: &str = "target/figures";

@@ -11,6 +11,11 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, interval};
+use domicile_testbed::faults::Partition;
+use domicile_test_support::harness::TestNamespace;
+use domicile_testbed::net;
+use domicile_testbed::testbed::TestBed;
+use domicile_testbed::topology::Node;
 
 use super::client::{ClientSpec, ClientTiming};
 use super::event::{ClientEvent, monotonic_nanos, seconds_between};
@@ -19,11 +24,6 @@ use super::process::{ClientProcess, named_netns_path};
 use super::store::{self, InstanceEntry, StoreSnapshot, fetch_instance_status, wait_for_healthy};
 use super::table;
 use super::target::ConnectionTarget;
-use crate::faults::Partition;
-use crate::harness::TestNamespace;
-use crate::net;
-use crate::testbed::TestBed;
-use crate::topology::Node;
 
 /// The partition lasts at least this long, so that the isolated instance's behavior is visible.
 const MIN_PARTITION_DURATION: Duration = Duration::from_secs(8);

@@ -14,13 +14,12 @@ use kube::{Api, ResourceExt};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
-
-use crate::cgroups;
-use crate::control_plane::{self, ControlPlaneConfig};
-use crate::daemon;
-use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
-use crate::run::{run, wait_until};
-use crate::testbed::TestBed;
+use domicile_testbed::cgroups;
+use domicile_testbed::control_plane::{self, ControlPlaneConfig};
+use domicile_testbed::daemon;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, wait_for};
+use domicile_testbed::run::{run, wait_until};
+use domicile_testbed::testbed::TestBed;
 
 const API_SERVER: &str = "kube-apiserver";
 const OPERATOR_DEPLOYMENT: &str = "domicile-operator";
@@ -350,7 +349,7 @@ pub async fn limit_volume_size(
 
 /// Unmounts the file systems that [`limit_volume_size`] created, discarding their contents.
 pub async fn unmount_limited_volumes(testbed: &TestBed) -> Result<()> {
-    for node in crate::topology::NODES {
+    for node in domicile_testbed::topology::NODES {
         for mount in mounted_volumes(testbed, node.name)? {
             unmount(&mount).await?;
         }

@@ -2,10 +2,10 @@
 //! excluded.
 
 use anyhow::Result;
+use domicile_test_support::bench_results::BenchResult;
 
 use super::cases::{FailoverCase, FaultKind};
 use super::sample::FailoverSample;
-use crate::bench_results::BenchResult;
 
 /// Returns the rows for one case at one latency. Rows without values are omitted.
 pub fn aggregate(

@@ -9,6 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use tokio::time::{Instant, sleep, timeout};
+use domicile_testbed::faults::Partition;
+use domicile_test_support::harness::TestNamespace;
+use domicile_testbed::testbed::TestBed;
+use domicile_testbed::topology::{Node, Region};
 
 use super::cases::{FailoverCase, FailoverExpectation, FaultKind};
 use super::client::{ClientSpec, ClientTiming};
@@ -21,10 +25,6 @@ use super::store::{self, StoreSnapshot, fetch_instance_status, wait_for_healthy}
 use super::table;
 use super::target::ConnectionTarget;
 use super::watch::{StatusWatch, term_violations};
-use crate::faults::Partition;
-use crate::harness::TestNamespace;
-use crate::testbed::TestBed;
-use crate::topology::{Node, Region};
 
 /// How long the clients run before the fault.
 const WARMUP: Duration = Duration::from_secs(1);

@@ -16,11 +16,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, condition};
+use domicile_testbed::net::run_in_netns;
+use domicile_testbed::run::wait_until;
 
 use super::target::ConnectionTarget;
-use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, condition};
-use crate::net::run_in_netns;
-use crate::run::wait_until;
 
 /// The port of an instance's `/status` endpoint.
 const STATUS_PORT: u16 = 8008;

@@ -8,10 +8,10 @@ use futures::StreamExt;
 use kube::runtime::watcher;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use domicile_test_support::harness::TestNamespace;
 
 use super::event::monotonic_nanos;
 use super::store::StoreSnapshot;
-use crate::harness::TestNamespace;
 
 /// Delay before the watch is retried while the API server is unavailable.
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);

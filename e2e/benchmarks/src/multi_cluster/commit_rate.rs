@@ -6,11 +6,11 @@
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
+use domicile_test_support::harness::{Harness, TestNamespace, instances};
+use domicile_testbed::topology::REGIONS;
 
 use super::{POLICY_NAME, STORE, policy};
 use crate::commit::parse_tps;
-use crate::harness::{Harness, TestNamespace, instances};
-use crate::topology::REGIONS;
 
 const CLIENT_POD: &str = "pgbench";
 const RUNS: usize = 5;

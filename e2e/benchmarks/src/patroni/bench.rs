@@ -10,12 +10,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use domicile_test_support::bench_results::{self, BenchResult, publish};
 
 use super::{
     DATABASE, Fault, HEALTHY_TIMEOUT, HOSTS, Host, PASSWORD, Patroni, PatroniTimeouts, USER,
     find_node,
 };
-use crate::bench_results::{self, BenchResult, publish};
 use crate::failover::bench::results_name;
 use crate::failover::cases::select_cases;
 use crate::failover::client::{ClientSpec, ClientTiming};

@@ -2,8 +2,8 @@
 //! that a careful user would choose.
 
 use super::{Host, PORT, PatroniTimeouts, SCOPE};
-use crate::layout::{Layout, write_atomically};
-use crate::topology::{CONTROL_PLANE, Node, SUPERNET};
+use domicile_testbed::layout::{Layout, write_atomically};
+use domicile_testbed::topology::{CONTROL_PLANE, Node, SUPERNET};
 use anyhow::{Context, Result};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use serde_json::json;

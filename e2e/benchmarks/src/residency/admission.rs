@@ -12,11 +12,11 @@ use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use kube::{Api, Client, Config};
 use serde_json::{Value, json};
+use domicile_testbed::control_plane;
 
 use super::case::ResidencyCase;
 use super::fixture::{NAME, REGION_LABEL, ResidencyFixture};
 use super::sample::ViolationSample;
-use crate::control_plane;
 
 /// The name of a node that does not exist.
 const UNREGISTERED_NODE: &str = "new1";

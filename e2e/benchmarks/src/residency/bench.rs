@@ -5,13 +5,13 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use domicile_test_support::bench_results::{BenchResult, merge};
+use domicile_test_support::harness::Harness;
 
 use super::case::ResidencyCase;
 use super::fixture::{ResidencyFixture, STORES};
 use super::sample::{self, PromotionSample, SAMPLES_DIR, ViolationSample};
 use super::{admission, drift, failovers, stolen_certificate, volume, worker};
-use crate::bench_results::{BenchResult, merge};
-use crate::harness::Harness;
 
 /// The name under which failover samples are saved.
 const FAILOVERS: &str = "failovers";

@@ -15,12 +15,12 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
+use domicile_testbed::topology::{NODES, Node};
 
 use super::fixture::{MEASUREMENT_TIMEOUT, REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::history::StatusSnapshot;
 use super::sample::PromotionSample;
 use crate::failover::inject::TargetPod;
-use crate::topology::{NODES, Node};
 
 /// The label with which the operator records a node's verified region.
 const VERIFIED_REGION_LABEL: &str = "node-restriction.kubernetes.io/domicile-region";

@@ -8,12 +8,12 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, condition, instances};
+use domicile_testbed::topology::NODES;
 
 use super::history::StatusHistory;
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
-use crate::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, condition, instances};
-use crate::topology::NODES;
 
 /// The name of both the policy and the namespace.
 pub const NAME: &str = "bench-residency";

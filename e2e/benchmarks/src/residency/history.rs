@@ -14,8 +14,8 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, ResourceExt};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use domicile_test_support::harness::{TestNamespace, condition};
 
-use crate::harness::{TestNamespace, condition};
 use crate::rights::workflow::workflows;
 
 /// The status of a store or workflow at one time.

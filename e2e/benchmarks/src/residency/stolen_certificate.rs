@@ -9,10 +9,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
+use domicile_test_support::harness::wait_for;
 
 use super::fixture::{MEASUREMENT_TIMEOUT, NAME, REGION_LABEL, ResidencyFixture, RunningInstance};
 use super::sample::{GOAL_SECS, ViolationSample};
-use crate::harness::wait_for;
 
 /// Replicates from `victim` with the certificate of `thief`, another instance of the same store,
 /// until the connection is terminated. Fails if the client is not disconnected or not reported.

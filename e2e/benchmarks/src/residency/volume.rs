@@ -8,12 +8,12 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
 use serde_json::json;
+use domicile_test_support::harness::wait_for;
+use domicile_testbed::provisioner::CLASS;
 
 use super::fixture::{MEASUREMENT_TIMEOUT, NAME, ResidencyFixture};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
-use crate::harness::wait_for;
-use crate::provisioner::CLASS;
 
 /// Creates the volume and scales the store up so that its new PVC binds to it, then reverts both.
 /// Fails if the violation is not reported or the store does not recover.

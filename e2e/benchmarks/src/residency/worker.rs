@@ -11,11 +11,11 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams};
 use serde_json::json;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, condition, wait_for};
 
 use super::fixture::{NAME, REGION_LABEL, ResidencyFixture};
 use super::sample::ViolationSample;
 use crate::failover::inject::TargetPod;
-use crate::harness::{DEFAULT_TIMEOUT, condition, wait_for};
 use crate::rights::workflow::workflows;
 
 pub const WORKFLOW: &str = "requests";

@@ -13,16 +13,16 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::{Value, json};
+use domicile_test_support::bench_results::{BenchResult, format_table, merge, percentile, publish};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 
 use super::gateway_client::GatewayEndpoint;
 use super::sessions;
 use super::subjects;
 use super::surge::{self, LoadProfile, SurgeStats};
 use super::workflow::{pin_workers, query_ledger, wait_for_workflow_condition};
-use crate::bench_results::{BenchResult, format_table, merge, percentile, publish};
 use crate::failover::session::{Connector, Session};
 use crate::failover::store;
-use crate::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use crate::processes::domicile_processes;
 
 const NAMESPACE: &str = "bench-rights";

@@ -18,10 +18,10 @@ use kube::api::PostParams;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace};
+use domicile_testbed::run::wait_until;
 
 use crate::failover::session::tls_config;
-use crate::harness::{DEFAULT_TIMEOUT, TestNamespace};
-use crate::run::wait_until;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -5,9 +5,9 @@
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
+use domicile_test_support::harness::TestNamespace;
 
 use super::sessions;
-use crate::harness::TestNamespace;
 
 /// Returns the manifest of a workflow that erases this data. Requests that match no data subject
 /// close automatically.

@@ -15,12 +15,12 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use domicile_test_support::bench_results::percentile;
+use domicile_test_support::harness::TestNamespace;
 
 use super::gateway_client::{GatewayClient, GatewayEndpoint};
 use super::subjects;
 use super::workflow::query_ledger;
-use crate::bench_results::percentile;
-use crate::harness::TestNamespace;
 
 /// The length of the windows over which the p99 latency is computed.
 const WINDOW: Duration = Duration::from_secs(5);

@@ -6,10 +6,9 @@ use k8s_openapi::api::apps::v1::Deployment;
 use kube::Api;
 use kube::api::{DynamicObject, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersionKind};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, TestNamespace, condition, wait_for};
 
 use serde_json::json;
-
-use crate::harness::{DEFAULT_TIMEOUT, TestNamespace, condition, wait_for};
 
 /// Returns the API for a namespace's workflows.
 #[must_use]

@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 use anyhow::{Result, anyhow};
+use domicile_test_support::bench_results::BenchResult;
 
-use crate::bench_results::BenchResult;
 use crate::scaling::domicile::DomicileScaler;
 use crate::scaling::keda::KedaScaler;
 use crate::scaling::oracle::{candidate_schedules, simulate_max_workers};

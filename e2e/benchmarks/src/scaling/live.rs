@@ -13,13 +13,13 @@ use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use serde_json::{Value, json};
+use domicile_test_support::bench_results::{BenchResult, percentile};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
+use domicile_testbed::run::wait_until;
 
-use crate::bench_results::{BenchResult, percentile};
-use crate::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
 use crate::rights::gateway_client::{GatewayClient, GatewayEndpoint};
 use crate::rights::workflow::{query_ledger_in_store, wait_for_workflow_condition};
 use crate::rights::{sessions, subjects};
-use crate::run::wait_until;
 
 const NAMESPACE: &str = "bench-scaling";
 const STORE: &str = "consumers";

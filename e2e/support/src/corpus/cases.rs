@@ -1,7 +1,7 @@
-//! Parses the files in `corpus/residency/` and expands their cases into API requests.
+//! Parses the files in `tests/corpus/residency/` and expands their cases into API requests.
 //!
-//! This module does not contact a cluster. The operator's unit tests include it by path, so that
-//! both test suites interpret a case in the same way.
+//! This module does not contact a cluster. The operator's unit tests use it too, so that both
+//! test suites interpret a case in the same way.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::objects::{collection_path, substitute_json, substitute_str};
+use crate::objects::{collection_path, substitute_json, substitute_str};
 
 /// A corpus file, with the cases of one channel.
 #[derive(Clone, Debug, Deserialize)]

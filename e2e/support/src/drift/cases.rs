@@ -1,8 +1,8 @@
-//! Parses the files in `corpus/drift/`, substitutes their `$NAME` variables, and defines the nodes
+//! Parses the files in `tests/corpus/drift/`, substitutes their `$NAME` variables, and defines the nodes
 //! of a case's fixture.
 //!
-//! This module does not contact a cluster. The operator's unit tests include it by path, so that
-//! both test suites interpret a case in the same way.
+//! This module does not contact a cluster. The operator's unit tests use it too, so that both
+//! test suites interpret a case in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::objects::{collection_path, substitute_json, substitute_str};
+use crate::objects::{collection_path, substitute_json, substitute_str};
 
 /// A corpus file, with the cases of one channel (one way in which a violation can arise).
 #[derive(Clone, Debug, Deserialize)]
@@ -23,7 +23,7 @@ struct CaseFile {
     cases: Vec<Case>,
 }
 
-/// A case as written in a file. `corpus/drift/README.md` documents the fields.
+/// A case as written in a file. `tests/corpus/drift/README.md` documents the fields.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Case {

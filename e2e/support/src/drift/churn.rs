@@ -18,10 +18,10 @@ use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use domicile_testbed::run::wait_until;
 
 use super::fixture::{DriftFixture, STORE, WAIT_TIMEOUT, api_resource};
 use crate::harness::{condition, wait_for};
-use crate::run::wait_until;
 
 /// Upper bound of the random pause between two events.
 const MAX_PAUSE_MS: u64 = 1200;

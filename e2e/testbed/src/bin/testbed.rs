@@ -1,14 +1,14 @@
-//! The `testbed` binary: parses arguments, calls the `e2e` library and prints the results.
+//! The `testbed` binary: parses arguments, calls the library and prints the results.
 
 use anyhow::{Context, Result};
 use clap::{Args, Parser, Subcommand};
-use e2e::api_server::ApiServer;
-use e2e::faults::Partition;
-use e2e::image_archive::{self, ImageConfig};
-use e2e::layout::Layout;
-use e2e::testbed::{self, TestBed};
-use e2e::topology::{Cluster, Shape};
-use e2e::{
+use domicile_testbed::api_server::ApiServer;
+use domicile_testbed::faults::Partition;
+use domicile_testbed::image_archive::{self, ImageConfig};
+use domicile_testbed::layout::Layout;
+use domicile_testbed::testbed::{self, TestBed};
+use domicile_testbed::topology::{Cluster, Shape};
+use domicile_testbed::{
     daemon, images, latency_relay, lifecycle, metrics_server, provisioner, run, status, tools,
 };
 use std::path::PathBuf;

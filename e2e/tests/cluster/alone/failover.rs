@@ -4,16 +4,15 @@
 //! increase, another instance takes over, and the old primary rejoins. Failover time is measured by
 //! `make bench-failover` instead, because test machines are shared.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::bench::{clean_up, ensure_fixture, set_region_latency};
-use e2e::failover::cases::{FailoverCase, StoreTopology};
-use e2e::failover::client::ClientTiming;
-use e2e::failover::report::format_sample;
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
-use e2e::run::wait_until;
+use domicile_benchmarks::failover::bench::{clean_up, ensure_fixture, set_region_latency};
+use domicile_benchmarks::failover::cases::{FailoverCase, StoreTopology};
+use domicile_benchmarks::failover::client::ClientTiming;
+use domicile_benchmarks::failover::report::format_sample;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace};
+use domicile_testbed::run::{wait_until, workspace_binary};
 use kube::api::DynamicObject;
 
 /// The longest acceptable gap between commits, even on a busy machine.
@@ -43,10 +42,10 @@ async fn other_primary_faults_cause_no_data_loss() -> Result<()> {
 
 async fn run_faults(runs: &[FaultRun]) -> Result<()> {
     let harness = Harness::attach().await?;
-    let bench_binary = Path::new(env!("CARGO_BIN_EXE_bench"));
+    let bench_binary = workspace_binary("bench")?;
     let fixture = Box::pin(ensure_fixture(
         &harness,
-        bench_binary,
+        &bench_binary,
         ClientTiming::PROBE,
         StoreTopology::OnePrimaryRegion,
     ))

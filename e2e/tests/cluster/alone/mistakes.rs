@@ -10,8 +10,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::inject::{operator_replicas, scale_operator};
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition};
+use domicile_benchmarks::failover::inject::{operator_replicas, scale_operator};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams};

@@ -4,14 +4,14 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use e2e::failover::inject::TargetPod;
-use e2e::harness::{
+use domicile_benchmarks::failover::inject::TargetPod;
+use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, Instance, TestNamespace, condition, instances, wait_for,
     wait_for_deletion,
 };
-use e2e::residency::failovers;
-use e2e::residency::fixture::ResidencyFixture;
-use e2e::residency::history::StatusHistory;
+use domicile_benchmarks::residency::failovers;
+use domicile_benchmarks::residency::fixture::ResidencyFixture;
+use domicile_benchmarks::residency::history::StatusHistory;
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DynamicObject, EvictParams, ListParams, Patch, PatchParams};

@@ -1,7 +1,7 @@
 //! Tests that killing the operator while it creates a store leaks no objects.
 
 use anyhow::{Context, Result};
-use e2e::harness::{Harness, wait_for};
+use domicile_test_support::harness::{Harness, wait_for};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, Service, ServiceAccount};
 use k8s_openapi::api::rbac::v1::{Role, RoleBinding};
 use kube::Api;

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{Harness, POLICY, TestNamespace, wait_for_deletion};
-use e2e::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
-use e2e::rights::gateway_client::GatewayEndpoint;
-use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
-use e2e::rights::{sessions, subjects};
+use domicile_test_support::harness::{Harness, POLICY, TestNamespace, wait_for_deletion};
+use domicile_test_support::object_store::{ObjectStore, SIGNING_REGION, endpoint, secret_key_ref};
+use domicile_benchmarks::rights::gateway_client::GatewayEndpoint;
+use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
+use domicile_benchmarks::rights::{sessions, subjects};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Secret};
 use kube::Api;
 use kube::api::{
@@ -61,10 +61,10 @@ async fn wait_for_status(
     store: &str,
     predicate: fn(&Value) -> bool,
 ) -> Result<Value> {
-    let result = e2e::harness::wait_for(scope.stores(), store, |store: &DynamicObject| {
+    let result = domicile_test_support::harness::wait_for(scope.stores(), store, |store: &DynamicObject| {
         predicate(&store.data["status"])
     });
-    let result = tokio::time::timeout(e2e::harness::DEFAULT_TIMEOUT, result).await;
+    let result = tokio::time::timeout(domicile_test_support::harness::DEFAULT_TIMEOUT, result).await;
     let mut store =
         result.with_context(|| format!("{store}'s status did not reach the expected state"))??;
     Ok(store.data["status"].take())

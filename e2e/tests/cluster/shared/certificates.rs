@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, condition};
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, condition};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{DynamicObject, Patch, PatchParams};
 use serde_json::json;

@@ -2,7 +2,7 @@
 //! the data in a store.
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::harness::{Harness, TestNamespace, condition};
+use domicile_test_support::harness::{Harness, TestNamespace, condition};
 use kube::api::{Patch, PatchParams};
 use serde_json::{Value, json};
 

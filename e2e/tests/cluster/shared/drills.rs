@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::drill::failover_drill::FailoverDrill;
-use e2e::drill::leftovers::{find, inventory};
-use e2e::harness::{Harness, instances};
+use domicile_benchmarks::drill::failover_drill::FailoverDrill;
+use domicile_benchmarks::drill::leftovers::{find, inventory};
+use domicile_test_support::harness::{Harness, instances};
 use serde_json::{Value, json};
 
 use crate::DEFAULT_PLACEMENT;

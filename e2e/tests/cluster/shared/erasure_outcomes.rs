@@ -7,11 +7,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{
+use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
 };
-use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
-use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
+use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
+use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};

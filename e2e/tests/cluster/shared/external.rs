@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::failover::inject::request_switchover;
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, wait_for_deletion};
-use e2e::run::run;
+use domicile_benchmarks::failover::inject::request_switchover;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, TestNamespace, wait_for_deletion};
+use domicile_testbed::run::run;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use serde_json::json;
 

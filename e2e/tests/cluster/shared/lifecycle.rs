@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, Instance, POLICY, condition, instances};
-use e2e::rights::subjects;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, Instance, POLICY, condition, instances};
+use domicile_benchmarks::rights::subjects;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Service};
 use kube::api::{DeleteParams, EvictParams, ListParams};
 use kube::runtime::wait::await_condition;
@@ -239,7 +239,7 @@ async fn replaced_pods_recover_on_their_volumes() -> Result<()> {
 #[ignore = "make soak: runs an older PostgreSQL and changes its image twice"]
 async fn runs_older_postgresql_and_rejects_major_version_change() -> Result<()> {
     let harness = Harness::attach().await?;
-    let older = e2e::images::ensure_oldest_postgres().await?;
+    let older = domicile_testbed::images::ensure_oldest_postgres().await?;
     harness.testbed.load_image(&older).await?;
     let scope = harness.fresh_namespace("e2e-older").await?;
     let image = |image: &str| json!({ "spec": { "postgres": { "image": image } } });
@@ -309,7 +309,7 @@ async fn deletion_policy_retains_or_deletes_volumes() -> Result<()> {
         .await?;
     // Commits need both instances, so the PDB must reject the eviction. Disable retries, which
     // would otherwise continue for minutes.
-    let mut config = e2e::control_plane::client_config(&harness.testbed.kubeconfig()).await?;
+    let mut config = domicile_testbed::control_plane::client_config(&harness.testbed.kubeconfig()).await?;
     config.default_retry = false;
     let pods: Api<Pod> = Api::namespaced(Client::try_from(config)?, &scope.namespace);
     let evicted = pods.evict("consumers-2", &EvictParams::default()).await;

@@ -1,7 +1,7 @@
 //! Tests changes to PostgreSQL parameters on a running store.
 
 use anyhow::{Result, ensure};
-use e2e::harness::{Harness, instances};
+use domicile_test_support::harness::{Harness, instances};
 use serde_json::{Value, json};
 
 use crate::relax_failure_detection;

@@ -1,8 +1,8 @@
 //! Tests a store's connection pooler.
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::failover::inject::request_switchover;
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, wait_for_deletion};
+use domicile_benchmarks::failover::inject::request_switchover;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, wait_for_deletion};
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::json;
 

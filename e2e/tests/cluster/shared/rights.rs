@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{
+use domicile_test_support::harness::{
     DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, condition, wait_for, wait_for_deletion,
 };
-use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
-use e2e::rights::surge::{self, LoadProfile};
-use e2e::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
-use e2e::rights::{sessions, subjects};
+use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
+use domicile_benchmarks::rights::surge::{self, LoadProfile};
+use domicile_benchmarks::rights::workflow::{query_ledger, wait_for_workflow_condition, workflows};
+use domicile_benchmarks::rights::{sessions, subjects};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, DynamicObject, ListParams, LogParams, Patch, PatchParams};

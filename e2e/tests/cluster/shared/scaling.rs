@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use e2e::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
-use e2e::rights::gateway_client::{GatewayClient, GatewayEndpoint};
-use e2e::rights::workflow::{wait_for_workflow_condition, workflows};
-use e2e::run::wait_until;
+use domicile_test_support::harness::{DEFAULT_TIMEOUT, Harness, POLICY, TestNamespace, wait_for};
+use domicile_benchmarks::rights::gateway_client::{GatewayClient, GatewayEndpoint};
+use domicile_benchmarks::rights::workflow::{wait_for_workflow_condition, workflows};
+use domicile_testbed::run::wait_until;
 use k8s_openapi::api::apps::v1::Deployment;
 use serde_json::{Value, json};
 

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use e2e::harness::Harness;
-use e2e::provisioner::elastic;
+use domicile_test_support::harness::Harness;
+use domicile_testbed::provisioner::elastic;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::json;
 

@@ -8,9 +8,9 @@ async fn removed_user_loses_access_after_one_hour() {
         let fixture = Fixture::new().await;
         fixture
             .provider
-            .change(|p| p.issues_refresh_tokens = refresh_tokens);
+            .with_state(|p| p.issues_refresh_tokens = refresh_tokens);
         fixture.assert_admitted().await;
-        fixture.provider.change(|p| p.user = None);
+        fixture.provider.with_state(|p| p.user = None);
         fixture.advance(45).await;
         assert_eq!(fixture.post_and_poll().await, [200, 200]);
         fixture.advance(15).await;
@@ -44,11 +44,11 @@ async fn refresh_token_renews_session_and_groups_without_redirect() {
         let fixture = Fixture::new().await;
         fixture
             .provider
-            .change(|p| (p.issues_refresh_tokens, p.minimal) = (true, minimal));
+            .with_state(|p| (p.issues_refresh_tokens, p.minimal) = (true, minimal));
         fixture.assert_admitted().await;
         fixture.advance(11).await;
         assert_eq!(fixture.post_and_poll().await, [200, 200]);
-        assert_eq!(fixture.provider.change(|p| p.refreshes), 1);
+        assert_eq!(fixture.provider.with_state(|p| p.refreshes), 1);
 
         // Concurrent requests share the single-use token.
         fixture.set_claim("groups", json!(["leads"]));
@@ -63,7 +63,7 @@ async fn refresh_token_renews_session_and_groups_without_redirect() {
                 "/ desk:ada@example.com desk:leads"
             );
         }
-        assert_eq!(fixture.provider.change(|p| p.refreshes), 2);
+        assert_eq!(fixture.provider.with_state(|p| p.refreshes), 2);
         assert_eq!(fixture.authorizations().len(), 1);
 
         fixture.set_claim("sub", json!("another user"));
@@ -76,19 +76,19 @@ async fn refresh_token_renews_session_and_groups_without_redirect() {
 async fn refreshed_session_ends_ten_hours_after_sign_in() {
     for down in [false, true] {
         let fixture = Fixture::new().await;
-        fixture.provider.change(|p| p.issues_refresh_tokens = true);
+        fixture.provider.with_state(|p| p.issues_refresh_tokens = true);
         fixture.assert_admitted().await;
         for minutes in [240, 240, 90, 29] {
             fixture.advance(minutes).await;
             assert_eq!(fixture.post_and_poll().await, [200, 200]);
         }
-        assert_eq!(fixture.provider.change(|p| p.refreshes), 3);
-        fixture.provider.change(|p| p.down = down);
+        assert_eq!(fixture.provider.with_state(|p| p.refreshes), 3);
+        fixture.provider.with_state(|p| p.down = down);
         fixture.advance(1).await;
         assert_eq!(fixture.post_and_poll().await, [401, 401]);
         assert_eq!(fixture.authorizations().len(), 1);
 
-        fixture.provider.change(|p| p.down = false);
+        fixture.provider.with_state(|p| p.down = false);
         fixture.advance(1).await;
         fixture.assert_admitted().await;
         assert_eq!(fixture.authorizations().len(), 2);
@@ -101,11 +101,11 @@ async fn provider_outage_extends_session_to_at_most_ten_hours() {
         let fixture = Fixture::new().await;
         fixture
             .provider
-            .change(|p| p.issues_refresh_tokens = refresh_tokens);
+            .with_state(|p| p.issues_refresh_tokens = refresh_tokens);
         fixture.assert_admitted().await;
         fixture
             .provider
-            .change(|p| (p.down, p.token_endpoint_down) = (down, true));
+            .with_state(|p| (p.down, p.token_endpoint_down) = (down, true));
         for _ in 0..2 {
             fixture.advance(4 * 60).await;
             fixture.assert_admitted().await;
@@ -123,7 +123,7 @@ async fn error_in_callback_url_does_not_extend_session() {
     fixture.assert_admitted().await;
     fixture
         .provider
-        .change(|p| p.authorization_error = Some("temporarily_unavailable"));
+        .with_state(|p| p.authorization_error = Some("temporarily_unavailable"));
     fixture.advance(51).await;
     fixture.assert_admitted().await;
     let postponement = fixture.cookies.lock().unwrap()[POSTPONED_COOKIE.name].clone();
@@ -141,7 +141,7 @@ async fn error_in_callback_url_does_not_extend_session() {
 async fn code_that_causes_server_error_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
-    fixture.provider.change(|p| p.user = None);
+    fixture.provider.with_state(|p| p.user = None);
     fixture.advance(60).await;
     let start = fixture
         .send("GET", "navigate", "/sign-in?silently=yes")
@@ -159,7 +159,7 @@ async fn deleted_realm_does_not_extend_session() {
     fixture.assert_admitted().await;
     fixture
         .provider
-        .change(|p| p.discovery_error = Some(StatusCode::NOT_FOUND));
+        .with_state(|p| p.discovery_error = Some(StatusCode::NOT_FOUND));
     fixture.advance(60).await;
     assert_eq!(fixture.post_and_poll().await, [401, 401]);
     assert_eq!(fixture.open("/").await.0, 403);

@@ -19,11 +19,11 @@ fn alter_claims(token: &str) -> String {
 async fn verifies_rs256_signature() {
     let fixture = Fixture::new().await;
     let key = rcgen::KeyPair::from_pkcs8_pem_and_sign_algo(RSA_TEST_KEY, &rcgen::PKCS_RSA_SHA256);
-    fixture.provider.change(|p| p.key = Some(key.unwrap()));
+    fixture.provider.with_state(|p| p.key = Some(key.unwrap()));
     fixture.assert_admitted().await;
     fixture
         .provider
-        .change(|p| p.alter_token = Some(alter_claims));
+        .with_state(|p| p.alter_token = Some(alter_claims));
     let (status, page) = fixture.open("/sign-in").await;
     assert_eq!(status, 403);
     assert!(
@@ -40,7 +40,7 @@ async fn rejects_id_token_without_valid_signature() {
     };
     let fixture = Fixture::new().await;
     for alter in [unsigned, alter_claims] {
-        fixture.provider.change(|p| p.alter_token = Some(alter));
+        fixture.provider.with_state(|p| p.alter_token = Some(alter));
         let (status, page) = fixture.open("/").await;
         assert_eq!(status, 403);
         assert!(
@@ -51,7 +51,7 @@ async fn rejects_id_token_without_valid_signature() {
     // The desk has cached the previous key.
     fixture
         .provider
-        .change(|p| (p.alter_token, p.key) = (None, None));
+        .with_state(|p| (p.alter_token, p.key) = (None, None));
     fixture.assert_admitted().await;
 }
 
@@ -74,7 +74,7 @@ async fn validates_id_token_expiry_issuer_audience_and_nonce() {
         (json!({"nonce": "other"}), false),
         (json!({"nonce": null}), false),
     ] {
-        fixture.provider.change(|p| p.overrides = overrides.clone());
+        fixture.provider.with_state(|p| p.overrides = overrides.clone());
         let (status, page) = fixture.open("/sign-in").await;
         assert_eq!(status, if valid { 200 } else { 403 }, "{overrides}: {page}");
         assert_eq!(
@@ -88,14 +88,14 @@ async fn validates_id_token_expiry_issuer_audience_and_nonce() {
 #[tokio::test]
 async fn user_info_supplies_missing_claims_of_the_same_subject() {
     let fixture = Fixture::new().await;
-    fixture.provider.change(|p| p.minimal = true);
+    fixture.provider.with_state(|p| p.minimal = true);
     assert_eq!(
         fixture.open("/").await.1,
         "/ desk:ada@example.com desk:team"
     );
     fixture
         .provider
-        .change(|p| p.overrides = json!({"sub": "8"}));
+        .with_state(|p| p.overrides = json!({"sub": "8"}));
     let (status, page) = fixture.open("/sign-in").await;
     assert_eq!(status, 403);
     assert!(

@@ -1,8 +1,8 @@
 //! Runs the drift and residency corpora against the planner, with a minimal in-memory API server.
 //!
-//! For each case in `corpus/drift/`, exactly the violating instances must be reported and stopped.
-//! For each store in `corpus/residency/` that admission rejects, the operator must report the same
-//! message.
+//! For each case in `tests/corpus/drift/`, exactly the violating instances must be reported and
+//! stopped. For each store in `tests/corpus/residency/` that admission rejects, the operator must
+//! report the same message.
 //!
 //! `e2e/tests/api/` runs some of these cases against a real API server, and `make soak` runs all
 //! drift cases there.
@@ -20,25 +20,13 @@ use serde_json::{Value, json};
 use super::super::lost_volumes::VolumeInfo;
 use super::world::World;
 use crate::common::context::node_facts;
-use crate::topology::plan as geography;
+use crate::topology::plan as topology_plan;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
-use drifts::{Drift, Request, Task};
-
-#[allow(
-    dead_code,
-    reason = "some of it is for the tests on an API server alone"
-)]
-#[path = "../../../../e2e/src/drift/cases.rs"]
-mod drifts;
-#[path = "../../../../e2e/src/objects.rs"]
-mod objects;
-#[allow(
-    dead_code,
-    reason = "some of it is for the tests on an API server alone"
-)]
-#[path = "../../../../e2e/src/corpus/cases.rs"]
-mod requests;
+use domicile_test_support::corpus::load_admission_cases;
+use domicile_test_support::drift::{
+    self, ApiRequest, DriftCase, ResolvedCase, fixture_objects, load_drift_cases, node_manifest,
+};
 
 /// The prefix of the object names in the drift fixture.
 const PREFIX: &str = "d";
@@ -80,13 +68,13 @@ impl CorpusFixture {
     fn for_drift_cases() -> Self {
         let store = format!("/apis/domicile.dev/v1alpha1/namespaces/{PREFIX}/privacydatastores/s");
         let mut fixture = Self::new(&store);
-        for (name, region, zone) in drifts::nodes(PREFIX) {
-            let node = drifts::node(PREFIX, &name, region, &zone);
-            fixture.send(&Request::make(node).unwrap());
+        for (name, region, zone) in drift::nodes(PREFIX) {
+            let node = node_manifest(PREFIX, &name, region, &zone);
+            fixture.send(&ApiRequest::create(node).unwrap());
         }
-        let objects = read_repo_file("corpus/drift/_world.yaml");
-        for object in drifts::scene(&objects, PREFIX).unwrap() {
-            fixture.send(&Request::make(object).unwrap());
+        let objects = read_repo_file("tests/corpus/drift/_world.yaml");
+        for object in fixture_objects(&objects, PREFIX).unwrap() {
+            fixture.send(&ApiRequest::create(object).unwrap());
         }
         fixture.sync_region_labels();
         fixture.world.local_volumes = true;
@@ -110,8 +98,8 @@ impl CorpusFixture {
     }
 
     /// Applies a request as an API server would, and updates the observed state.
-    fn send(&mut self, request: &Request) {
-        let Request { method, path, body } = request;
+    fn send(&mut self, request: &ApiRequest) {
+        let ApiRequest { method, path, body } = request;
         match *method {
             "POST" => {
                 let mut object = body.clone();
@@ -177,14 +165,14 @@ impl CorpusFixture {
 
     /// Updates the nodes' verified region labels with the topology controller's planner.
     fn sync_region_labels(&mut self) {
-        let topology = geography::ClusterSnapshot {
+        let topology = topology_plan::ClusterSnapshot {
             regions: self.world.observed.regions.clone(),
             nodes: self.world.observed.nodes.clone(),
-            ..geography::ClusterSnapshot::default()
+            ..topology_plan::ClusterSnapshot::default()
         };
-        for write in geography::plan(&topology, self.world.now) {
-            if let geography::TopologyWrite::LabelNode { node, region } = write {
-                self.send(&Request {
+        for write in topology_plan::plan(&topology, self.world.now) {
+            if let topology_plan::TopologyWrite::LabelNode { node, region } = write {
+                self.send(&ApiRequest {
                     method: "PATCH",
                     path: format!("/api/v1/nodes/{node}"),
                     body: json!({ "metadata": { "labels": { labels::NODE_REGION: region } } }),
@@ -211,26 +199,26 @@ impl CorpusFixture {
 
     /// Runs a drift case and describes the first mismatch. The store is reconciled before the
     /// verified region labels are updated, which is the harder order.
-    fn run_case(mut self, drift: &Drift) -> Result<(), String> {
+    fn run_case(mut self, drift: &DriftCase) -> Result<(), String> {
         let status = serde_json::to_value(&self.world.observed.store.status).unwrap();
-        let task = drift.within(PREFIX, &status);
-        let Task {
+        let resolved = drift.resolve(PREFIX, &status);
+        let ResolvedCase {
             requests,
-            outside,
+            must_stop,
             may_stop,
             after_grace,
-            words,
-            unknown,
-        } = task.map_err(|e| format!("{e:#}"))?;
+            violation_message,
+            unknown_message,
+        } = resolved.map_err(|e| format!("{e:#}"))?;
         let before = self.pod_uids();
         for request in &requests {
             self.send(request);
         }
         self.reconcile();
         let (status, _, message) = self.world.condition(conditions::RESIDENT);
-        let expected = match (&words, &unknown) {
-            (Some(words), _) => ("False", words.as_str()),
-            (None, Some(words)) => ("Unknown", words.as_str()),
+        let expected = match (&violation_message, &unknown_message) {
+            (Some(text), _) => ("False", text.as_str()),
+            (None, Some(text)) => ("Unknown", text.as_str()),
             (None, None) => ("True", ""),
         };
         if status != expected.0 || !message.contains(expected.1) {
@@ -266,18 +254,18 @@ impl CorpusFixture {
         let after = self.pod_uids();
         for (name, uid) in &before {
             let stopped = after.get(name) != Some(uid);
-            if outside.contains(name) && !stopped {
+            if must_stop.contains(name) && !stopped {
                 return Err(format!("{name} isn't stopped"));
             }
-            if !outside.contains(name) && !may_stop.contains(name) && stopped {
+            if !must_stop.contains(name) && !may_stop.contains(name) && stopped {
                 return Err(format!("{name} is stopped: {:?}", self.world.events));
             }
         }
         let (status, _, message) = self.world.condition(conditions::RESIDENT);
         // If no instance has to be stopped, the primary has switched over and is compliant as a
         // standby.
-        let is_final_state_expected = match (&words, &unknown) {
-            (Some(_), _) => !outside.is_empty() || status == "True",
+        let is_final_state_expected = match (&violation_message, &unknown_message) {
+            (Some(_), _) => !must_stop.is_empty() || status == "True",
             (None, _) => status == expected.0 && message.contains(expected.1),
         };
         if is_final_state_expected {
@@ -292,8 +280,8 @@ impl CorpusFixture {
 fn drift_corpus_stops_exactly_the_violating_instances() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
-        .join("corpus/drift");
-    let drifts = drifts::read(&dir).unwrap();
+        .join("tests/corpus/drift");
+    let drifts = load_drift_cases(&dir).unwrap();
     assert!(drifts.len() > 110, "only {}", drifts.len());
     let fixture = CorpusFixture::for_drift_cases();
     let mut failures = Vec::new();
@@ -327,27 +315,27 @@ fn operator_rejects_stores_with_same_message_as_admission() {
             "metadata": { "name": name, "labels": { "topology.kubernetes.io/region": region } },
             "spec": { "providerID": format!("testbed:///{region}/{name}") },
         });
-        fixture.send(&Request::make(node).unwrap());
+        fixture.send(&ApiRequest::create(node).unwrap());
     }
-    let objects = read_repo_file("corpus/residency/_world.yaml");
-    for object in drifts::scene(&objects, "").unwrap() {
-        fixture.send(&Request::make(object).unwrap());
+    let objects = read_repo_file("tests/corpus/residency/_world.yaml");
+    for object in fixture_objects(&objects, "").unwrap() {
+        fixture.send(&ApiRequest::create(object).unwrap());
     }
     fixture.sync_region_labels();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
-        .join("corpus/residency");
-    let mut cases = requests::read(&dir).unwrap();
+        .join("tests/corpus/residency");
+    let mut cases = load_admission_cases(&dir).unwrap();
     cases.retain(|t| t.name.starts_with("a store is placed") && t.method == "POST");
     let (mut rejected, mut permitted, mut failures) = (0, 0, Vec::new());
     for case in cases {
         let mut fixture = fixture.clone();
         fixture.store_path = format!("{}/case", case.path);
-        fixture.send(&Request::make(case.body).unwrap());
+        fixture.send(&ApiRequest::create(case.body).unwrap());
         let plan = fixture.world.plan();
         fixture.world.write_status(&plan);
         let stalled = fixture.world.condition(conditions::STALLED);
-        let as_expected = if let Some(expected) = &case.refused {
+        let as_expected = if let Some(expected) = &case.expected_rejection {
             rejected += 1;
             stalled.0 == "True" && stalled.2.contains(expected) && plan.steps.is_empty()
         } else {

@@ -1,10 +1,6 @@
 //! Tests re-authentication in Chromium, which enforces the desk's Content Security Policy on
 //! redirects.
 
-#[allow(dead_code, reason = "the desk's unit tests use the rest")]
-#[path = "../../../../src/desk/sign_in/tests/servers.rs"]
-mod oidc;
-
 use std::sync::Arc;
 
 use domicile::desk::http_security::{AllowedHosts, with_security_layer};
@@ -12,6 +8,7 @@ use domicile::desk::pages;
 use domicile::desk::sign_in::{SignIn, SignInConfig};
 use domicile::gateway::auth::review_client::ReviewScope;
 use domicile::ledger::model::{RequestState, Submission};
+use domicile_test_support::identity_provider::{ApiServer, IdentityProvider};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -23,14 +20,13 @@ use crate::ledger::fixture::new_deletion;
 use crate::ledger::ledger_fixture::{LedgerFixture as Ledger, two_targets};
 use crate::servers::{temp_dir, wait_until};
 use crate::with_timeout;
-use oidc::{ApiServer, IdentityProvider};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forms_survive_re_authentication() {
     with_timeout(async {
         let (dir, targets) = (temp_dir(), two_targets());
         let (browser, ledger, provider) = tokio::join!(Browser::launch(), Ledger::with_targets(&targets), IdentityProvider::start(dir.path()));
-        provider.change(|p| p.user.as_mut().unwrap()["groups"] = json!(["leads"]));
+        provider.with_state(|p| p.user.as_mut().unwrap()["groups"] = json!(["leads"]));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let host = listener.local_addr().unwrap().to_string();
         let origin = format!("http://{host}");
@@ -74,7 +70,7 @@ async fn forms_survive_re_authentication() {
         activate(&browser, "Approve").await;
         wait_for_text("You approved the request").await;
         assert_eq!(ledger.state(id).await, RequestState::Open);
-        assert_eq!(provider.change(|p| p.authorizations.len()), 2);
+        assert_eq!(provider.with_state(|p| p.authorizations.len()), 2);
 
         // After the expiry, the form is rejected, and is sent again after signing in.
         let id = open_new_request("b@mail.example").await;

@@ -1,0 +1,39 @@
+//! Helpers that several of Domicile's test suites and benchmarks share.
+//!
+//! - Tests with local servers: [`process`] drops root and creates temporary directories.
+//!   [`servers`], [`postgres_server`], [`clusters`], [`psql`](mod@psql), [`subnet`], [`volume`],
+//!   [`log`], [`gateway_client`] and `identity_provider` start and query the servers.
+//! - Tests on Kubernetes: [`harness`] and [`object_store`].
+//! - The cases in `tests/corpus/`: [`corpus`] (admission), [`drift`] and [`objects`].
+//! - Benchmark results: [`bench_results`].
+//!
+//! The unit tests of the operator and the desk use this crate, so it must not depend on either.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "test helpers fail the test by panicking"
+)]
+#![allow(
+    clippy::new_without_default,
+    reason = "these constructors allocate a unique resource, which is not a default value"
+)]
+
+pub mod bench_results;
+pub mod clusters;
+pub mod corpus;
+pub mod drift;
+pub mod gateway_client;
+pub mod harness;
+#[cfg(feature = "identity-provider")]
+pub mod identity_provider;
+pub mod log;
+pub mod object_store;
+pub mod objects;
+pub mod postgres_server;
+pub mod process;
+pub mod psql;
+pub mod servers;
+pub mod subnet;
+pub mod volume;
