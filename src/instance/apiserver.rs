@@ -79,7 +79,9 @@ struct ConfigMapWitness {
 
 impl std::fmt::Debug for ConfigMapWitness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Witness").field("name", &self.name).finish()
+        f.debug_struct("ConfigMapWitness")
+            .field("name", &self.name)
+            .finish()
     }
 }
 

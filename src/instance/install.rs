@@ -77,7 +77,7 @@ mod tests {
     fn any_uid_resolves_to_postgres() {
         for (user, group) in [(10001, 10001), (1_000_660_000, 0)] {
             let passwd = passwd_file(user, group);
-            let name = super::super::postgres::hba::user_name(&passwd, user);
+            let name = crate::postgres::hba::user_name(&passwd, user);
             assert_eq!(name.as_deref(), Some("postgres"), "{passwd}");
             assert!(group_file(group).contains(&format!(":x:{group}:")));
         }

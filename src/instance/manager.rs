@@ -3,11 +3,12 @@
 //! - `observe` reads the store, the mounted Secrets, the volume, finished jobs and PostgreSQL's
 //!   status.
 //! - [`plan`] chooses the next step. It is a pure function.
-//! - `apply` executes the step. `maintenance` and `slots` reconcile a running server, and
+//! - `apply` executes the step. `lifecycle` starts and stops PostgreSQL, and `rebuild` rewinds or
+//!   clones its data directory. `maintenance` and `slots` reconcile a running server, and
 //!   `logical_slots` preserves failover slots across a change of primary.
-//! - `report` and [`readiness`] publish the status of this instance and of instances in remote
-//!   clusters.
-//! - `archiving` supervises the process that uploads WAL and base backups.
+//! - `report`, [`readiness`] and `remote_status` publish the status of this instance and of
+//!   instances in remote clusters.
+//! - `archiver` supervises the process that uploads WAL and base backups.
 //! - `job` runs long operations in the background and wakes the loop when they finish.
 //! - `shutdown` stops the instance.
 //!
@@ -52,7 +53,7 @@ use self::running_postgres::RunningPostgres;
 use self::secrets::MountedSecrets;
 use self::store_cache::StoreCache;
 use super::agent::{self, AgentInput, ClusterLink};
-use super::apiserver::store_view;
+use super::apiserver::store_view::{ApiChannels, StatusPatch};
 use super::config::InstanceConfig;
 use super::metrics::Metrics;
 use super::multi_cluster::bucket_witness::BucketWitness;
@@ -82,7 +83,8 @@ struct ManagerContext {
 
 /// Channels to the other components of the instance.
 struct Channels {
-    api: store_view::ApiChannels,
+    /// The status and endpoints to write to the API server.
+    desired_status: watch::Sender<Option<StatusPatch>>,
     /// The store's other Kubernetes clusters.
     clusters: MultiClusterView,
     /// Receives shutdown requests.
@@ -112,7 +114,7 @@ pub struct Manager {
     store_cache: StoreCache,
     secrets: MountedSecrets,
     retry: RetryState,
-    clone_state: RebuildState,
+    rebuild: RebuildState,
     parameters: ParameterState,
     postgres: Option<RunningPostgres>,
     job: Option<Job>,
@@ -132,12 +134,12 @@ impl Manager {
     /// Opens the data volume, restores the state persisted on it, and starts the failover agent.
     pub fn new(
         config: InstanceConfig,
-        api: store_view::ApiChannels,
+        api: ApiChannels,
         shutdown: watch::Receiver<Option<ShutdownMode>>,
     ) -> anyhow::Result<(Self, ProbeState)> {
         let volume = Volume::open(&config.volume)?;
         multi_cluster::disk_identity::reset_voter_if_changed(&volume, config.disk.as_deref())?;
-        let clusters = multi_cluster::start(&config, &volume, api.store.clone());
+        let clusters = multi_cluster::start(&config, &volume, api.store);
         tls::create_private_dir(&config.run_dir.join("conf"))
             .context("failed to prepare the run directory")?;
         let store_cache = StoreCache::load(&volume);
@@ -151,8 +153,7 @@ impl Manager {
         });
         let metrics = Arc::new(Metrics::default());
         let children = ChildRegistry::default();
-        let witness = api.witness.clone();
-        let witness = BucketWitness::start(config.witness.clone(), &config.instance, witness);
+        let witness = BucketWitness::start(config.witness.clone(), &config.instance, api.witness);
         let agent = agent::start(
             &config,
             &volume,
@@ -179,7 +180,7 @@ impl Manager {
             let _ = agent.input.send(AgentInput::Store(store.clone()));
         }
         let manager = Self {
-            clone_state: RebuildState::from_volume(&volume),
+            rebuild: RebuildState::from_volume(&volume),
             disk: DiskState {
                 binaries: None,
                 content: volume.content(),
@@ -197,7 +198,7 @@ impl Manager {
                 started_at: Instant::now(),
             },
             channels: Channels {
-                api,
+                desired_status: api.desired_status,
                 clusters,
                 shutdown,
                 agent,
@@ -268,7 +269,7 @@ impl Manager {
         }
         let Channels {
             clusters,
-            shutdown: stop,
+            shutdown,
             agent,
             ..
         } = &mut self.channels;
@@ -280,7 +281,7 @@ impl Manager {
         } = self;
         tokio::select! {
             biased;
-            mode = wait_for_shutdown_request(stop) => WakeReason::Shutdown(mode),
+            mode = wait_for_shutdown_request(shutdown) => WakeReason::Shutdown(mode),
             status = wait_for_postgres_exit(postgres) => WakeReason::PostgresExited(status),
             () = BackgroundTask::wait_finished(job.as_mut().map(|j| &mut j.task)) => WakeReason::Tick,
             () = BackgroundTask::wait_finished(parameters.validation_task.as_mut()) => WakeReason::Tick,

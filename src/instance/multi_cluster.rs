@@ -154,8 +154,8 @@ impl MergeTask {
                     Some((from, report)) => self.cache_dirty |= self.remotes.record_report(&from, report, Instant::now()),
                     None => return,
                 },
-                Some(found) = lookups.join_next(), if !lookups.is_empty() => if let Ok(found) = found {
-                    self.update_address(found);
+                Some(lookup) = lookups.join_next(), if !lookups.is_empty() => if let Ok((instance, found)) = lookup {
+                    self.update_address(instance, &found);
                 },
                 _ = tick.tick() => {
                     let local = local.borrow().clone();
@@ -216,7 +216,7 @@ impl MergeTask {
 
     /// Records the resolved address of a remote instance. The current address is kept if it is
     /// still among the results, because each change restarts replication.
-    fn update_address(&mut self, (instance, found): (String, Vec<IpAddr>)) {
+    fn update_address(&mut self, instance: String, found: &[IpAddr]) {
         let current = self.addresses.get(&instance);
         if current.is_some_and(|current| found.contains(current)) {
             return;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::postgres::conninfo::Upstream;
 use domicile_api::PrivacyDataStore;
-use domicile_api::privacy_data_store::Durability as WantedDurability;
+use domicile_api::privacy_data_store::Durability as SpecDurability;
 use domicile_failover::{Durability, Timing};
 
 /// The agent's knowledge of the store and its instances.
@@ -79,8 +79,8 @@ impl PeerDirectory {
 
     pub(super) fn durability(&self) -> Durability {
         match self.store.as_ref().map(|s| s.spec.durability) {
-            Some(WantedDurability::Preferred) => Durability::Preferred,
-            Some(WantedDurability::Required) | None => Durability::Required,
+            Some(SpecDurability::Preferred) => Durability::Preferred,
+            Some(SpecDurability::Required) | None => Durability::Required,
         }
     }
 

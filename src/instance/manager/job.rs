@@ -82,7 +82,7 @@ impl Manager {
                     if job.name != "clear" {
                         self.context.log_events.clear_wal_removed();
                     }
-                    if let Some(history) = self.clone_state.finish() {
+                    if let Some(history) = self.rebuild.finish() {
                         let _ = self.channels.agent.input.send(AgentInput::Rebuilt(history));
                     }
                 }
@@ -90,20 +90,20 @@ impl Manager {
                 // time. A clone that is attributed to an earlier term would have to be repeated.
                 Ok(Err(error)) if job.name == REWIND_JOB => {
                     info!(reason = %format!("{error:#}"), "the data directory was not rewound; re-cloning it instead");
-                    self.clone_state.source_history = None;
-                    self.clone_state.rewind_failed = true;
+                    self.rebuild.source_history = None;
+                    self.rebuild.rewind_failed = true;
                 }
                 Ok(Err(error)) => {
-                    self.clone_state.source_history = None;
+                    self.rebuild.source_history = None;
                     self.record_failure(format!("{error:#}"));
                 }
                 Err(e) => {
-                    self.clone_state.source_history = None;
+                    self.rebuild.source_history = None;
                     self.record_failure(format!("the {} job exited unexpectedly: {e}", job.name));
                 }
             }
             self.disk.content = self.context.volume.content();
-            self.clone_state.rewound = is_rewound(&self.context.volume);
+            self.rebuild.rewound = is_rewound(&self.context.volume);
         }
     }
 }

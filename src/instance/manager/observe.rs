@@ -110,7 +110,7 @@ impl Manager {
             // The agent has been notified of the finished clone but has not updated its view yet.
             // Do not clone again for the same request.
             DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary
-                if self.clone_state.finished =>
+                if self.rebuild.finished =>
             {
                 AssignedRole::Standby
             }

@@ -79,12 +79,12 @@ impl Manager {
             timeout_seconds: settings::replication_timeout(self.store_cache.detection_seconds()),
             stall_timeout: self.context.config.timing.clone_stall_timeout,
         };
-        self.clone_state.source_history = Some(source.history.clone());
+        self.rebuild.source_history = Some(source.history.clone());
         // Rewind only once. A data directory that is still unusable afterward must be re-cloned.
         let can_rewind = replace
             && matches!(self.disk.content, VolumeContent::Cluster(_))
-            && !self.clone_state.rewound;
-        if can_rewind && !self.clone_state.rewind_failed {
+            && !self.rebuild.rewound;
+        if can_rewind && !self.rebuild.rewind_failed {
             let description = format!(
                 "rewinding the data directory to primary {} with pg_rewind",
                 source.upstream.name
@@ -119,7 +119,7 @@ impl Manager {
             volume::read_rewind_state(self.context.volume.root()),
             Ok(Some(RewindState::Done))
         );
-        if in_quorum || !self.clone_state.rewound || !rewind_completed {
+        if in_quorum || !self.rebuild.rewound || !rewind_completed {
             return;
         }
         warn!(reason = reason, "discarding the rewound data directory");
@@ -138,9 +138,9 @@ impl Manager {
 
     /// Removes the rewind marker once the data directory counts toward the quorum again.
     pub(super) fn clear_rewind_marker(&mut self) {
-        if self.clone_state.rewound && !self.channels.agent.view.borrow().rebuilding {
+        if self.rebuild.rewound && !self.channels.agent.view.borrow().rebuilding {
             match volume::clear_rewind_state(self.context.volume.root()) {
-                Ok(()) => self.clone_state.rewound = false,
+                Ok(()) => self.rebuild.rewound = false,
                 Err(e) => {
                     warn!(error = %e, "failed to remove the marker file of a completed data directory rewind");
                 }
@@ -156,7 +156,7 @@ impl Manager {
             view.desired_mode,
             DesiredMode::RebuildFrom(_) | DesiredMode::RebuildFromAnyPrimary
         ) {
-            self.clone_state.finished = false;
+            self.rebuild.finished = false;
         }
     }
 
@@ -177,9 +177,9 @@ impl Manager {
             && self.job.is_none()
             && self.store_cache.store.is_some()
             && self.channels.agent.view.borrow().clone_source.is_some();
-        if wiped && !self.clone_state.reported_lost {
+        if wiped && !self.rebuild.reported_lost {
             let _ = self.channels.agent.input.send(AgentInput::Wiped);
         }
-        self.clone_state.reported_lost = wiped;
+        self.rebuild.reported_lost = wiped;
     }
 }

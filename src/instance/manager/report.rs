@@ -242,46 +242,40 @@ impl Manager {
     fn send_patch(&self, mut patch: StatusPatch, serving: bool) {
         let multi_cluster = self.store_cache.store.as_deref();
         let multi_cluster = multi_cluster.is_some_and(|s| !s.spec.other_clusters().is_empty());
-        self.channels
-            .api
-            .desired_status
-            .send_if_modified(|current| {
-                // In a multi-cluster store, another instance may by now publish the endpoints of a
-                // remote primary.
-                if let Some(current) = current
-                    && (serving || !multi_cluster)
-                {
-                    // Keep the last endpoints while the primary is unknown. Removing an address briefly
-                    // would fail connections needlessly.
-                    patch.read_write = patch
-                        .read_write
-                        .take()
-                        .or_else(|| current.read_write.clone());
-                    patch.read_only = patch.read_only.take().or_else(|| current.read_only.clone());
-                }
-                let changed = current.as_ref() != Some(&patch);
-                *current = Some(patch);
-                changed
-            });
+        self.channels.desired_status.send_if_modified(|current| {
+            // In a multi-cluster store, another instance may by now publish the endpoints of a
+            // remote primary.
+            if let Some(current) = current
+                && (serving || !multi_cluster)
+            {
+                // Keep the last endpoints while the primary is unknown. Removing an address briefly
+                // would fail connections needlessly.
+                patch.read_write = patch
+                    .read_write
+                    .take()
+                    .or_else(|| current.read_write.clone());
+                patch.read_only = patch.read_only.take().or_else(|| current.read_only.clone());
+            }
+            let changed = current.as_ref() != Some(&patch);
+            *current = Some(patch);
+            changed
+        });
     }
 
     /// Publishes the final status, in which the instance is no longer ready.
     pub(super) fn report_stopping(&self) {
-        self.channels
-            .api
-            .desired_status
-            .send_if_modified(|current| {
-                let Some(patch) = current else { return false };
-                patch.entry.role = Some(InstanceRole::Starting);
-                patch.entry.ready = Some(false);
-                patch.entry.durable = patch.entry.durable.map(|_| false);
-                patch.entry.commits_wait = None;
-                patch.entry.message = Some("shutting down".to_owned());
-                patch.configuration = None;
-                patch.failover = None;
-                patch.may_create_entry = false;
-                true
-            });
+        self.channels.desired_status.send_if_modified(|current| {
+            let Some(patch) = current else { return false };
+            patch.entry.role = Some(InstanceRole::Starting);
+            patch.entry.ready = Some(false);
+            patch.entry.durable = patch.entry.durable.map(|_| false);
+            patch.entry.commits_wait = None;
+            patch.entry.message = Some("shutting down".to_owned());
+            patch.configuration = None;
+            patch.failover = None;
+            patch.may_create_entry = false;
+            true
+        });
         self.channels.published.send_modify(|p| {
             p.ready = Err(NotReadyError::new("shutting down"));
             p.status.ready = false;

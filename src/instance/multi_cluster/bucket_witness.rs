@@ -61,7 +61,7 @@ pub struct BucketWitness {
 impl std::fmt::Debug for BucketWitness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BucketWitness")
-            .field("api", &self.fallback)
+            .field("fallback", &self.fallback)
             .finish_non_exhaustive()
     }
 }

@@ -10,10 +10,24 @@ const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(60 * 60);
-/// The window for detecting a bulk load, and the minimum time that its samples must span.
-const SHORT_WINDOW: (Duration, Duration) = (Duration::from_secs(5 * 60), Duration::from_secs(30));
-/// The window for measuring steady growth, and the minimum time that its samples must span.
-const LONG_WINDOW: (Duration, Duration) = (HOUR, Duration::from_secs(20 * 60));
+/// Detects a bulk load.
+const SHORT_WINDOW: SampleWindow = SampleWindow {
+    length: Duration::from_secs(5 * 60),
+    min_span: Duration::from_secs(30),
+};
+/// Measures steady growth.
+const LONG_WINDOW: SampleWindow = SampleWindow {
+    length: HOUR,
+    min_span: Duration::from_secs(20 * 60),
+};
+
+/// The period over which a growth rate is measured.
+#[derive(Clone, Copy)]
+struct SampleWindow {
+    length: Duration,
+    /// The minimum time that the samples must span.
+    min_span: Duration,
+}
 
 /// The size and usage of a volume, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,20 +100,14 @@ impl GrowthTracker {
         desired
     }
 
-    /// Returns the growth rate over the last `window`, or zero if the samples span less than
-    /// `min_span`.
-    fn growth_rate(
-        &self,
-        at: Instant,
-        used: u64,
-        (window, min_span): (Duration, Duration),
-    ) -> GrowthRate {
+    /// Returns the growth rate over `window`, or zero if the samples span too little of it.
+    fn growth_rate(&self, at: Instant, used: u64, window: SampleWindow) -> GrowthRate {
         let first = self
             .samples
             .iter()
-            .find(|(sampled_at, _)| at.duration_since(*sampled_at) <= window);
+            .find(|(sampled_at, _)| at.duration_since(*sampled_at) <= window.length);
         let Some((since, used_before)) =
-            first.filter(|(sampled_at, _)| at.duration_since(*sampled_at) >= min_span)
+            first.filter(|(sampled_at, _)| at.duration_since(*sampled_at) >= window.min_span)
         else {
             return GrowthRate::default();
         };

@@ -17,33 +17,31 @@ fn render_default(
     user: &BTreeMap<String, String>,
     minimums: &BTreeMap<String, u64>,
 ) -> String {
-    render_with_erasure((false, true), major, user, minimums)
+    render(&default_input(major, user, minimums))
 }
 
-fn render_with_erasure(
-    (is_erasure_target, all_instances_ready): (bool, bool),
-    major: u32,
-    user: &BTreeMap<String, String>,
-    minimums: &BTreeMap<String, u64>,
-) -> String {
-    render_with_options(
-        false,
-        (is_erasure_target, all_instances_ready),
-        major,
-        user,
-        minimums,
-    )
-}
-
-fn render_with_options(
-    stat_statements_enabled: bool,
-    (is_erasure_target, all_instances_ready): (bool, bool),
-    major: u32,
-    user: &BTreeMap<String, String>,
-    minimums: &BTreeMap<String, u64>,
-) -> String {
+fn render_erasure_target(all_instances_ready: bool, user: &BTreeMap<String, String>) -> String {
     render(&ConfigurationInput {
-        stat_statements_enabled,
+        is_erasure_target: true,
+        all_instances_ready,
+        ..default_input(17, user, &BTreeMap::new())
+    })
+}
+
+fn render_with_stat_statements(enabled: bool, user: &BTreeMap<String, String>) -> String {
+    render(&ConfigurationInput {
+        stat_statements_enabled: enabled,
+        ..default_input(17, user, &BTreeMap::new())
+    })
+}
+
+fn default_input<'a>(
+    major: u32,
+    user: &'a BTreeMap<String, String>,
+    minimums: &'a BTreeMap<String, u64>,
+) -> ConfigurationInput<'a> {
+    ConfigurationInput {
+        stat_statements_enabled: false,
         backups: None,
         standby_slots: None,
         major,
@@ -56,11 +54,11 @@ fn render_with_options(
             volume_bytes: 10 * 1024 * MIB,
             capacity: None,
         },
-        is_erasure_target,
-        all_instances_ready,
+        is_erasure_target: false,
+        all_instances_ready: true,
         user_parameters: user,
         primary_minimums: minimums,
-    })
+    }
 }
 
 /// Returns the last value of a parameter, which is the one that PostgreSQL uses.
@@ -88,9 +86,7 @@ fn stat_statements_skips_utility_statements_and_is_not_saved() {
     let requested = parameter_map(&[(managed, "on"), ("pg_stat_statements.track", "all")]);
     let (allowed, ignored) = filter_user_parameters(&requested);
     assert_eq!(ignored, [managed]);
-    let none = BTreeMap::new();
-    let conf =
-        |stat_statements| render_with_options(stat_statements, (false, true), 17, &allowed, &none);
+    let conf = |stat_statements| render_with_stat_statements(stat_statements, &allowed);
     let enabled = conf(true);
     for (name, expected) in [
         ("shared_preload_libraries", "pg_stat_statements"),
@@ -109,12 +105,11 @@ fn preloads_libraries_in_order_except_statement_loggers() {
         "shared_preload_libraries",
         "pg_cron, auto_explain, pg_stat_statements, citus",
     )]);
-    let none = BTreeMap::new();
     for (stat_statements, loaded) in [
         (true, "pg_stat_statements, pg_cron, citus"),
         (false, "pg_cron, citus"),
     ] {
-        let conf = render_with_options(stat_statements, (false, true), 17, &requested, &none);
+        let conf = render_with_stat_statements(stat_statements, &requested);
         assert_eq!(
             effective_value(&conf, "shared_preload_libraries"),
             Some(loaded)
@@ -199,11 +194,11 @@ fn caps_user_wal_size_at_volume_limit() {
 #[test]
 fn disables_wal_recycling_for_erasure_targets() {
     let user = parameter_map(&[("wal_recycle", "on")]);
-    let conf = render_with_erasure((true, true), 17, &user, &BTreeMap::new());
+    let conf = render_erasure_target(true, &user);
     assert_eq!(effective_value(&conf, "wal_recycle"), Some("off"));
     assert_eq!(effective_value(&conf, "wal_keep_size"), Some("32MB"));
     // An unavailable instance needs more WAL after a failover, or it must be re-cloned.
-    let conf = render_with_erasure((true, false), 17, &user, &BTreeMap::new());
+    let conf = render_erasure_target(false, &user);
     assert_eq!(effective_value(&conf, "wal_recycle"), Some("off"));
     assert_eq!(effective_value(&conf, "wal_keep_size"), Some("204MB"));
     let without_erasure = render_default(17, &user, &BTreeMap::new());
