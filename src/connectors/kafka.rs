@@ -85,7 +85,7 @@ impl KafkaConnector {
         let tls = if self.tls {
             let ca_cert = read(files::CA)?;
             let config = tls_client_config(Some(ca_cert.as_bytes()), None)
-                .map_err(|message| TargetError::new(FailureReason::Credentials, message))?;
+                .map_err(|error| TargetError::new(FailureReason::Credentials, error.to_string()))?;
             Some(Arc::new(config))
         } else {
             None

@@ -135,8 +135,8 @@ impl NatsConnector {
             Ok(tls) if nats_url.tls => options.tls_client_config(tls).require_tls(true),
             // Use TLS if the server requires it.
             Ok(tls) => options.tls_client_config(tls).tls_optional(),
-            Err(message) if nats_url.tls || ca.is_some() => {
-                return Err(credentials_error(&message));
+            Err(error) if nats_url.tls || ca.is_some() => {
+                return Err(credentials_error(&error.to_string()));
             }
             Err(_) => options,
         };

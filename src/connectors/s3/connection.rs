@@ -35,5 +35,5 @@ pub async fn open_bucket(
             http
         }
     };
-    Ok(ObjectStoreClient::new(config, (&key, &secret), http)?.for_one_batch())
+    Ok(ObjectStoreClient::new(config, &key, &secret, http)?.for_one_batch())
 }

@@ -135,7 +135,7 @@ mod tests {
         };
         let timeout = Duration::from_mins(1);
         let http = HttpClient::new(None, timeout, timeout).unwrap();
-        ObjectStoreClient::new(&config, ("key", "secret"), http).unwrap()
+        ObjectStoreClient::new(&config, "key", "secret", http).unwrap()
     }
 
     #[tokio::test]
