@@ -41,7 +41,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use domicile_api::names;
-use domicile_shared::tls;
+use domicile_shared::{clock, tls};
 pub use frames::MAX_MESSAGE_BYTES;
 use identity::PeerIdentity;
 pub(super) use identity::tls_client_config;
@@ -140,7 +140,7 @@ impl Peers {
         let Some(entry) = peers.get(to) else {
             return false;
         };
-        entry.peer.outbox.push(frame);
+        entry.peer.outbox.push(frame, clock::boottime_ms());
         true
     }
 

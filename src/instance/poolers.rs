@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::Deserialize;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::postgres::session::Session;
 
@@ -122,7 +122,7 @@ impl Poolers {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn switchover_waits_until_all_poolers_have_paused() {
         let poolers = Poolers::default();
         let send_poll = |pooler, paused| poolers.handle_poll(PoolerPoll { pooler, paused });

@@ -21,6 +21,7 @@ use super::dial::{
 use super::peer::Peer;
 use super::{PeerEvent, SharedState};
 use domicile_shared::backoff::Backoff;
+use domicile_shared::clock;
 
 /// The minimum time between two `Down` events for the same outage.
 const DOWN_REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -309,7 +310,7 @@ async fn flush_outbox(
     peer: &Peer,
     stream: &mut TlsStream<TcpStream>,
 ) -> Option<Disconnect> {
-    while let Some(frame) = peer.outbox.pop() {
+    while let Some(frame) = peer.outbox.pop(clock::boottime_ms()) {
         let write = async {
             stream.write_all(&frame).await?;
             stream.flush().await

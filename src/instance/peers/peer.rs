@@ -7,8 +7,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
-use domicile_shared::clock;
-
 /// The maximum number of queued frames per peer.
 const OUTBOX_CAPACITY: usize = 64;
 /// A frame that has been queued for longer is dropped, because its content may be outdated.
@@ -110,22 +108,21 @@ impl Outbox {
         self.frames.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, frame: Vec<u8>) {
+    pub(super) fn push(&self, frame: Vec<u8>, now_ms: u64) {
         let mut frames = self.frames();
         while frames.len() >= OUTBOX_CAPACITY {
             frames.pop_front();
         }
-        frames.push_back((clock::boottime_ms(), frame));
+        frames.push_back((now_ms, frame));
         self.not_empty.notify_one();
     }
 
     /// Removes and returns the oldest frame that has not expired.
-    pub(super) fn pop(&self) -> Option<Vec<u8>> {
+    pub(super) fn pop(&self, now_ms: u64) -> Option<Vec<u8>> {
         let mut frames = self.frames();
-        let now = clock::boottime_ms();
         loop {
             let (queued_at, frame) = frames.pop_front()?;
-            if now.saturating_sub(queued_at) <= FRAME_TTL_MS {
+            if now_ms.saturating_sub(queued_at) <= FRAME_TTL_MS {
                 return Some(frame);
             }
         }
@@ -147,16 +144,18 @@ mod tests {
     fn outbox_drops_oldest_and_expired_frames() {
         let outbox = Outbox::default();
         for n in 0..1000u32 {
-            outbox.push(n.to_be_bytes().to_vec());
+            outbox.push(n.to_be_bytes().to_vec(), 0);
         }
         assert_eq!(outbox.frames().len(), OUTBOX_CAPACITY);
-        assert_eq!(outbox.pop().unwrap(), 936u32.to_be_bytes());
-        for (queued_at, _) in outbox.frames().iter_mut() {
-            *queued_at = clock::boottime_ms() - FRAME_TTL_MS - 1;
-        }
-        outbox.push(vec![7]);
-        assert_eq!(outbox.pop(), Some(vec![7]), "expired frames are dropped");
-        assert_eq!(outbox.pop(), None);
+        assert_eq!(outbox.pop(FRAME_TTL_MS).unwrap(), 936u32.to_be_bytes());
+        let later = FRAME_TTL_MS + 1;
+        outbox.push(vec![7], later);
+        assert_eq!(
+            outbox.pop(later),
+            Some(vec![7]),
+            "expired frames are dropped"
+        );
+        assert_eq!(outbox.pop(later), None);
     }
 
     #[test]

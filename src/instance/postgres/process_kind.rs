@@ -96,6 +96,7 @@ pub fn has_only_untitled_children(postmaster: ProcessId) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use std::process::{Command, Stdio};
+    use std::time::{Duration, Instant};
 
     use super::*;
 
@@ -131,8 +132,10 @@ mod tests {
             let child = Command::new("sleep").arg("100").stdin(stdin).spawn();
             let child = child.unwrap();
             let process = ProcessId::from_pid(child.id()).unwrap();
+            let deadline = Instant::now() + Duration::from_secs(60);
             // Right after the spawn the title is empty, like that of an exited process.
             while classify_process(process, b"") == ProcessKind::Exited {
+                assert!(Instant::now() < deadline, "the child never got a title");
                 std::thread::yield_now();
             }
             (process, child)

@@ -223,6 +223,8 @@ mod tests {
     use super::*;
     use std::process::{Child, Command, Stdio};
 
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
     /// Starts a shell with two children in `dir`.
     fn spawn_tree(dir: &Path) -> Child {
         let mut child = Command::new("sh")
@@ -245,9 +247,7 @@ mod tests {
         assert_eq!(before.len(), 3);
         // Freeze it like a paused container, so that it cannot handle SIGQUIT.
         tree.postmaster().signal(Signal::SIGSTOP).unwrap();
-        stop_immediately(&mut tree, Duration::from_secs(60))
-            .await
-            .unwrap();
+        stop_immediately(&mut tree, TEST_TIMEOUT).await.unwrap();
         assert!(before.iter().all(|p| !p.is_alive()));
         child.wait().unwrap();
     }
@@ -261,9 +261,7 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(tree.live_processes().unwrap().len(), 2);
-        stop_immediately(&mut tree, Duration::from_secs(5))
-            .await
-            .unwrap();
+        stop_immediately(&mut tree, TEST_TIMEOUT).await.unwrap();
         assert!(before.iter().all(|p| !p.is_alive()));
     }
 
@@ -278,7 +276,7 @@ mod tests {
         );
         let other = ProcessTree::with_data_dir(process, Path::new("/"));
         assert_ne!(other.exe_and_cwd, ProcessTree::new(process).exe_and_cwd);
-        stop_immediately(&mut ProcessTree::new(process), Duration::from_secs(5))
+        stop_immediately(&mut ProcessTree::new(process), TEST_TIMEOUT)
             .await
             .unwrap();
         child.wait().unwrap();
@@ -293,14 +291,10 @@ mod tests {
             start_time: real.start_time - 1,
             ..real
         });
-        stop_immediately(&mut other, Duration::from_secs(1))
-            .await
-            .unwrap();
+        stop_immediately(&mut other, TEST_TIMEOUT).await.unwrap();
         assert!(real.is_alive());
         let mut tree = ProcessTree::new(real);
-        stop_immediately(&mut tree, Duration::from_secs(5))
-            .await
-            .unwrap();
+        stop_immediately(&mut tree, TEST_TIMEOUT).await.unwrap();
         child.wait().unwrap();
     }
 }

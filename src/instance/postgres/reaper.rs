@@ -48,13 +48,16 @@ impl ChildRegistry {
     }
 
     /// Reaps exited processes that are not registered, and returns their number.
-    fn reap_orphans(&self) -> usize {
+    ///
+    /// `group` limits this to one process group. Tests share a process, and would otherwise take
+    /// the exit status of each other's children.
+    fn reap_orphans(&self, group: Option<Pid>) -> usize {
         let pids = self.pids();
         let mut reaped = 0;
         // The number of zombies is finite, but bound the loop anyway.
         while reaped < 1024 {
             let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-            let Ok(status) = waitid(Id::All, peek) else {
+            let Ok(status) = waitid(group.map_or(Id::All, Id::PGid), peek) else {
                 break;
             };
             let Some(pid) = exited_pid(&status) else {
@@ -104,7 +107,7 @@ pub async fn run(children: ChildRegistry) {
             _ = sigchld.recv() => {}
             _ = interval.tick() => {}
         }
-        children.reap_orphans();
+        children.reap_orphans(None);
     }
 }
 
@@ -115,16 +118,13 @@ mod tests {
     #[tokio::test]
     async fn does_not_reap_registered_child() {
         let children = ChildRegistry::default();
-        let mut child = children.spawn(Command::new("true")).unwrap();
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
-        // Wait until the child is a zombie, without reaping it.
+        let mut command = Command::new("true");
+        command.process_group(0);
+        let mut child = children.spawn(command).unwrap();
         let pid = Pid::from_raw(i32::try_from(child.id().unwrap()).unwrap());
-        let peek = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
-        while waitid(Id::Pid(pid), peek).is_ok_and(|s| exited_pid(&s).is_none()) {
-            assert!(std::time::Instant::now() < deadline);
-            tokio::task::yield_now().await;
-        }
-        children.reap_orphans();
+        // Wait until the child is a zombie, without reaping it.
+        waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).unwrap();
+        assert_eq!(children.reap_orphans(Some(pid)), 0);
         assert!(child.wait().await.unwrap().success());
     }
 }

@@ -57,7 +57,7 @@ impl WitnessStorage for FakeStorage {
     fn read(&self) -> BoxFuture<'_, anyhow::Result<Option<ConfigMap>>> {
         async {
             self.reads.fetch_add(1, Ordering::SeqCst);
-            anyhow::ensure!(!self.unavailable.load(Ordering::SeqCst), "away");
+            anyhow::ensure!(!self.unavailable.load(Ordering::SeqCst), "unavailable");
             Ok(self.object.lock().unwrap().clone())
         }
         .boxed()
@@ -131,10 +131,15 @@ fn start_client(fake: &Arc<FakeStorage>, me: &str) -> WitnessClient {
     witness
 }
 
+async fn next_event(witness: &mut WitnessClient) -> WitnessEvent {
+    timeout(Duration::from_secs(60), witness.next_event())
+        .await
+        .unwrap()
+}
+
 async fn next_response(witness: &mut WitnessClient) -> Message<String> {
     loop {
-        let event = timeout(Duration::from_secs(5), witness.next_event()).await;
-        if let WitnessEvent::Response { from, message } = event.unwrap() {
+        if let WitnessEvent::Response { from, message } = next_event(witness).await {
             assert_eq!(from, "witness/u");
             return message;
         }
@@ -143,11 +148,7 @@ async fn next_response(witness: &mut WitnessClient) -> Message<String> {
 
 /// Discards events until `expected` arrives.
 async fn wait_for_event(witness: &mut WitnessClient, expected: WitnessEvent) {
-    while timeout(Duration::from_secs(5), witness.next_event())
-        .await
-        .unwrap()
-        != expected
-    {}
+    while next_event(witness).await != expected {}
 }
 
 const WITNESS_ID: &str = "witness/u";
@@ -200,6 +201,8 @@ async fn grants_vote_only_after_detection_time() {
     let Message::Rejected { .. } = next_response(&mut second).await else {
         panic!("granted at once");
     };
+    // The detection time runs on the boot-time clock, which cannot be paused. A longer sleep has the
+    // same result.
     tokio::time::sleep(Duration::from_millis(220)).await;
     second.send(WITNESS_ID.into(), vote_request(4));
     let Message::Vote {
@@ -259,7 +262,7 @@ async fn recreated_object_is_new_voter() {
     .await;
     witness.send("witness/v".into(), vote_request(9));
     loop {
-        if let WitnessEvent::Response { from, message } = witness.next_event().await {
+        if let WitnessEvent::Response { from, message } = next_event(&mut witness).await {
             // None of the first object's promises or heartbeats carry over.
             assert_eq!(from, "witness/v");
             assert_eq!(
@@ -283,11 +286,11 @@ async fn unreachable_or_corrupt_witness_does_not_respond() {
     fake.unavailable.store(true, Ordering::SeqCst);
     let mut witness = start_client(&fake, "s-1/a");
     witness.send(WITNESS_ID.into(), heartbeat(3, 7));
-    let WitnessEvent::Error(Some(error)) = witness.next_event().await else {
+    let WitnessEvent::Error(Some(error)) = next_event(&mut witness).await else {
         panic!("expected an error");
     };
     assert!(
-        error.contains("failed to read the witness object in the API server: away"),
+        error.contains("failed to read the witness object in the API server: unavailable"),
         "{error}"
     );
     fake.unavailable.store(false, Ordering::SeqCst);
@@ -298,7 +301,7 @@ async fn unreachable_or_corrupt_witness_does_not_respond() {
         WitnessEvent::Observed(Some(WITNESS_ID.into())),
     )
     .await;
-    let WitnessEvent::Error(Some(error)) = witness.next_event().await else {
+    let WitnessEvent::Error(Some(error)) = next_event(&mut witness).await else {
         panic!("expected an error");
     };
     assert!(error.contains("delete the ConfigMap"), "{error}");
@@ -309,18 +312,17 @@ async fn unreachable_or_corrupt_witness_does_not_respond() {
     wait_for_event(&mut witness, WitnessEvent::Error(None)).await;
 }
 
-#[test]
-fn keeps_only_newest_message_of_each_kind() {
-    let mut pending = PendingRequests::default();
+#[tokio::test]
+async fn keeps_only_newest_message_of_each_kind() {
+    // The witness task cannot take any message, because this test never yields.
+    let witness = start_client(&FakeStorage::new("u"), "s-1/a");
     for seq in 1..100 {
-        let is_heartbeat = |m: &Message<String>| matches!(m, Message::Heartbeat { .. });
-        for message in [heartbeat(3, seq), vote_request(seq)] {
-            pending
-                .messages
-                .insert((WITNESS_ID.to_owned(), is_heartbeat(&message)), message);
-        }
+        witness.send(WITNESS_ID.into(), heartbeat(3, seq));
+        witness.send(WITNESS_ID.into(), vote_request(seq));
     }
-    assert_eq!(pending.messages.len(), 2);
+    let state = witness.shared.lock();
+    let pending: Vec<_> = state.0.messages.values().collect();
+    assert_eq!(pending, [&vote_request(99), &heartbeat(3, 99)]);
 }
 
 #[test]
@@ -349,8 +351,7 @@ async fn rolled_back_witness_does_not_respond() {
     fake.put("u", None);
     witness.send(WITNESS_ID.into(), heartbeat(3, 8));
     loop {
-        let event = timeout(Duration::from_secs(5), witness.next_event()).await;
-        match event.unwrap() {
+        match next_event(&mut witness).await {
             WitnessEvent::Error(Some(error)) => {
                 break assert!(error.contains("was rolled back"), "{error}");
             }

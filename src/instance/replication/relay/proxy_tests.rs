@@ -26,7 +26,7 @@ const PAGE_SIZE: usize = 8 << 10;
 const SEGMENT_START: Lsn = 0x300_0000;
 /// The end of the local WAL, in the third page.
 const LOCAL_END: Lsn = SEGMENT_START + 20_000;
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A scripted WAL receiver or upstream.
 struct ScriptedPeer {
@@ -218,7 +218,7 @@ impl ProxyFixture {
     }
 
     /// Asserts that the receiver's pending command is neither forwarded nor answered. Nothing else
-    /// can produce traffic here.
+    /// can produce traffic here. Needs a paused clock, which advances only once all tasks are idle.
     async fn assert_no_traffic(&mut self) {
         let (receiver, upstream) = (&mut self.receiver, &mut self.upstream);
         for peer in [receiver, upstream] {
@@ -324,7 +324,7 @@ async fn serves_prefetched_responses_and_local_wal() {
 
 /// The receiver is already running when the upstream starts to serve, and learns the end of its own
 /// timeline before the upstream responds.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn accepts_receiver_before_upstream_serves() {
     let mut fixture = ProxyFixture::with_early_receiver().await;
     let segment = fixture.write_segment();
@@ -388,7 +388,7 @@ async fn disconnects_early_receiver_on_switch_point_mismatch() {
 
 /// The expected upstream serves, but its timeline starts after the local WAL end, so the standby is
 /// missing WAL.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn streams_missing_wal_to_early_receiver() {
     let mut fixture = ProxyFixture::with_early_receiver().await;
     let segment = fixture.write_segment();
