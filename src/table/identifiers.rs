@@ -45,30 +45,58 @@ const PLACEHOLDERS: [&str; 27] = [
     "xxx",
 ];
 
+/// A cell does not hold a usable identifier. The message never contains the value.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum IdentifierError {
+    #[error(
+        "the spreadsheet application kept only the first 15 digits of this number: copy it again from the source, formatted as text"
+    )]
+    Rounded,
+    #[error(
+        "the spreadsheet application converted this identifier to a date: copy it again from the source, formatted as text"
+    )]
+    ConvertedToDate,
+    #[error("the cell contains a formula error: correct the formula")]
+    BrokenFormula,
+    #[error(
+        "the cell's number format displays a different value than the one stored: enter the identifier as text"
+    )]
+    UnsupportedFormat,
+    #[error("the value contains corrupted characters: export the spreadsheet again as UTF-8")]
+    CorruptedCharacters,
+    #[error(
+        "the cell appears to contain several values: submit a separate request for each data subject"
+    )]
+    SeveralValues,
+    #[error("the value is not a valid email address")]
+    InvalidEmailAddress,
+    #[error(
+        "the number is in scientific notation, which keeps only its first digits: copy it again from the source, formatted as text"
+    )]
+    ScientificNotation,
+    #[error(
+        "the number contains thousands separators: format the column as text and remove the separators"
+    )]
+    ThousandsSeparators,
+    #[error("the identifier exceeds the limit of {} bytes", MAX_VALUE_BYTES)]
+    TooLong,
+    #[error("the identifier has more than the expected {0} digits")]
+    TooManyDigits(usize),
+}
+
 /// Parses a cell into the identifier values of one data subject. Returns no values for a blank cell
 /// or a placeholder.
-///
-/// The error message never contains the value.
 pub fn parse_identifier_values(
     cell: &Cell,
     format: IdentifierFormat,
     digits: Option<DigitCount>,
-) -> Result<Vec<String>, String> {
-    let error = match cell.kind {
-        CellKind::Rounded => Some(
-            "the spreadsheet application kept only the first 15 digits of this number: copy it again from the source, formatted as text",
-        ),
-        CellKind::DateTime => Some(
-            "the spreadsheet application converted this identifier to a date: copy it again from the source, formatted as text",
-        ),
-        CellKind::Error => Some("the cell contains a formula error: correct the formula"),
-        CellKind::UnsupportedFormat => Some(
-            "the cell's number format displays a different value than the one stored: enter the identifier as text",
-        ),
-        CellKind::Text | CellKind::Number | CellKind::Formatted | CellKind::Merged => None,
-    };
-    if let Some(error) = error {
-        return Err(error.to_owned());
+) -> Result<Vec<String>, IdentifierError> {
+    match cell.kind {
+        CellKind::Rounded => return Err(IdentifierError::Rounded),
+        CellKind::DateTime => return Err(IdentifierError::ConvertedToDate),
+        CellKind::Error => return Err(IdentifierError::BrokenFormula),
+        CellKind::UnsupportedFormat => return Err(IdentifierError::UnsupportedFormat),
+        CellKind::Text | CellKind::Number | CellKind::Formatted | CellKind::Merged => {}
     }
     let text: String = cell.text.chars().filter(|c| !is_invisible(*c)).collect();
     let text = strip_apostrophe(text.trim());
@@ -79,24 +107,16 @@ pub fn parse_identifier_values(
         return Ok(Vec::new());
     }
     if is_mojibake(text) {
-        return Err(
-            "the value contains corrupted characters: export the spreadsheet again as UTF-8"
-                .to_owned(),
-        );
+        return Err(IdentifierError::CorruptedCharacters);
     }
     if format == IdentifierFormat::Email {
         return parse_email_addresses(text);
     }
     if text.contains(['\n', '\r', ';']) || is_comma_list(text) {
-        return Err(
-            "the cell appears to contain several values: submit a separate request for each data subject"
-                .to_owned(),
-        );
+        return Err(IdentifierError::SeveralValues);
     }
     if text.len() > MAX_VALUE_BYTES {
-        return Err(format!(
-            "the identifier exceeds the limit of {MAX_VALUE_BYTES} bytes"
-        ));
+        return Err(IdentifierError::TooLong);
     }
     if format == IdentifierFormat::Phone && !is_scientific_notation(text) {
         return Ok(vec![text.to_owned()]);
@@ -152,7 +172,7 @@ fn is_mojibake(text: &str) -> bool {
 
 /// Parses a list of email addresses, including those with display names:
 /// `Ada <ada@example.com>; …`.
-fn parse_email_addresses(text: &str) -> Result<Vec<String>, String> {
+fn parse_email_addresses(text: &str) -> Result<Vec<String>, IdentifierError> {
     let text: String = text.nfkc().collect();
     let bracketed = |part: &str| Some(part.split_once('<')?.1.split_once('>')?.0.to_owned());
     let parts = text
@@ -165,7 +185,7 @@ fn parse_email_addresses(text: &str) -> Result<Vec<String>, String> {
             let address = address.strip_prefix("mailto:").unwrap_or(address);
             let address = address.trim_matches(['"', '\'', '(', ')']);
             if !is_email_address(address) {
-                return Err("the value is not a valid email address".to_owned());
+                return Err(IdentifierError::InvalidEmailAddress);
             }
             if !addresses.iter().any(|a| a == address) {
                 addresses.push(address.to_owned());
@@ -203,10 +223,9 @@ fn is_scientific_notation(text: &str) -> bool {
 
 /// Normalizes a numeric identifier and pads it to the expected length. Returns other text
 /// unchanged.
-fn normalize_number(text: &str, digits: Option<DigitCount>) -> Result<String, String> {
+fn normalize_number(text: &str, digits: Option<DigitCount>) -> Result<String, IdentifierError> {
     if is_scientific_notation(text) {
-        return Err("the number is in scientific notation, which keeps only its first digits: copy it again from the source, formatted as \
-             text".to_owned());
+        return Err(IdentifierError::ScientificNotation);
     }
     // Some tools export an integer column with missing values as floats, such as 4711.0.
     let integer_part = [".0", ",0"].iter().find_map(|end| text.strip_suffix(end));
@@ -214,12 +233,12 @@ fn normalize_number(text: &str, digits: Option<DigitCount>) -> Result<String, St
         .filter(|integer_part| is_all_digits(integer_part))
         .unwrap_or(text);
     if digits != Some(DigitCount::Any) && has_thousands_separators(text) {
-        return Err("the number contains thousands separators: format the column as text and remove the separators".to_owned());
+        return Err(IdentifierError::ThousandsSeparators);
     }
     match digits {
-        Some(DigitCount::Exactly(width)) if is_all_digits(text) && text.len() > width => Err(
-            format!("the identifier has more than the expected {width} digits"),
-        ),
+        Some(DigitCount::Exactly(width)) if is_all_digits(text) && text.len() > width => {
+            Err(IdentifierError::TooManyDigits(width))
+        }
         Some(DigitCount::Exactly(width)) if is_all_digits(text) => Ok(format!("{text:0>width$}")),
         _ => Ok(text.to_owned()),
     }
@@ -259,7 +278,7 @@ pub fn detect_lost_leading_zeros<'v>(values: impl Iterator<Item = &'v str>) -> O
 mod tests {
     use super::*;
 
-    fn parse(text: &str, identifier: &str) -> Result<Vec<String>, String> {
+    fn parse(text: &str, identifier: &str) -> Result<Vec<String>, IdentifierError> {
         parse_identifier_values(
             &Cell::from_text(text),
             IdentifierFormat::from_name(identifier),
@@ -363,10 +382,9 @@ mod tests {
     #[test]
     fn rejects_comma_separated_list() {
         for text in ["c-53, c-54", "4866,4867"] {
-            assert!(
-                parse(text, "customerId")
-                    .unwrap_err()
-                    .contains("several values"),
+            assert_eq!(
+                parse(text, "customerId"),
+                Err(IdentifierError::SeveralValues),
                 "{text}"
             );
         }

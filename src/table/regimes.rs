@@ -60,13 +60,29 @@ const EEA_COUNTRIES: &str = "austria at belgium be bulgaria bg croatia hr cyprus
      lithuania lt luxembourg lu malta mt netherlands thenetherlands nl norway no poland pl portugal pt romania ro slovakia sk \
      slovenia si spain es sweden se";
 
+/// A value does not name exactly one regime. `choices` lists the regime IDs to enter instead.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RegimeError {
+    #[error(
+        "this code is ambiguous and could mean {meanings}: enter the full name of the jurisdiction, or one of {choices}"
+    )]
+    AmbiguousCode {
+        meanings: &'static str,
+        choices: String,
+    },
+    #[error("this law is not configured for the workflow: enter one of {choices}")]
+    NotConfigured { choices: String },
+    #[error("this value matches more than one law: enter one of {choices}")]
+    SeveralMatches { choices: String },
+}
+
 /// Parses a list of laws or jurisdictions into sorted, distinct regimes.
 ///
 /// Fails if an entry matches none or several of the `configured` regimes, or is an ambiguous code.
-pub fn parse_regimes(text: &str, configured: &[Regime]) -> Result<Vec<Regime>, String> {
-    let parts = text.split([',', ';', '+', '&', '/', '\n']);
-    let parts = parts.filter(|part| !normalize(part).is_empty());
-    let mut regimes = parts
+pub fn parse_regimes(text: &str, configured: &[Regime]) -> Result<Vec<Regime>, RegimeError> {
+    let mut regimes = text
+        .split([',', ';', '+', '&', '/', '\n'])
+        .filter(|part| !normalize(part).is_empty())
         .map(|part| parse_regime(part, configured))
         .collect::<Result<Vec<_>, _>>()?;
     regimes.sort_unstable();
@@ -74,7 +90,7 @@ pub fn parse_regimes(text: &str, configured: &[Regime]) -> Result<Vec<Regime>, S
     Ok(regimes)
 }
 
-fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
+fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, RegimeError> {
     let name = normalize(text);
     let configured: Vec<&RegimeRules> = configured.iter().map(|regime| rules(*regime)).collect();
     let ids = |candidates: &[&RegimeRules]| {
@@ -87,11 +103,11 @@ fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
     if let Some(exact_match) = configured.iter().find(|r| normalize(r.id) == name) {
         return Ok(exact_match.regime);
     }
-    if let Some((_, meanings)) = AMBIGUOUS_CODES.iter().find(|(code, _)| *code == name) {
-        return Err(format!(
-            "this code is ambiguous and could mean {meanings}: enter the full name of the jurisdiction, or one of {}",
-            ids(&configured)
-        ));
+    if let Some(&(_, meanings)) = AMBIGUOUS_CODES.iter().find(|(code, _)| *code == name) {
+        return Err(RegimeError::AmbiguousCode {
+            meanings,
+            choices: ids(&configured),
+        });
     }
     let abbreviation = ABBREVIATIONS
         .iter()
@@ -110,14 +126,12 @@ fn parse_regime(text: &str, configured: &[Regime]) -> Result<Regime, String> {
     let matching: Vec<&RegimeRules> = configured.iter().filter(is_match).copied().collect();
     match matching.as_slice() {
         [only_match] => Ok(only_match.regime),
-        [] => Err(format!(
-            "this law is not configured for the workflow: enter one of {}",
-            ids(&configured)
-        )),
-        several => Err(format!(
-            "this value matches more than one law: enter one of {}",
-            ids(several)
-        )),
+        [] => Err(RegimeError::NotConfigured {
+            choices: ids(&configured),
+        }),
+        several => Err(RegimeError::SeveralMatches {
+            choices: ids(several),
+        }),
     }
 }
 
@@ -146,12 +160,14 @@ mod tests {
         assert!(
             parse_regimes("LGPD", &configured)
                 .unwrap_err()
+                .to_string()
                 .contains("us-va")
         );
         let both = [Regime::EuGdpr, Regime::UkGdpr];
         assert!(
             parse_regimes("GDPR", &both)
                 .unwrap_err()
+                .to_string()
                 .contains("eu-gdpr, uk-gdpr")
         );
         assert!(parse_regimes("us", &configured).is_err());
@@ -166,7 +182,7 @@ mod tests {
             ("ca", Regime::CaPipeda, "California or Canada"),
             ("No", Regime::EuGdpr, "Norway or the word"),
         ] {
-            let error = parse_regimes(code, &[regime]).unwrap_err();
+            let error = parse_regimes(code, &[regime]).unwrap_err().to_string();
             assert!(error.contains(meanings), "{error}");
         }
         assert_eq!(

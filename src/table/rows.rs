@@ -62,8 +62,23 @@ struct IdentifierColumn<'t> {
     digits: Option<DigitCount>,
 }
 
-/// The index of the offending column, if any, and the error message.
-pub(crate) type RowError = (Option<usize>, String);
+/// A row cannot be submitted.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct RowError {
+    /// The index of the offending column, if the error concerns one column.
+    column: Option<usize>,
+    message: String,
+}
+
+impl RowError {
+    fn new(column: Option<usize>, message: impl Into<String>) -> Self {
+        Self {
+            column,
+            message: message.into(),
+        }
+    }
+}
 
 impl<'t> RowParser<'t> {
     /// Creates a parser. Adds an ambiguity if the laws in the settings cannot be parsed.
@@ -77,7 +92,7 @@ impl<'t> RowParser<'t> {
         let laws =
             parse_regimes(&settings.laws.join(","), &workflow.regimes).unwrap_or_else(|error| {
                 let regime_ids = workflow.regimes.iter().map(|r| rules(*r).id);
-                ambiguities.push(Ambiguity::new(error, "regime", regime_ids));
+                ambiguities.push(Ambiguity::new(error.to_string(), "regime", regime_ids));
                 Vec::new()
             });
         let identifier_columns = columns.iter().filter_map(|column| {
@@ -183,8 +198,8 @@ impl<'t> RowParser<'t> {
                         dispositions.push((row.number, disposition));
                     }
                 }
-                Err((column, error)) => {
-                    dispositions.push((row.number, RowDisposition::Invalid(column, error)))
+                Err(RowError { column, message }) => {
+                    dispositions.push((row.number, RowDisposition::Invalid(column, message)));
                 }
             }
         }
@@ -206,7 +221,7 @@ impl<'t> RowParser<'t> {
                 if let Some(missing) = requirements.missing(|name| identifiers.contains_key(name)) {
                     let column = self.column_index(&ColumnRole::Identifier(missing.first));
                     let name = missing.description;
-                    return Err((
+                    return Err(RowError::new(
                         column,
                         format!(
                             "{name} is missing, but is required to find the data subject in target {target}"
@@ -235,7 +250,7 @@ impl<'t> RowParser<'t> {
         let cell = column.and_then(|column| row.cell(column));
         let message = cell.map(|cell| strip_apostrophe(cell.text.trim()));
         if message.is_some_and(|text| text.chars().count() > MAX_MESSAGE_CHARS) {
-            return Err((
+            return Err(RowError::new(
                 column,
                 format!("the message exceeds {MAX_MESSAGE_CHARS} characters: shorten it"),
             ));
@@ -249,8 +264,8 @@ impl<'t> RowParser<'t> {
             let Some(cell) = row.cell(column.index) else {
                 continue;
             };
-            let parsed = parse_identifier_values(cell, column.format, column.digits);
-            let parsed = parsed.map_err(|error| (Some(column.index), error))?;
+            let parsed = parse_identifier_values(cell, column.format, column.digits)
+                .map_err(|error| RowError::new(Some(column.index), error.to_string()))?;
             if !parsed.is_empty() {
                 identifiers
                     .entry(column.name.to_owned())
@@ -259,9 +274,9 @@ impl<'t> RowParser<'t> {
             }
         }
         if identifiers.is_empty() {
-            return Err((
+            return Err(RowError::new(
                 None,
-                "the row has no identifier for the data subject".to_owned(),
+                "the row has no identifier for the data subject",
             ));
         }
         Ok(identifiers)
@@ -274,16 +289,15 @@ impl<'t> RowParser<'t> {
         }
         let column = self.column_index(&ColumnRole::RequestType);
         let cell = column.and_then(|column| row.cell(column));
-        let cell = cell.ok_or_else(|| (column, "the request type is missing".to_owned()))?;
+        let cell = cell.ok_or_else(|| RowError::new(column, "the request type is missing"))?;
         let recognized = self
             .request_type_cache
             .get(&cell.text)
             .filter(|kinds| !kinds.is_empty());
         recognized.map(Vec::as_slice).ok_or_else(|| {
-            (
+            RowError::new(
                 column,
-                "the request type is not recognized: enter deletion, access, correction or opt-out"
-                    .to_owned(),
+                "the request type is not recognized: enter deletion, access, correction or opt-out",
             )
         })
     }
@@ -292,7 +306,8 @@ impl<'t> RowParser<'t> {
         let column = self.column_index(&ColumnRole::Law);
         match column.and_then(|column| row.cell(column)) {
             Some(cell) if self.settings.laws.is_empty() => {
-                parse_regimes(&cell.text, &self.workflow.regimes).map_err(|error| (column, error))
+                parse_regimes(&cell.text, &self.workflow.regimes)
+                    .map_err(|error| RowError::new(column, error.to_string()))
             }
             _ => Ok(self.configured_laws.clone()),
         }
@@ -302,7 +317,7 @@ impl<'t> RowParser<'t> {
         let column = self.column_index(&ColumnRole::Received);
         let Some(cell) = column.and_then(|column| row.cell(column)) else {
             let day = self.settings.received.map(ReceiptTime::Date);
-            return day.ok_or_else(|| (column, "the date received is missing".to_owned()));
+            return day.ok_or_else(|| RowError::new(column, "the date received is missing"));
         };
         let parsed = self.date_cache.get(&cell.text);
         let received = match parsed.copied().unwrap_or(ParsedDate::Invalid) {
@@ -322,9 +337,9 @@ impl<'t> RowParser<'t> {
                 ..
             } => {
                 let Some(order) = self.date_order else {
-                    return Err((
+                    return Err(RowError::new(
                         column,
-                        "the date is ambiguous: the day or the month could come first".to_owned(),
+                        "the date is ambiguous: the day or the month could come first",
                     ));
                 };
                 dates::resolve_date(first, second, year, order).map(ReceiptTime::Date)
@@ -332,9 +347,9 @@ impl<'t> RowParser<'t> {
             ParsedDate::Invalid => None,
         };
         let received = received.ok_or_else(|| {
-            (
+            RowError::new(
                 column,
-                "the date is not valid: use a format such as 2026-12-31".to_owned(),
+                "the date is not valid: use a format such as 2026-12-31",
             )
         })?;
         let day = match received {
@@ -345,10 +360,10 @@ impl<'t> RowParser<'t> {
         let earliest = self.today.saturating_sub(max_age_days.days());
         let latest = self.today.saturating_add(1.day());
         if day > latest {
-            return Err((column, "the date received is in the future".to_owned()));
+            return Err(RowError::new(column, "the date received is in the future"));
         }
         if day < earliest {
-            return Err((
+            return Err(RowError::new(
                 column,
                 format!(
                     "the date received is more than {max_age_days} days ago, which is too old to import: handle this request manually"

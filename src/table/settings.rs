@@ -48,6 +48,35 @@ pub enum DigitCount {
     Exactly(usize),
 }
 
+/// A setting is unknown, or its value is invalid. The message describes the expected values.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingError {
+    #[error("expected the number of the header row, such as 3")]
+    HeaderRow,
+    #[error("expected a date such as 2026-12-31")]
+    ReceivedDate,
+    #[error(
+        "expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion"
+    )]
+    RequestType,
+    #[error("expected COLUMN=FIELD, such as \"E-Mail=email\"")]
+    ColumnMapping,
+    #[error(
+        "expected IDENTIFIER=DIGITS with 1 to 40 digits, such as customerId=8, or IDENTIFIER=any"
+    )]
+    DigitCount,
+    #[error("expected day-first or month-first")]
+    DateOrder,
+    #[error("expected file or leave-out")]
+    RowAction,
+    #[error(
+        "expected GROUP=file or GROUP=leave-out, where GROUP is struck, below:ROW or COLUMN:STATUS, such as D:Rejected"
+    )]
+    RowGroup,
+    #[error("unknown setting \"{0}\"")]
+    UnknownSetting(String),
+}
+
 /// The user's settings for an import. They override automatic detection and resolve ambiguities.
 #[derive(Clone, Debug, Default)]
 pub struct ImportSettings {
@@ -81,16 +110,13 @@ pub struct ImportSettings {
 
 impl ImportSettings {
     /// Parses and applies one setting, such as a [`SettingChoice`] that resolves an ambiguity.
-    ///
-    /// If the value is invalid, the error describes the expected values.
-    pub fn apply(&mut self, setting: &str, value: &str) -> Result<(), String> {
+    pub fn apply(&mut self, setting: &str, value: &str) -> Result<(), SettingError> {
         match setting {
             "sheet" => self.sheet = Some(value.to_owned()),
             "encoding" => self.encoding = Some(value.to_owned()),
             "header" => {
                 let row = value.trim().parse();
-                self.header =
-                    Some(row.map_err(|_| "expected the number of the header row, such as 3")?);
+                self.header = Some(row.map_err(|_| SettingError::HeaderRow)?);
             }
             "column" => self.columns.push(parse_column_mapping(value)?),
             "kind" => match parse_kind_setting(value)? {
@@ -101,12 +127,12 @@ impl ImportSettings {
             "dates" => self.date_order = Some(parse_date_order(value)?),
             "received" => {
                 let day = value.trim().parse();
-                self.received = Some(day.map_err(|_| "expected a date such as 2026-12-31")?);
+                self.received = Some(day.map_err(|_| SettingError::ReceivedDate)?);
             }
             "hidden-rows" => self.hidden_rows = Some(parse_row_action(value)?),
             "rows" => self.row_groups.push(parse_row_decision(value)?),
             "digits" => self.digits.push(parse_digit_count(value)?),
-            other => return Err(format!("unknown setting \"{other}\"")),
+            other => return Err(SettingError::UnknownSetting(other.to_owned())),
         }
         Ok(())
     }
@@ -114,7 +140,9 @@ impl ImportSettings {
 
 /// Parses the `kind` setting: either a type for every row (`deletion`), or a label and its type
 /// (`Suppression=deletion`).
-pub fn parse_kind_setting(text: &str) -> Result<(Option<String>, PrivacyRequestKind), String> {
+pub fn parse_kind_setting(
+    text: &str,
+) -> Result<(Option<String>, PrivacyRequestKind), SettingError> {
     let (label, name) = match text.rsplit_once('=') {
         Some((label, name)) => (Some(label.to_owned()), name),
         None => (None, text),
@@ -125,59 +153,61 @@ pub fn parse_kind_setting(text: &str) -> Result<(Option<String>, PrivacyRequestK
         PrivacyRequestKind::Correction,
         PrivacyRequestKind::OptOut,
     ];
-    let kind = kinds.into_iter().find(|kind| kind.to_string() == name);
-    let kind = kind.ok_or("expected deletion, access, correction or opt-out, or VALUE=TYPE, such as Suppression=deletion")?;
+    let kind = kinds
+        .into_iter()
+        .find(|kind| kind.to_string() == name)
+        .ok_or(SettingError::RequestType)?;
     Ok((label, kind))
 }
 
 /// Parses a column and its role, such as `E-Mail=email`.
-pub fn parse_column_mapping(text: &str) -> Result<(String, String), String> {
-    let (column, role) = text
-        .rsplit_once('=')
-        .ok_or("expected COLUMN=FIELD, such as \"E-Mail=email\"")?;
+pub fn parse_column_mapping(text: &str) -> Result<(String, String), SettingError> {
+    let (column, role) = text.rsplit_once('=').ok_or(SettingError::ColumnMapping)?;
     Ok((column.to_owned(), role.to_owned()))
 }
 
 /// Parses an identifier name and its length, such as `customerId=8` or `customerId=any`.
-pub fn parse_digit_count(text: &str) -> Result<(String, DigitCount), String> {
+pub fn parse_digit_count(text: &str) -> Result<(String, DigitCount), SettingError> {
     let (name, digits) = parse_column_mapping(text)?;
     let digits = match digits.as_str() {
         "any" => DigitCount::Any,
         number => match number.parse() {
             Ok(number @ 1..=40) => DigitCount::Exactly(number),
-            _ => return Err("expected IDENTIFIER=DIGITS with 1 to 40 digits, such as customerId=8, or IDENTIFIER=any".to_owned()),
+            _ => return Err(SettingError::DigitCount),
         },
     };
     Ok((name, digits))
 }
 
 /// Parses `day-first` or `month-first`.
-pub fn parse_date_order(text: &str) -> Result<DateOrder, String> {
-    let orders = [DateOrder::DayFirst, DateOrder::MonthFirst];
-    let order = orders.into_iter().find(|order| order.as_str() == text);
-    order.ok_or_else(|| "expected day-first or month-first".to_owned())
+pub fn parse_date_order(text: &str) -> Result<DateOrder, SettingError> {
+    [DateOrder::DayFirst, DateOrder::MonthFirst]
+        .into_iter()
+        .find(|order| order.as_str() == text)
+        .ok_or(SettingError::DateOrder)
 }
 
 /// Parses `file` or `leave-out`.
-pub fn parse_row_action(text: &str) -> Result<RowAction, String> {
+pub fn parse_row_action(text: &str) -> Result<RowAction, SettingError> {
     match text {
         "file" => Ok(RowAction::Submit),
         "leave-out" => Ok(RowAction::Skip),
-        _ => Err("expected file or leave-out".to_owned()),
+        _ => Err(SettingError::RowAction),
     }
 }
 
 /// Parses the key and action for a group of rows, such as `D:Rejected=leave-out`.
-pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), String> {
+pub fn parse_row_decision(text: &str) -> Result<(String, RowAction), SettingError> {
     let is_key = |key: &str| match key.split_once(':') {
         Some((scope, _)) => {
             scope == "below" || parse_column_letters(&scope.to_ascii_uppercase()).is_some()
         }
         None => key == "struck",
     };
-    let (key, action) = text.rsplit_once('=').filter(|(key, _)| is_key(key)).ok_or(
-        "expected GROUP=file or GROUP=leave-out, where GROUP is struck, below:ROW or COLUMN:STATUS, such as D:Rejected",
-    )?;
+    let (key, action) = text
+        .rsplit_once('=')
+        .filter(|(key, _)| is_key(key))
+        .ok_or(SettingError::RowGroup)?;
     Ok((key.to_owned(), parse_row_action(action)?))
 }
 
