@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 
 use super::output::{OutputFormat, json_text};
-use super::status::format_table;
+use super::text_table::format_table;
 use super::{audit_log, drill_report, errors};
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;

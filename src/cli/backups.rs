@@ -7,13 +7,14 @@ mod json;
 
 use std::fmt::Write as _;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
+use super::durations::format_duration;
+use super::lookup::get_store;
 use super::output::OutputFormat;
-use super::status;
 use domicile_api::store_backup::{BackupSpan, BackupStatus, RestoreRecord, RestoreTestResult};
 use domicile_api::{PrivacyDataStore, conditions, names};
 
@@ -24,7 +25,7 @@ pub async fn describe(
     name: &str,
     format: OutputFormat,
 ) -> anyhow::Result<String> {
-    let store = status::get_store(&client, namespace, name).await?;
+    let store = get_store(&client, namespace, name).await?;
     Ok(format.render(
         || render(&store, Timestamp::now()),
         || json::details(&store),
@@ -268,23 +269,6 @@ fn format_time(at: &MicroTime) -> String {
 
 fn format_age(at: &MicroTime, now: Timestamp) -> String {
     format_duration(now.duration_since(at.0))
-}
-
-/// Formats a duration in a single unit, such as "3 days" or "90 s". Negative durations count as
-/// zero.
-pub(super) fn format_duration(duration: SignedDuration) -> String {
-    let duration = duration.max(SignedDuration::ZERO);
-    let (days, hours, minutes) = (
-        duration.as_hours() / 24,
-        duration.as_hours(),
-        duration.as_mins(),
-    );
-    match (days, hours, minutes) {
-        (2.., _, _) => format!("{days} days"),
-        (_, 2.., _) => format!("{hours} h"),
-        (_, _, 2..) => format!("{minutes} min"),
-        _ => format!("{} s", duration.as_secs()),
-    }
 }
 
 #[cfg(test)]

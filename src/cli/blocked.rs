@@ -13,10 +13,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::backups::format_duration;
+use super::durations::format_duration;
+use super::lookup::get_store;
 use super::output::OutputFormat;
 use super::postgres_query::{InstanceArgs, query_json};
-use super::status::{format_table, get_store};
+use super::text_table::format_table;
 use domicile_api::PrivacyDataStore;
 
 /// Selects the sessions that wait for locks, their blockers, and the number of commits that wait

@@ -20,9 +20,10 @@ use jiff::civil::Date;
 use kube::Client;
 use tokio_util::sync::CancellationToken;
 
+use super::ClusterArgs;
 use super::gateway_session::GatewaySession;
+use super::lookup::get_workflow;
 use super::output::{OutputArgs, OutputFormat, json_text};
-use super::{ClusterArgs, requests};
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
@@ -160,7 +161,7 @@ pub async fn run(
     print: impl Fn(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<ExitCode> {
     let bytes = read_spreadsheet(spreadsheet)?;
-    let workflow = requests::get_workflow(&client, namespace, &args.workflow).await?;
+    let workflow = get_workflow(&client, namespace, &args.workflow).await?;
     let context = import_context(&workflow, Timestamp::now());
     let parsed = parse_spreadsheet(&bytes, &args.settings(), &context).map_err(
         |SpreadsheetError(ambiguity)| {

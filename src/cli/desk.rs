@@ -23,10 +23,11 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::ClusterArgs;
 use super::gateway_session::{
     ServiceConnection, TOKEN_TTL_SECONDS, create_token, read_ca_certificate,
 };
-use super::{ClusterArgs, requests};
+use super::lookup::get_workflow;
 use domicile_api::names::rights::{self, FRONT_DESK};
 
 /// Maximum size of a request body. The largest body is a form that carries a spreadsheet.
@@ -92,7 +93,7 @@ pub async fn run(
     stop: CancellationToken,
     print: impl FnOnce(&str) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let workflow_object = requests::get_workflow(&client, namespace, workflow).await?;
+    let workflow_object = get_workflow(&client, namespace, workflow).await?;
     ensure!(
         workflow_object.spec.desk.is_some(),
         "the desk is not enabled for workflow {workflow}; set `spec.desk: {{}}` and wait until the workflow is Ready"

@@ -16,8 +16,8 @@ use kube::api::PostParams;
 use kube::{Api, Client, Error};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::lookup::get_store;
 use super::output::OutputFormat;
-use super::status::get_store;
 use domicile_api::FailoverDrill;
 use domicile_api::failover_drill::{DrillFault, DrillVerdict, FaultKind};
 use monitor::{DrillMonitor, MonitorOutcome};

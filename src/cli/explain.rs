@@ -12,8 +12,10 @@ use std::fmt::Write as _;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Client, ResourceExt};
 
+use super::availability::has_serving_primary;
+use super::lookup::get_store;
 use super::output::OutputFormat;
-use super::status::{format_table, get_store, has_serving_primary};
+use super::text_table::format_table;
 use domicile_api::privacy_data_store::{Durability, InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, labels};
 use domicile_failover::Configuration;

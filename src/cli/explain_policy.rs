@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::explain_region::{dry_run_json, render_dry_run};
 use super::output::{OutputFormat, condition_json};
-use super::status::format_table;
+use super::text_table::format_table;
 use super::topology::TopologySnapshot;
 use domicile_api::{ResidencyPolicy, conditions, labels};
 use domicile_rules::residency::{

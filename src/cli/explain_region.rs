@@ -12,7 +12,7 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::output::{OutputFormat, condition_json};
-use super::status::format_table;
+use super::text_table::format_table;
 use super::topology::TopologySnapshot;
 use domicile_api::{Region, conditions};
 use domicile_rules::residency::{NodeFacts, RegionMatch, check_signals, locate_node};

@@ -14,10 +14,11 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
+use super::lookup::get_workflow;
 use super::output::{OutputFormat, condition_json};
-use super::requests::terminal_text::TerminalText;
-use super::requests::{format_deadline, get_workflow};
-use super::status::format_table;
+use super::requests::format_deadline;
+use super::terminal_text::TerminalText;
+use super::text_table::format_table;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::rights_workflow::{RightsWorkflowStatus, Scaling};
 use domicile_api::{RightsWorkflow, labels};

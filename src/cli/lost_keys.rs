@@ -11,8 +11,8 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, Client, ResourceExt};
 
+use super::annotations::set_annotation;
 use super::errors;
-use super::promote_and_fence::set_annotation;
 use super::watch::await_condition;
 use domicile_api::conditions;
 use domicile_api::{RightsWorkflow, labels};

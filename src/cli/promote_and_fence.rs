@@ -6,17 +6,17 @@
 //! that would be lost.
 
 use std::collections::BTreeSet;
-use std::fmt::{Debug, Write as _};
+use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kube::api::{Patch, PatchParams};
-use kube::{Api, Client, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
-use serde_json::json;
+use kube::{Api, Client, ResourceExt};
 
+use super::annotations::set_annotation;
+use super::availability::has_serving_primary;
 use super::explain;
-use super::status::{fetch_pod_status, get_store, has_serving_primary};
+use super::lookup::get_store;
+use super::pod_proxy::fetch_pod_status;
 use super::watch::await_condition;
 use domicile_api::instance_status::Status;
 use domicile_api::privacy_data_store::InstanceStatus;
@@ -29,9 +29,6 @@ use domicile_operator::store::{primary, remote_clusters};
 
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of attempts to patch an object that is being updated concurrently.
-const MAX_PATCH_ATTEMPTS: usize = 4;
-const FIELD_MANAGER: &str = "kubectl-domicile";
 
 /// What `promote` is told.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -53,55 +50,6 @@ fn instances(store: &PrivacyDataStore) -> &[InstanceStatus] {
         .status
         .as_ref()
         .map_or(&[], |s| s.instances.as_slice())
-}
-
-async fn patch_annotation<K>(
-    api: &Api<K>,
-    object: &K,
-    annotation: &str,
-    value: Option<String>,
-) -> kube::Result<K>
-where
-    K: Resource + Clone + DeserializeOwned + Debug,
-{
-    // The UID and `resourceVersion` keep the patch from applying to a recreated object or
-    // overwriting a concurrent request.
-    let patch = json!({ "metadata": {
-        "uid": object.uid(), "resourceVersion": object.resource_version(), "annotations": { annotation: value },
-    } });
-    let params = PatchParams {
-        field_manager: Some(FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
-    api.patch(&object.name_any(), &params, &Patch::Merge(patch))
-        .await
-}
-
-/// Sets an annotation to `value(object)`, or removes it if that is `None`. On a conflict, fetches
-/// the object again and retries.
-pub(super) async fn set_annotation<K>(
-    api: &Api<K>,
-    mut object: K,
-    annotation: &str,
-    value: impl Fn(&K) -> Option<String>,
-) -> anyhow::Result<K>
-where
-    K: Resource + Clone + DeserializeOwned + Debug,
-{
-    for _ in 0..MAX_PATCH_ATTEMPTS {
-        let new_value = value(&object);
-        match patch_annotation(api, &object, annotation, new_value).await {
-            Ok(object) => return Ok(object),
-            Err(kube::Error::Api(status)) if status.is_conflict() => {
-                object = api.get(&object.name_any()).await?;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    bail!(
-        "failed to annotate {}: {MAX_PATCH_ATTEMPTS} attempts conflicted with concurrent updates; try again",
-        object.name_any()
-    )
 }
 
 /// Requests a switchover, or a forced promotion with `--accept-data-loss`, and waits for the
@@ -440,6 +388,7 @@ pub async fn fence(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     fn store() -> PrivacyDataStore {
         let instance = |n: u32, region: &str, role: &str, may_be_primary: bool| json!({ "name": format!("s-{n}"), "region": region, "role": role, "ready": true, "term": 4, "mayBePrimary": may_be_primary });

@@ -12,7 +12,7 @@ use anyhow::{Context as _, bail};
 use kube::Client;
 
 use super::ClusterArgs;
-use super::status::get_store;
+use super::lookup::get_store;
 use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
 use domicile_operator::store::{primary, remote_clusters};

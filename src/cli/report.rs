@@ -22,7 +22,7 @@ use kube::{Client, ResourceExt as _};
 
 use self::sections::Section;
 use super::ClusterArgs;
-use super::status::get_store;
+use super::lookup::get_store;
 use domicile_api::PrivacyDataStore;
 
 /// What `report` is told.

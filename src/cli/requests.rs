@@ -10,7 +10,6 @@ mod download;
 mod evidence;
 mod json;
 mod request_details;
-pub(super) mod terminal_text;
 mod workflow_details;
 mod workflow_list;
 
@@ -27,6 +26,7 @@ use uuid::Uuid;
 
 use super::errors;
 use super::gateway_session::GatewaySession;
+use super::lookup::get_workflow;
 use super::output::OutputFormat;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels, names};
@@ -117,21 +117,6 @@ pub async fn save_audit_log(
         || format!("Saved the audit log to {path} ({bytes} bytes). To verify it, run `kubectl domicile verify {path}`\n"),
         || json::saved_file(file, bytes),
     ))
-}
-
-/// Fetches a workflow. If it does not exist, the error explains how to list workflows.
-pub(super) async fn get_workflow(
-    client: &Client,
-    namespace: &str,
-    name: &str,
-) -> anyhow::Result<RightsWorkflow> {
-    let workflows: Api<RightsWorkflow> = Api::namespaced(client.clone(), namespace);
-    let Some(workflow) = errors::get_optional(&workflows, name).await? else {
-        anyhow::bail!(
-            "RightsWorkflow {name} not found in namespace {namespace}; run `kubectl domicile requests -A` to list all workflows"
-        );
-    };
-    Ok(workflow)
 }
 
 /// Renders a summary of all workflows in `namespace`, or in all namespaces if it is `None`.

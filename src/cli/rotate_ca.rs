@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use kube::{Api, Client};
 
-use super::promote_and_fence::set_annotation;
-use super::status::get_store;
+use super::annotations::set_annotation;
+use super::lookup::get_store;
 use super::watch::await_condition;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};

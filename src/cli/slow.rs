@@ -12,11 +12,12 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ClusterArgs;
-use super::backups::format_duration;
+use super::durations::format_duration;
+use super::lookup::get_store;
 use super::output::OutputFormat;
 use super::postgres_query::{InstanceArgs, query_json};
 use super::sql_redaction;
-use super::status::{format_table, get_store};
+use super::text_table::format_table;
 
 /// The database in which the instance manager exposes the statistics functions.
 pub const STATS_DATABASE: &str = "postgres";

@@ -1,27 +1,23 @@
 //! `kubectl domicile status STORE`: shows the placement, role and replication lag of each instance.
 //!
 //! Lag is read from the primary through the API server's pod proxy. If the user may not use the
-//! proxy, everything else is still shown. This module also holds helpers that other commands share.
+//! proxy, everything else is still shown.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, Client, ResourceExt};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
-use std::time::Duration;
 
-use super::errors;
+use super::lookup::get_store;
 use super::output::{OutputFormat, condition_json};
-use domicile_api::conditions::{self, reasons};
+use super::pod_proxy::fetch_pod_status;
+use super::text_table::format_table;
 use domicile_api::instance_status::{Replica, Status};
-use domicile_api::privacy_data_store::{InstanceStatus, PrivacyDataStoreStatus};
+use domicile_api::privacy_data_store::InstanceStatus;
 use domicile_api::residency_policy::Data;
-use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, names};
+use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
 use domicile_operator::store::remote_clusters;
 use domicile_rules::residency::ResidencyPermissions;
-
-/// Timeout for a status request to a pod.
-const POD_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A store, with its permitted regions and the live status of its primary.
 #[derive(Clone, Debug)]
@@ -43,27 +39,6 @@ pub async fn run(
 ) -> anyhow::Result<String> {
     let snapshot = load_snapshot(client, namespace, name).await?;
     Ok(format.render(|| render(&snapshot), || to_json(&snapshot)))
-}
-
-/// Fetches a store. If it does not exist, the error suggests a similar name.
-pub(super) async fn get_store(
-    client: &Client,
-    namespace: &str,
-    name: &str,
-) -> anyhow::Result<PrivacyDataStore> {
-    let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
-    if let Some(store) = errors::get_optional(&stores, name).await? {
-        return Ok(store);
-    }
-    // A user who may not list stores gets no suggestion.
-    let others = stores.list(&Default::default()).await;
-    let others = others.map_or_else(|_| Vec::new(), |list| list.items);
-    let others: Vec<String> = others.iter().map(ResourceExt::name_any).collect();
-    let hint = match errors::closest_match(name, &others) {
-        Some(suggestion) => format!("; did you mean {suggestion}?"),
-        None => "; run `kubectl get pds -A` to list all stores".to_owned(),
-    };
-    anyhow::bail!("PrivacyDataStore {name} not found in namespace {namespace}{hint}")
 }
 
 async fn load_snapshot(
@@ -95,42 +70,6 @@ async fn load_snapshot(
         permissions,
         primary,
     })
-}
-
-/// Returns whether the store has a serving primary, even one whose commits are waiting for
-/// standbys.
-pub(super) fn has_serving_primary(status: &PrivacyDataStoreStatus) -> bool {
-    let is_serving = |c: &Condition| {
-        c.type_ == conditions::AVAILABLE
-            && (c.status == "True" || c.reason == reasons::STANDBYS_MISSING)
-    };
-    status.conditions.iter().any(is_serving)
-}
-
-/// Fetches `/status` from an instance or a drill's client pod through the API server's pod proxy.
-pub(super) async fn fetch_pod_status<S: DeserializeOwned>(
-    client: &Client,
-    namespace: &str,
-    pod: &str,
-) -> Result<S, String> {
-    let path = format!(
-        "/api/v1/namespaces/{namespace}/pods/{pod}:{}/proxy/status",
-        names::HTTP_PORT
-    );
-    let request = axum::http::Request::get(path)
-        .body(Vec::new())
-        .map_err(|e| e.to_string())?;
-    match tokio::time::timeout(POD_STATUS_TIMEOUT, client.request::<S>(request)).await {
-        Ok(Ok(status)) => Ok(status),
-        Ok(Err(kube::Error::Api(status))) if status.reason == "NotFound" => {
-            Err(format!("pod {pod} not found"))
-        }
-        Ok(Err(error)) => Err(errors::format_kube_error(&error)),
-        Err(_) => Err(format!(
-            "timed out after {}s waiting for a response from pod {pod}",
-            POD_STATUS_TIMEOUT.as_secs()
-        )),
-    }
 }
 
 /// Renders the status as text.
@@ -395,23 +334,6 @@ fn format_lag(replica: &Replica) -> String {
         Some(seconds) => format!("{amount}, {:.1} ms", seconds * 1000.0),
         None => amount,
     }
-}
-
-/// Formats rows as an indented table with aligned columns.
-pub(super) fn format_table<const N: usize>(rows: &[[String; N]]) -> String {
-    let widths: Vec<usize> = (0..N)
-        .map(|i| rows.iter().map(|r| r[i].chars().count()).max().unwrap_or(0))
-        .collect();
-    let mut out = String::new();
-    for row in rows {
-        let cells: Vec<String> = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:<width$}"))
-            .collect();
-        let _ = writeln!(out, "  {}", cells.join("  ").trim_end());
-    }
-    out
 }
 
 #[cfg(test)]

@@ -14,7 +14,8 @@ use serde_json::Value;
 use super::{postgres, redaction};
 use crate::cli::output::OutputFormat;
 use crate::cli::postgres_query::{InstanceArgs, query_json};
-use crate::cli::status::{self, format_table};
+use crate::cli::status;
+use crate::cli::text_table::format_table;
 use crate::cli::{ClusterArgs, errors, explain};
 use domicile_api::{PrivacyDataStore, labels, names};
 

@@ -4,8 +4,8 @@
 
 use jiff::Timestamp;
 
-use super::terminal_text::TerminalText;
 use super::{evidence, format_deadline};
+use crate::cli::terminal_text::TerminalText;
 use domicile_gateway::api_types::{Acceptance, Omission, Request, Step};
 
 /// Renders the request as text.

@@ -1,0 +1,16 @@
+//! Interprets a store's `Available` condition.
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+use domicile_api::conditions::{self, reasons};
+use domicile_api::privacy_data_store::PrivacyDataStoreStatus;
+
+/// Returns whether the store has a serving primary, even one whose commits are waiting for
+/// standbys.
+pub(super) fn has_serving_primary(status: &PrivacyDataStoreStatus) -> bool {
+    let is_serving = |c: &Condition| {
+        c.type_ == conditions::AVAILABLE
+            && (c.status == "True" || c.reason == reasons::STANDBYS_MISSING)
+    };
+    status.conditions.iter().any(is_serving)
+}
