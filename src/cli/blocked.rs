@@ -108,14 +108,8 @@ pub async fn run(
 ) -> anyhow::Result<String> {
     let store = get_store(&client, namespace, name).await?;
     let database = &store.spec.database.name;
-    let lock_waits: LockWaits = query_json(
-        (&store, namespace),
-        target,
-        database,
-        LOCK_WAITS_SQL,
-        cluster,
-    )
-    .await?;
+    let lock_waits: LockWaits =
+        query_json(&store, namespace, target, database, LOCK_WAITS_SQL, cluster).await?;
     Ok(format.render(
         || render(&store, namespace, target, &lock_waits),
         || to_json(name, &lock_waits),

@@ -11,9 +11,29 @@ use kube::client::AuthError;
 use kube::config::KubeconfigError;
 use kube::core::Status;
 use kube::{Api, Error};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 static API_SERVER_URL: OnceLock<String> = OnceLock::new();
+
+/// The reason why part of a command's output is unavailable. The command prints it in place of that
+/// part and continues.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[error("{0}")]
+#[serde(transparent)]
+pub struct FetchError(String);
+
+impl FetchError {
+    pub fn new(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+}
+
+impl From<Error> for FetchError {
+    fn from(error: Error) -> Self {
+        Self(format_kube_error(&error))
+    }
+}
 
 /// Records the API server URL for use in connection errors.
 pub(super) fn set_api_server_url(url: String) {

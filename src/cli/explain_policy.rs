@@ -106,7 +106,7 @@ pub fn to_json(topology: &TopologySnapshot, policy: &ResidencyPolicy) -> Value {
             let (region, eligible) = node_eligibility(topology, &permissions, node);
             let (kinds, message) = match eligible {
                 Ok(kinds) => (kinds, None),
-                Err(message) => (Vec::new(), Some(message)),
+                Err(error) => (Vec::new(), Some(error.to_string())),
             };
             json!({ "name": node.name, "region": region, "eligibleFor": kinds, "message": message })
         });
@@ -177,35 +177,48 @@ fn node_count(topology: &TopologySnapshot, regions: &[&str]) -> Option<usize> {
     Some(topology.nodes.as_ref()?.iter().filter(is_inside).count())
 }
 
+/// The reason why a node may hold no data.
+#[derive(Debug, thiserror::Error)]
+enum IneligibleNodeError {
+    #[error("the policy permits no data in this Region")]
+    NoDataPermitted,
+    /// Holds the names of the Regions, separated by commas.
+    #[error("the node matches more than one Region ({0})")]
+    SeveralRegions(String),
+    /// Holds the result of [`TopologySnapshot::explain_no_region`].
+    #[error("{0}")]
+    NoRegion(String),
+}
+
 /// Returns a node's Region, and either the kinds of data that it may hold or the reason why it may
 /// hold none.
 fn node_eligibility(
     topology: &TopologySnapshot,
     permissions: &ResidencyPermissions,
     node: &NodeFacts,
-) -> (Option<String>, Result<Vec<String>, String>) {
+) -> (Option<String>, Result<Vec<String>, IneligibleNodeError>) {
     match locate_node(node, &topology.regions) {
         RegionMatch::Unique(region) => {
-            let kinds = permissions
+            let kinds: Vec<String> = permissions
                 .kinds()
-                .filter(|data| permissions.permits(*data, &region));
-            let kinds: Vec<String> = kinds.map(|data| data.to_string()).collect();
+                .filter(|data| permissions.permits(*data, &region))
+                .map(|data| data.to_string())
+                .collect();
             if kinds.is_empty() {
-                return (
-                    Some(region),
-                    Err("the policy permits no data in this Region".to_owned()),
-                );
+                return (Some(region), Err(IneligibleNodeError::NoDataPermitted));
             }
             (Some(region), Ok(kinds))
         }
         RegionMatch::Ambiguous(regions) => (
             None,
-            Err(format!(
-                "the node matches more than one Region ({})",
-                regions.join(", ")
+            Err(IneligibleNodeError::SeveralRegions(regions.join(", "))),
+        ),
+        RegionMatch::Unmatched => (
+            None,
+            Err(IneligibleNodeError::NoRegion(
+                topology.explain_no_region(node),
             )),
         ),
-        RegionMatch::Unmatched => (None, Err(topology.explain_no_region(node))),
     }
 }
 

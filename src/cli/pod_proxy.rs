@@ -2,37 +2,69 @@
 
 use std::time::Duration;
 
+use axum::http::{self, Request};
 use kube::Client;
 use serde::de::DeserializeOwned;
 
-use super::errors;
+use super::errors::FetchError;
 use domicile_api::names;
+use domicile_gateway::api_types::Tally;
 
-/// Timeout for a status request to a pod.
-const POD_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Fetches `/status` from an instance or a drill's client pod through the API server's pod proxy.
+/// Builds a GET request for `path`, which starts with a slash, on the pod's HTTP port.
+pub(super) fn proxy_request(
+    namespace: &str,
+    pod: &str,
+    path: &str,
+) -> http::Result<Request<Vec<u8>>> {
+    let port = names::HTTP_PORT;
+    Request::get(format!(
+        "/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy{path}"
+    ))
+    .body(Vec::new())
+}
+
+/// Fetches `/status` from an instance or a drill's client pod.
 pub(super) async fn fetch_pod_status<S: DeserializeOwned>(
     client: &Client,
     namespace: &str,
     pod: &str,
-) -> Result<S, String> {
-    let path = format!(
-        "/api/v1/namespaces/{namespace}/pods/{pod}:{}/proxy/status",
-        names::HTTP_PORT
-    );
-    let request = axum::http::Request::get(path)
-        .body(Vec::new())
-        .map_err(|e| e.to_string())?;
-    match tokio::time::timeout(POD_STATUS_TIMEOUT, client.request::<S>(request)).await {
-        Ok(Ok(status)) => Ok(status),
-        Ok(Err(kube::Error::Api(status))) if status.reason == "NotFound" => {
-            Err(format!("pod {pod} not found"))
-        }
-        Ok(Err(error)) => Err(errors::format_kube_error(&error)),
-        Err(_) => Err(format!(
-            "timed out after {}s waiting for a response from pod {pod}",
-            POD_STATUS_TIMEOUT.as_secs()
-        )),
-    }
+) -> Result<S, FetchError> {
+    fetch_json(client, namespace, pod, "/status")
+        .await?
+        .map_err(|error| match error {
+            kube::Error::Api(status) if status.reason == "NotFound" => {
+                FetchError::new(format!("pod {pod} not found"))
+            }
+            error => error.into(),
+        })
+}
+
+/// Fetches `/counts` from a gateway.
+pub(super) async fn fetch_pod_counts(
+    client: &Client,
+    namespace: &str,
+    pod: &str,
+) -> Result<Tally, FetchError> {
+    Ok(fetch_json(client, namespace, pod, "/counts").await??)
+}
+
+/// Fails if the request cannot be built or times out. The inner result is the API server's.
+async fn fetch_json<T: DeserializeOwned>(
+    client: &Client,
+    namespace: &str,
+    pod: &str,
+    path: &str,
+) -> Result<kube::Result<T>, FetchError> {
+    let request =
+        proxy_request(namespace, pod, path).map_err(|error| FetchError::new(error.to_string()))?;
+    tokio::time::timeout(RESPONSE_TIMEOUT, client.request(request))
+        .await
+        .map_err(|_| {
+            FetchError::new(format!(
+                "timed out after {}s waiting for a response from pod {pod}",
+                RESPONSE_TIMEOUT.as_secs()
+            ))
+        })
 }

@@ -50,7 +50,8 @@ pub fn psql_command(database: &str, sql: &str) -> Vec<String> {
 
 /// Runs a query that returns a single JSON value, and deserializes that value.
 pub(super) async fn query_json<T: DeserializeOwned>(
-    (store, namespace): (&PrivacyDataStore, &str),
+    store: &PrivacyDataStore,
+    namespace: &str,
     target: &InstanceArgs,
     database: &str,
     sql: &str,

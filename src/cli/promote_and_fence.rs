@@ -14,6 +14,7 @@ use kube::{Api, Client, ResourceExt};
 
 use super::annotations::set_annotation;
 use super::availability::has_serving_primary;
+use super::errors::FetchError;
 use super::explain;
 use super::lookup::get_store;
 use super::pod_proxy::fetch_pod_status;
@@ -26,6 +27,7 @@ use domicile_operator::store::switchover_target::{
     best_switchover_target, count_missing_slots, switchover_blocker,
 };
 use domicile_operator::store::{primary, remote_clusters};
+use domicile_shared::lsn::parse_lsn;
 
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -155,15 +157,8 @@ fn render_switchover(
     out
 }
 
-/// Parses an LSN such as "16/B374D848".
-fn parse_lsn(text: &str) -> Option<u64> {
-    let (high, low) = text.split_once('/')?;
-    let parse_hex = |s: &str| u32::from_str_radix(s, 16).ok().map(u64::from);
-    Some((parse_hex(high)? << 32) | parse_hex(low)?)
-}
-
 /// Lists the LSN of each instance and the WAL that promoting `target` would discard.
-fn describe_data_loss(statuses: &[(String, Result<Status, String>)], target: &str) -> String {
+fn describe_data_loss(statuses: &[(String, Result<Status, FetchError>)], target: &str) -> String {
     let status_lsn = |status: &Status| status.position.as_deref().and_then(parse_lsn);
     let target_lsn = statuses
         .iter()
@@ -198,7 +193,7 @@ fn describe_data_loss(statuses: &[(String, Result<Status, String>)], target: &st
 /// and are not fenced.
 fn most_advanced_instance(
     store: &PrivacyDataStore,
-    statuses: &[(String, Result<Status, String>)],
+    statuses: &[(String, Result<Status, FetchError>)],
 ) -> Option<String> {
     statuses
         .iter()
@@ -291,8 +286,8 @@ async fn force_promote(
                 WAIT_TIMEOUT.as_secs()
             )
         }
-        Ok(statuses) => {
-            let store = statuses
+        Ok(result) => {
+            let store = result
                 .context(
                     "the promotion was requested, but watching the store for the result failed",
                 )?
@@ -476,7 +471,7 @@ mod tests {
         };
         let statuses = vec![
             ("s-1".to_owned(), status("1/10")),
-            ("s-2".to_owned(), Err("timed out".to_owned())),
+            ("s-2".to_owned(), Err(FetchError::new("timed out"))),
             ("s-3".to_owned(), status("1/0")),
             ("s-4".to_owned(), status("2/0")),
         ];
@@ -496,7 +491,5 @@ mod tests {
             ),
             "{output}"
         );
-        assert_eq!(parse_lsn("16/B374D848"), Some(0x0016_B374_D848));
-        assert_eq!(parse_lsn("x"), None);
     }
 }

@@ -108,6 +108,7 @@ fn render(store: &PrivacyDataStore, collected: &[Section], now: Timestamp) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::errors::FetchError;
     use serde_json::json;
 
     #[test]
@@ -120,7 +121,7 @@ mod tests {
         .unwrap();
         let section = |title: &str, content: Result<&str, &str>| Section {
             title: title.to_owned(),
-            content: content.map(str::to_owned).map_err(str::to_owned),
+            content: content.map(str::to_owned).map_err(FetchError::new),
         };
         let collected = [
             section("logs of books-1", Ok("invalid value: \"Kanarkey\"\n\n")),

@@ -21,21 +21,19 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use reqwest::Method;
 use std::path::Path;
-use std::time::Duration;
 use uuid::Uuid;
 
-use super::errors;
+use super::errors::FetchError;
 use super::gateway_session::GatewaySession;
 use super::lookup::get_workflow;
 use super::output::OutputFormat;
+use super::pod_proxy::fetch_pod_counts;
 use domicile_api::rights_workflow::RightsWorkflow;
-use domicile_api::{conditions, labels, names};
+use domicile_api::{conditions, labels};
 use domicile_gateway::api_types::{Request, Tally};
 pub(super) use workflow_details::format_deadline;
 pub use workflow_details::render;
 
-/// Timeout for fetching the counts from one gateway pod.
-const GATEWAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of workflows whose gateways are queried concurrently.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
@@ -44,7 +42,7 @@ const MAX_CONCURRENT_QUERIES: usize = 8;
 pub struct RequestsSnapshot {
     pub workflow: RightsWorkflow,
     /// The counts from a gateway, or the error if no gateway responded.
-    pub counts: Result<Tally, String>,
+    pub counts: Result<Tally, FetchError>,
 }
 
 /// Fetches one workflow and renders its request counts.
@@ -149,18 +147,19 @@ pub async fn list(
 }
 
 /// Returns the counts from the first gateway pod that responds, or the last error.
-async fn fetch_counts(client: &Client, namespace: &str, workflow: &str) -> Result<Tally, String> {
+async fn fetch_counts(
+    client: &Client,
+    namespace: &str,
+    workflow: &str,
+) -> Result<Tally, FetchError> {
     let selector = format!(
         "{}={workflow},{}=gateway",
         labels::WORKFLOW,
         labels::COMPONENT
     );
     let pods: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let pods = pods
-        .list(&ListParams::default().labels(&selector))
-        .await
-        .map_err(|e| errors::format_kube_error(&e))?;
-    let mut last_error = "no gateway pod is running".to_owned();
+    let pods = pods.list(&ListParams::default().labels(&selector)).await?;
+    let mut last_error = FetchError::new("no gateway pod is running");
     for pod in pods {
         match fetch_pod_counts(client, namespace, &pod.name_any()).await {
             Ok(counts) => return Ok(counts),
@@ -168,24 +167,6 @@ async fn fetch_counts(client: &Client, namespace: &str, workflow: &str) -> Resul
         }
     }
     Err(last_error)
-}
-
-async fn fetch_pod_counts(client: &Client, namespace: &str, pod: &str) -> Result<Tally, String> {
-    let path = format!(
-        "/api/v1/namespaces/{namespace}/pods/{pod}:{}/proxy/counts",
-        names::HTTP_PORT
-    );
-    let request = axum::http::Request::get(path)
-        .body(Vec::new())
-        .map_err(|e| e.to_string())?;
-    match tokio::time::timeout(GATEWAY_TIMEOUT, client.request::<Tally>(request)).await {
-        Ok(Ok(counts)) => Ok(counts),
-        Ok(Err(error)) => Err(errors::format_kube_error(&error)),
-        Err(_) => Err(format!(
-            "timed out after {}s waiting for a response from pod {pod}",
-            GATEWAY_TIMEOUT.as_secs()
-        )),
-    }
 }
 
 /// Returns the type, status and message of each unhealthy condition, most important first and

@@ -80,9 +80,9 @@ pub async fn run(
     format: OutputFormat,
 ) -> anyhow::Result<String> {
     let store = get_store(&client, namespace, name).await?;
-    let store_ref = (&store, namespace);
     let availability: StatsAvailability = query_json(
-        store_ref,
+        &store,
+        namespace,
         target,
         STATS_DATABASE,
         STATS_AVAILABILITY_SQL,
@@ -91,7 +91,8 @@ pub async fn run(
     .await?;
     ensure_available(name, availability)?;
     let stats: StatementStats = query_json(
-        store_ref,
+        &store,
+        namespace,
         target,
         STATS_DATABASE,
         TOP_STATEMENTS_SQL,

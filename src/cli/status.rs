@@ -8,6 +8,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
+use super::errors::FetchError;
 use super::lookup::get_store;
 use super::output::{OutputFormat, condition_json};
 use super::pod_proxy::fetch_pod_status;
@@ -27,7 +28,7 @@ pub struct StoreSnapshot {
     /// read.
     pub permissions: Option<ResidencyPermissions>,
     /// The primary's status, or the reason why it could not be fetched.
-    pub primary: Result<Status, String>,
+    pub primary: Result<Status, FetchError>,
 }
 
 /// Fetches a store and renders its status.
@@ -58,12 +59,12 @@ async fn load_snapshot(
     };
     let primary = match store.status.as_ref().and_then(|s| s.primary.clone()) {
         Some(primary) if remote_clusters::remote_status(&store, &primary).is_some() => {
-            Err(format!(
+            Err(FetchError::new(format!(
                 "primary {primary} is in another Kubernetes cluster; run this command there to see the replication lag"
-            ))
+            )))
         }
         Some(primary) => fetch_pod_status(&client, namespace, &primary).await,
-        None => Err("the store has no primary yet".to_owned()),
+        None => Err(FetchError::new("the store has no primary yet")),
     };
     Ok(StoreSnapshot {
         store,
@@ -502,7 +503,7 @@ records/consumers  1/2 instances ready
         let document = to_json(&StoreSnapshot {
             store: serde_json::from_value(store).unwrap(),
             permissions: None,
-            primary: Err("pod s-2 not found".to_owned()),
+            primary: Err(FetchError::new("pod s-2 not found")),
         });
         assert_eq!(document["replicationError"], "pod s-2 not found");
         let instance = &document["instances"][0];

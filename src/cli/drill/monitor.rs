@@ -19,6 +19,7 @@ use super::screen::Screen;
 use super::view::{
     DrillState, final_verdict, has_started, progress_lines, render_result, result_json, title,
 };
+use crate::cli::errors::FetchError;
 use crate::cli::output::print_json;
 use crate::cli::pod_proxy::fetch_pod_status;
 use domicile_api::drill_progress::Progress;
@@ -43,7 +44,7 @@ pub(super) enum MonitorOutcome {
 }
 
 /// The result of the latest poll of the drill's client pod, or `None` before the first poll.
-type ProgressUpdate = Option<Result<Progress, String>>;
+type ProgressUpdate = Option<Result<Progress, FetchError>>;
 
 /// Displays the progress of one drill.
 pub(super) struct DrillMonitor {
@@ -171,7 +172,7 @@ impl DrillMonitor {
             // Errors are expected after the client pod is removed, so keep one only if no progress
             // has arrived yet.
             Some(Err(error)) if self.state.progress.is_none() => {
-                self.state.progress_error = Some(error)
+                self.state.progress_error = Some(error.to_string());
             }
             _ => {}
         }

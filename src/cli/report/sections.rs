@@ -12,11 +12,13 @@ use kube::{Api, Client, ResourceExt as _};
 use serde_json::Value;
 
 use super::{postgres, redaction};
+use crate::cli::errors::{FetchError, format_error};
 use crate::cli::output::OutputFormat;
+use crate::cli::pod_proxy::proxy_request;
 use crate::cli::postgres_query::{InstanceArgs, query_json};
 use crate::cli::status;
 use crate::cli::text_table::format_table;
-use crate::cli::{ClusterArgs, errors, explain};
+use crate::cli::{ClusterArgs, explain};
 use domicile_api::{PrivacyDataStore, labels, names};
 
 /// Number of log lines to fetch from the end of each log.
@@ -26,14 +28,14 @@ const LOG_TAIL_LINES: i64 = 500;
 pub(super) struct Section {
     pub(super) title: String,
     /// The text of the section, or the error that prevented collecting it.
-    pub(super) content: Result<String, String>,
+    pub(super) content: Result<String, FetchError>,
 }
 
 impl Section {
     fn new(title: impl Into<String>, content: anyhow::Result<String>) -> Self {
         Self {
             title: title.into(),
-            content: content.map_err(|error| errors::format_error(&error)),
+            content: content.map_err(|error| FetchError::new(format_error(&error))),
         }
     }
 }
@@ -75,9 +77,15 @@ async fn collect_instance(
     let target = InstanceArgs {
         instance: Some(instance.to_owned()),
     };
-    let (store, database) = ((store, namespace), &store.spec.database.name);
-    let query_result =
-        query_json::<Value>(store, &target, database, postgres::DIAGNOSTICS_SQL, cluster);
+    let database = &store.spec.database.name;
+    let query_result = query_json::<Value>(
+        store,
+        namespace,
+        &target,
+        database,
+        postgres::DIAGNOSTICS_SQL,
+        cluster,
+    );
     let (query_result, diagnostics) = join(
         query_result,
         collect_metrics_and_logs(client, namespace, instance),
@@ -113,9 +121,7 @@ async fn collect_metrics_and_logs(
 }
 
 async fn fetch_metrics(client: &Client, namespace: &str, pod: &str) -> anyhow::Result<String> {
-    let port = names::HTTP_PORT;
-    let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}:{port}/proxy/metrics");
-    let request = axum::http::Request::get(path).body(Vec::new())?;
+    let request = proxy_request(namespace, pod, "/metrics")?;
     Ok(redaction::strip_metric_comments(
         &client.request_text(request).await?,
     ))
@@ -292,7 +298,7 @@ mod tests {
         );
         let events = Section::new("events", collect_events(&client, "shelf", "books").await);
         assert_eq!(
-            events.content.unwrap_err(),
+            events.content.unwrap_err().to_string(),
             "user jo is not allowed to read events in namespace shelf; the ClusterRole view grants this permission"
         );
     }

@@ -24,7 +24,7 @@ fn snapshot(name: &str, counts: Result<Value, &str>) -> RequestsSnapshot {
         .unwrap(),
         counts: counts
             .map(|v| serde_json::from_value(v).unwrap())
-            .map_err(str::to_owned),
+            .map_err(FetchError::new),
     }
 }
 
