@@ -28,7 +28,7 @@ use domicile_rules::residency::attestation::{
     AttestationContent, AttestedFinding, ResidencyVerdict, StatementBody,
 };
 
-/// What `attest` is told.
+/// Options of `attest`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "attest-options")]
 pub struct AttestArgs {
@@ -56,7 +56,7 @@ impl AttestArgs {
     }
 }
 
-/// What `verify` is told.
+/// Options of `verify`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "verify-options")]
 pub struct VerifyArgs {

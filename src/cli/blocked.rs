@@ -28,23 +28,23 @@ use domicile_api::PrivacyDataStore;
 /// query runs in.
 pub const LOCK_WAITS_SQL: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), \
     waits AS MATERIALIZED (SELECT l.*, clock_timestamp() - coalesce(l.waitstart, clock_timestamp()) AS passed, \
-        ARRAY(SELECT DISTINCT b FROM unnest(pg_blocking_pids(l.pid)) b ORDER BY b) AS behind FROM locks l WHERE NOT l.granted), \
-    waiting AS (SELECT w.pid AS process, coalesce(a.usename::text, a.backend_type) AS role, a.datname AS database, w.behind, \
+        ARRAY(SELECT DISTINCT b FROM unnest(pg_blocking_pids(l.pid)) b ORDER BY b) AS blocked_by FROM locks l WHERE NOT l.granted), \
+    waiting AS (SELECT w.pid AS process, coalesce(a.usename::text, a.backend_type) AS role, a.datname AS database, w.blocked_by, \
         CASE WHEN w.locktype IN ('transactionid', 'tuple') THEN 'a row' || coalesce(' of ' || (SELECT t.relation::regclass \
             FROM locks t WHERE t.pid = w.pid AND t.locktype = 'tuple' AND t.database = here.oid LIMIT 1), '') \
           WHEN w.locktype = 'relation' THEN coalesce((SELECT c.oid::regclass::text FROM pg_class c \
             WHERE c.oid = w.relation AND w.database IN (0, here.oid)), 'a table') \
           WHEN w.locktype = 'virtualxid' THEN 'the end of a transaction' \
-          WHEN w.locktype = 'advisory' THEN 'an advisory lock' ELSE 'a lock (' || w.locktype || ')' END AS what, \
+          WHEN w.locktype = 'advisory' THEN 'an advisory lock' ELSE 'a lock (' || w.locktype || ')' END AS lock_target, \
         to_char(clock_timestamp() - w.passed, 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') AS since, \
         extract(epoch FROM w.passed)::bigint AS seconds \
       FROM waits w JOIN pg_stat_activity a ON a.pid = w.pid, (SELECT oid FROM pg_database WHERE datname = current_database()) here \
-      WHERE cardinality(w.behind) > 0), \
+      WHERE cardinality(w.blocked_by) > 0), \
     holding AS (SELECT a.pid AS process, coalesce(a.usename::text, a.backend_type) AS role, a.datname AS database, \
         coalesce(a.state, 'active') AS state, a.xact_start::text AS began, a.backend_start::text AS connected, \
-        a.backend_type = 'client backend' AS client, coalesce(a.wait_event = 'SyncRep', false) AS commits, \
+        a.backend_type = 'client backend' AS client, coalesce(a.wait_event = 'SyncRep', false) AS waiting_for_standby, \
         extract(epoch FROM clock_timestamp() - a.xact_start)::bigint AS seconds \
-      FROM pg_stat_activity a WHERE a.pid IN (SELECT unnest(behind) FROM waits)) \
+      FROM pg_stat_activity a WHERE a.pid IN (SELECT unnest(blocked_by) FROM waits)) \
     SELECT json_build_object('waiting', (SELECT coalesce(json_agg(w ORDER BY w.seconds DESC, w.process), '[]') FROM waiting w), \
       'holding', (SELECT coalesce(json_agg(h ORDER BY h.began), '[]') FROM holding h), \
       'commits', (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'))";
@@ -66,12 +66,10 @@ struct WaitingSession {
     role: String,
     database: Option<String>,
     /// Description of the locked object, such as "a row of public.loan".
-    #[serde(rename = "what")]
     lock_target: String,
     since: String,
     seconds: i64,
     /// PIDs that hold the lock or are ahead in its wait queue. PID 0 is a prepared transaction.
-    #[serde(rename = "behind")]
     blocked_by: Vec<i32>,
 }
 
@@ -93,7 +91,6 @@ struct BlockingSession {
     /// Age of the current transaction.
     seconds: Option<i64>,
     /// Whether the backend has committed locally and is waiting for a synchronous standby.
-    #[serde(rename = "commits")]
     waiting_for_standby: bool,
 }
 
@@ -377,13 +374,13 @@ mod tests {
     }
 
     fn waiting_session(pid: i32, seconds: i64, blocked_by: &[i32]) -> Value {
-        json!({"process": pid, "role": "app", "database": "app", "what": "a row of public.loan",
-               "since": "2026-12-24T11:02:10Z", "seconds": seconds, "behind": blocked_by})
+        json!({"process": pid, "role": "app", "database": "app", "lock_target": "a row of public.loan",
+               "since": "2026-12-24T11:02:10Z", "seconds": seconds, "blocked_by": blocked_by})
     }
 
     fn blocking_session(pid: i32, overrides: &Value) -> Value {
         let mut session = json!({"process": pid, "role": "app", "database": "app", "state": "idle in transaction",
-               "began": "2026-12-24 11:00:01.123456+00", "seconds": 260, "commits": false,
+               "began": "2026-12-24 11:00:01.123456+00", "seconds": 260, "waiting_for_standby": false,
                "client": true, "connected": "2026-12-24 10:00:00+00"});
         session
             .as_object_mut()
@@ -417,7 +414,7 @@ mod tests {
     fn never_suggests_terminating_commits_or_background_processes() {
         let text = render_fixture(&json!({
             "waiting": [waiting_session(11, 130, &[0, 9, 10])],
-            "holding": [blocking_session(10, &json!({"commits": true})), blocking_session(9, &json!({"client": false}))],
+            "holding": [blocking_session(10, &json!({"waiting_for_standby": true})), blocking_session(9, &json!({"client": false}))],
             "commits": 1,
         }));
         assert!(!text.contains("pg_terminate_backend"), "{text}");
@@ -458,7 +455,7 @@ mod tests {
         let lock_waits = json!({
             "waiting": [waiting_session(11, 130, &[8, 9, 10]), waiting_session(12, 5, &[11])],
             "holding": [
-                blocking_session(10, &json!({})), blocking_session(11, &json!({})), blocking_session(9, &json!({"client": false})), blocking_session(8, &json!({"commits": true})),
+                blocking_session(10, &json!({})), blocking_session(11, &json!({})), blocking_session(9, &json!({"client": false})), blocking_session(8, &json!({"waiting_for_standby": true})),
             ],
             "commits": 1,
         });

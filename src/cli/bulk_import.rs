@@ -38,7 +38,7 @@ use domicile_table::{SpreadsheetError, parse_spreadsheet, results};
 /// Exit status if some rows were not submitted.
 const EXIT_PARTIAL_IMPORT: u8 = 3;
 
-/// What to file, and how the table is to be understood.
+/// Options of `file`: where to submit the requests, and how to parse the spreadsheet.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ImportArgs {
     /// Name of the RightsWorkflow.

@@ -5,7 +5,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use super::{errors, watch};
 
-/// How to reach the cluster: as kubectl does.
+/// The flags that select a cluster and namespace, with the same meaning as kubectl's.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ClusterArgs {
     /// Kubernetes namespace. Defaults to the namespace of the kubeconfig context.

@@ -52,7 +52,7 @@ const HOP_BY_HOP_HEADERS: [HeaderName; 3] = [
     header::TRANSFER_ENCODING,
 ];
 
-/// How a desk is opened.
+/// Options of the local proxy for the desk.
 #[derive(Clone, Debug, clap::Args)]
 pub struct DeskArgs {
     /// ServiceAccount to authenticate to the desk as. It must be bound to the role domicile-desk or domicile-requests.
@@ -154,11 +154,9 @@ impl AccessGuard {
         let reject =
             |status, message: &'static str| Err(Box::new((status, message).into_response()));
         let allowed_hosts = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{}", self.port));
-        if !header_value(header::HOST).is_some_and(|host| {
-            allowed_hosts
-                .iter()
-                .any(|allowed_hosts| allowed_hosts == host)
-        }) {
+        if !header_value(header::HOST)
+            .is_some_and(|host| allowed_hosts.iter().any(|allowed| allowed == host))
+        {
             return reject(
                 StatusCode::MISDIRECTED_REQUEST,
                 "Invalid Host header. Open the desk at 127.0.0.1 or localhost.\n",
@@ -257,8 +255,8 @@ impl DeskProxy {
 
     async fn cached_token(&self) -> anyhow::Result<String> {
         let mut cached = self.token.lock().await;
-        if let Some((token, new_token)) = &*cached
-            && new_token.elapsed() < TOKEN_REFRESH_AGE
+        if let Some((token, created)) = &*cached
+            && created.elapsed() < TOKEN_REFRESH_AGE
         {
             return Ok(token.clone());
         }

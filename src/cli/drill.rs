@@ -60,7 +60,7 @@ pub struct DrillArgs {
     pub output: OutputFormat,
 }
 
-/// A fault, as it is typed.
+/// The values of `--fault`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum FaultArg {
     /// Delete the primary pod without a grace period.

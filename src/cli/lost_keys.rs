@@ -21,7 +21,7 @@ use domicile_operator::workflow::lost_keys::confirmation_code;
 /// Time allowed for the gateways to drain and for the operator to generate new keys.
 const KEY_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What `accept-lost-keys` is told.
+/// Options of `accept-lost-keys`.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct AcceptLostKeysArgs {
     /// Confirm the loss and generate new keys. Without this flag, the command only shows what would be lost.

@@ -10,9 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 pub enum OutputFormat {
     // No doc comments on the variants: clap would print them, and switch every command to its long help layout.
     #[default]
-    #[allow(missing_docs)]
     Text,
-    #[allow(missing_docs)]
     Json,
 }
 

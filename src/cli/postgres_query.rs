@@ -20,9 +20,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 const PGOPTIONS_ENV: &str = "PGOPTIONS=-c search_path=pg_catalog -c statement_timeout=20s -c TimeZone=UTC -c pg_stat_statements.track=none";
 
-/// Which instance is asked.
+/// Selects the instance that a command queries.
 #[derive(Clone, Debug, Default, clap::Args)]
-#[group(id = "whom")]
+#[group(id = "instance-options")]
 pub struct InstanceArgs {
     /// Instance to query. Defaults to the primary.
     #[arg(short, long)]

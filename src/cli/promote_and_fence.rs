@@ -32,7 +32,7 @@ use domicile_shared::lsn::parse_lsn;
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What `promote` is told.
+/// Options of `promote`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "promote-options")]
 pub struct PromoteArgs {

@@ -17,7 +17,7 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
 use domicile_operator::store::{primary, remote_clusters};
 
-/// What `psql` is told.
+/// Options of `psql`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "psql-options")]
 pub struct PsqlArgs {

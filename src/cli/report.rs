@@ -25,7 +25,7 @@ use super::ClusterArgs;
 use super::lookup::get_store;
 use domicile_api::PrivacyDataStore;
 
-/// What `report` is told.
+/// Options of `report`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "report-options")]
 pub struct ReportArgs {

@@ -19,7 +19,7 @@ use domicile_operator::store::ca_rotation::parse_grace_period;
 /// How long to wait for the operator to start the rotation.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What `rotate-authority` is told.
+/// Options of `rotate-authority`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RotateCaArgs {
     /// Time for clients to load the new CA bundle (ca.crt in the application's Secret) before servers switch to certificates signed by the

@@ -24,8 +24,8 @@ pub const STATS_DATABASE: &str = "postgres";
 
 /// Checks that `pg_stat_statements` is loaded and that its functions are installed.
 pub const STATS_AVAILABILITY_SQL: &str = "SELECT json_build_object( \
-    'counted', current_setting('shared_preload_libraries') LIKE '%pg_stat_statements%', \
-    'askable', to_regprocedure('domicile.pg_stat_statements(boolean)') IS NOT NULL)";
+    'library_loaded', current_setting('shared_preload_libraries') LIKE '%pg_stat_statements%', \
+    'function_installed', to_regprocedure('domicile.pg_stat_statements(boolean)') IS NOT NULL)";
 
 /// Selects the ten statements with the highest total execution time across all databases. Their
 /// text is cut to 2000 characters.
@@ -44,9 +44,7 @@ const MAX_STATEMENT_CHARS: usize = 120;
 /// The result of [`STATS_AVAILABILITY_SQL`].
 #[derive(Clone, Copy, Debug, Deserialize)]
 pub struct StatsAvailability {
-    #[serde(rename = "counted")]
     library_loaded: bool,
-    #[serde(rename = "askable")]
     function_installed: bool,
 }
 
@@ -179,7 +177,10 @@ pub fn to_json(store: &str, stats: &StatementStats) -> Value {
     json!({ "store": store, "since": stats.since, "totalMilliseconds": stats.milliseconds, "statements": statements })
 }
 
-#[allow(clippy::cast_precision_loss, reason = "it is shown in three digits")]
+#[allow(
+    clippy::cast_precision_loss,
+    reason = "only three significant digits are shown"
+)]
 fn mean_millis(milliseconds: f64, calls: i64) -> f64 {
     milliseconds / calls.max(1) as f64
 }

@@ -162,8 +162,8 @@ async fn retries_unavailable_gateway_with_same_idempotency_key() {
             body,
         };
         Ok(match sent_keys.borrow().len() {
-            1 => anyhow::bail!("the gateway doesn't answer"),
-            2 => response(503, Some(7), json!({"detail": "the ledger is away"})),
+            1 => anyhow::bail!("failed to reach the gateway"),
+            2 => response(503, Some(7), json!({"detail": "the ledger is unreachable"})),
             _ => response(
                 200,
                 None,
@@ -228,14 +228,14 @@ async fn rejection_stops_import_and_marks_unsent_rows() {
         Ok::<_, anyhow::Error>(GatewayResponse {
             status: 403,
             retry_after: None,
-            body: json!({"detail": "no right"}),
+            body: json!({"detail": "permission denied"}),
         })
     };
     let report =
         submission::submit_all(&requests, &options, reject, &CancellationToken::new()).await;
     assert_eq!(
         report.stopped.as_deref(),
-        Some("the gateway rejected the request (403): no right")
+        Some("the gateway rejected the request (403): permission denied")
     );
     let outcomes = results::outcomes_by_row(&spreadsheet, &report.outcomes, "not sent");
     assert_eq!(outcomes[&2].reason, "not sent");

@@ -130,13 +130,18 @@ fn recommends_take_replicas_when_scaled_externally() {
 fn reports_unknown_values() {
     let mut ledger_unreachable = busy_workflow();
     ledger_unreachable["status"]["conditions"] = json!([
-        condition("BacklogKnown", "False", "LedgerUnreachable", "it is away"),
+        condition(
+            "BacklogKnown",
+            "False",
+            "LedgerUnreachable",
+            "connection refused"
+        ),
         condition("DeadlinesFeasible", "Unknown", "Unknown", "who knows"),
     ]);
     let text = render(&snapshot(ledger_unreachable, Some(vec![])), now());
     for part in [
         "; the number of late requests is unknown\n",
-        "BacklogKnown       False    it is away\n",
+        "BacklogKnown       False    connection refused\n",
         "kubectl domicile status books -n records\n",
     ] {
         assert!(text.contains(part), "{part} in\n{text}");
