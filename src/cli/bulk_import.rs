@@ -10,7 +10,7 @@ mod json;
 mod preview;
 pub mod submission;
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{ErrorKind, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -307,11 +307,15 @@ fn write_private_file(path: &Path, text: &[u8]) -> anyhow::Result<()> {
     let context = || format!("failed to write {}", path.display());
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".new");
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options
+    // Opening an existing file would keep its mode, and would follow a symbolic link.
+    if let Err(error) = std::fs::remove_file(&temp_path)
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(error).with_context(context);
+    }
+    let mut file = std::fs::OpenOptions::new()
         .write(true)
-        .create(true)
-        .truncate(true)
+        .create_new(true)
         .mode(0o600)
         .open(&temp_path)
         .with_context(context)?;

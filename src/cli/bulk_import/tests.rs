@@ -257,6 +257,24 @@ fn results_never_overwrite_unrelated_file() {
 }
 
 #[test]
+fn results_are_private_even_if_temp_file_exists() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let dir = tempfile::tempdir().unwrap();
+    let results_path = dir.path().join("results.csv");
+    let temp_path = dir.path().join("results.csv.new");
+    std::fs::write(&temp_path, "left over from an earlier run").unwrap();
+    std::fs::set_permissions(&temp_path, std::fs::Permissions::from_mode(0o644)).unwrap();
+    write_private_file(&results_path, b"a;b\n").unwrap();
+    let mode = std::fs::metadata(&results_path)
+        .unwrap()
+        .permissions()
+        .mode();
+    assert_eq!(mode & 0o777, 0o600);
+    assert_eq!(std::fs::read(&results_path).unwrap(), b"a;b\n");
+    assert!(!temp_path.exists());
+}
+
+#[test]
 fn json_preview_has_counts_and_options_but_no_identifiers() {
     let text = "Kundennr;E-Mail;Anfrage;Eingang\n4711;ada@example.com;Löschung;03/04/2026\n4712;bob;Auskunft;03/04/2026\n";
     let ambiguous = json::document("people.csv", &parse_csv(text, &[]), None);
