@@ -185,6 +185,13 @@ impl DrillFault {
             }
         }
     }
+
+    /// Former name of [`Self::duration`].
+    #[deprecated(note = "renamed to `duration`")]
+    #[must_use]
+    pub fn lasts(&self) -> Option<std::time::Duration> {
+        self.duration()
+    }
 }
 
 /// Type of fault that a drill injects.

@@ -163,6 +163,9 @@ pub const LOGGING_LIBRARIES: [&str; 2] = ["auto_explain", "pgaudit"];
 /// Validation message for [`libraries_rule`].
 pub const LOGGING_LIBRARIES_MESSAGE: &str = "auto_explain and pgaudit are not allowed because they write SQL statements, which can contain personal data, to \
     the logs: remove them, and use `kubectl domicile slow` to find slow queries";
+/// Former name of [`LOGGING_LIBRARIES_MESSAGE`].
+#[deprecated(note = "renamed to `LOGGING_LIBRARIES_MESSAGE`")]
+pub const LOGGED: &str = LOGGING_LIBRARIES_MESSAGE;
 
 /// Returns the CEL rule that rejects the [`LOGGING_LIBRARIES`].
 #[must_use]

@@ -21,6 +21,10 @@ pub use self::documents::{CollectionErasure, IndexErasure, MongoDbTarget, OpenSe
 pub use self::requirements::{IdentifierRequirements, MissingIdentifiers};
 pub use self::tables::{Comparison, ComparisonMode, MySqlTarget, PostgreSqlTarget, TableErasure};
 
+/// Former name of [`ComparisonMode`].
+#[deprecated(note = "renamed to `ComparisonMode`")]
+pub type Likeness = ComparisonMode;
+
 /// A system that holds personal data, and the rules for finding and erasing a data subject in it.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
