@@ -141,7 +141,7 @@ fn unwrap_descriptions(value: &mut Value) {
 /// `1` would otherwise be written as `1.0`.
 #[expect(
     clippy::cast_possible_truncation,
-    reason = "only whole numbers that an i64 holds exactly are turned"
+    reason = "only whole numbers that fit an i64 exactly are converted"
 )]
 fn convert_whole_floats(value: &mut Value) {
     const MAX_EXACT_INTEGER: f64 = 9_007_199_254_740_992.0;

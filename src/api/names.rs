@@ -410,7 +410,7 @@ pub mod rights {
             return full_name;
         }
         let digest = Sha256::digest(region.as_bytes());
-        let region_hash: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
+        let region_hash = hex::encode(&digest[..4]);
         format!("{}-{region_hash}", workers(workflow))
     }
 

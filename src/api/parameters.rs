@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 #[must_use]
 pub fn fingerprint(parameters: &BTreeMap<String, String>) -> String {
     let digest = Sha256::digest(json!(parameters).to_string().as_bytes());
-    digest.iter().take(8).map(|b| format!("{b:02x}")).collect()
+    hex::encode(&digest[..8])
 }
 
 /// `superuser_reserved_connections`: the connections that only the instance manager may use.

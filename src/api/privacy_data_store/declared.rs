@@ -134,7 +134,7 @@ pub fn fingerprint(spec: &PrivacyDataStoreSpec) -> Option<String> {
     roles.sort_by(|a, b| a.name.cmp(&b.name));
     let declarations = json!([extensions, databases, roles]);
     let digest = Sha256::digest(declarations.to_string().as_bytes());
-    Some(digest.iter().take(8).map(|b| format!("{b:02x}")).collect())
+    Some(hex::encode(&digest[..8]))
 }
 
 #[cfg(test)]
