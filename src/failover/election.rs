@@ -284,7 +284,7 @@ impl<I: VoterId> Node<I> {
                 .sync
                 .read_quorum()
                 .is_some_and(|quorum| members.len() >= quorum)
-            || (self.has_mutation(Mutation::NoneNeedsToBeHeard)
+            || (self.has_mutation(Mutation::NoMemberVoteRequired)
                 && base.sync.members.len() < base.sync.acks);
         if !enough {
             return Ok(None);
@@ -305,7 +305,7 @@ impl<I: VoterId> Node<I> {
             // On a tie, prefer this instance, which then has nothing to fetch.
             .max_by_key(|(id, wal)| (last_era_term(wal), wal.end, **id == self.me));
         let no_source_required =
-            self.has_mutation(Mutation::NoneNeedsToBeHeard) && most_recent.is_none();
+            self.has_mutation(Mutation::NoMemberVoteRequired) && most_recent.is_none();
         let most_recent = if no_source_required || self.has_mutation(Mutation::NewestTimelineWins) {
             votes
                 .iter()
@@ -445,7 +445,7 @@ impl<I: VoterId> Node<I> {
             && missing.is_subset(followers)
             && missing.is_subset(&base.sync.members)
             && caught_up_count >= base.required_acks(usize::MAX);
-        (safe || self.has_mutation(Mutation::AnybodyIsVouchedFor)).then_some(missing)
+        (safe || self.has_mutation(Mutation::AbsentVotersAreMembers)).then_some(missing)
     }
 
     /// Returns how long to wait for additional votes once there are enough.

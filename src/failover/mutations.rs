@@ -6,7 +6,7 @@
 /// A deliberate bug. Each of the first nine results from a plausible misreading of the rules.
 /// `DOMICILE_MISTAKE` selects a mutation by its variant name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(not(test), expect(dead_code, reason = "only tests plant them"))]
+#[cfg_attr(not(test), expect(dead_code, reason = "only tests enable mutations"))]
 pub(super) enum Mutation {
     /// A rebuilding voter reports a WAL position.
     RebuildingIsData,
@@ -17,7 +17,7 @@ pub(super) enum Mutation {
     /// The candidate takes its WAL from the voter with the highest timeline ID, even a non-member.
     NewestTimelineWins,
     /// A term renewal changes the quorum without enforcing the joint quorum first.
-    RenewalWithoutJointRule,
+    RenewalWithoutJointQuorum,
     /// A voter accepts an older version after a newer one.
     OlderVersionAccepted,
     /// The candidate promotes after it has voted in a higher term.
@@ -25,15 +25,15 @@ pub(super) enum Mutation {
     /// The primary withdraws a reconfiguration that it has proposed.
     ChangeWithdrawn,
     /// With fewer members than `acks`, an election requires no member's vote.
-    NoneNeedsToBeHeard,
+    NoMemberVoteRequired,
     /// A voter votes before it detaches.
-    VoteBeforeCut,
+    VoteBeforeDetach,
     /// A voter that missed an election never accepts the new primary.
     MissedElectionIsIgnored,
     /// A voter does not persist its promise.
     PromiseForgotten,
     /// The primary enforces only the new quorum before the voters have accepted it.
-    NewRuleEarly,
+    NewQuorumEnforcedEarly,
     /// The primary proposes a new quorum before its members have flushed.
     NotFlushed,
     /// The lease outlasts the detection timeout.
@@ -49,12 +49,12 @@ pub(super) enum Mutation {
     /// A voter resumes following the primary before the renewal is accepted.
     FollowsBeforeRenewed,
     /// The candidate promotes before PostgreSQL enforces its quorum.
-    PromotedUnruled,
+    PromotedBeforeQuorumEnforced,
     /// Instances that have not voted become members, even if they were not members before or too
     /// few voters have caught up.
-    AnybodyIsVouchedFor,
+    AbsentVotersAreMembers,
     /// The candidate promotes while the old primary still has leftover processes.
-    PromotedBesideRemains,
+    PromotedBeforeOldPrimaryExits,
     /// The old primary runs for election immediately after a switchover.
     NoCandidacyHoldoff,
     /// The witness votes without a check that the primary's heartbeats have stopped.

@@ -157,7 +157,8 @@ impl<I: VoterId> Node<I> {
         else {
             return;
         };
-        let quorum_enforced = *enforced || self.has_mutation(Mutation::PromotedUnruled);
+        let quorum_enforced =
+            *enforced || self.has_mutation(Mutation::PromotedBeforeQuorumEnforced);
         let half_suffices = self.has_mutation(Mutation::HalfIsEnough)
             && accepted.len() * 2 >= configuration.voters.len();
         if !quorum_enforced || !(configuration.is_majority(accepted) || half_suffices) {
@@ -165,7 +166,8 @@ impl<I: VoterId> Node<I> {
         }
         // Leftover processes of the old primary may still serve clients. Wait for its step-down
         // notice, or until its lease has certainly expired.
-        if self.is_old_primary_stopping(now) && !self.has_mutation(Mutation::PromotedBesideRemains)
+        if self.is_old_primary_stopping(now)
+            && !self.has_mutation(Mutation::PromotedBeforeOldPrimaryExits)
         {
             return;
         }

@@ -119,7 +119,7 @@ impl<I: VoterId> Node<I> {
             });
             return self.propose_reconfiguration(now);
         }
-        let joint = if self.has_mutation(Mutation::NewRuleEarly) {
+        let joint = if self.has_mutation(Mutation::NewQuorumEnforcedEarly) {
             target.sync.clone()
         } else {
             old_quorum.joint_with(&target.sync)

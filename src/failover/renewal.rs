@@ -133,7 +133,7 @@ impl<I: VoterId> Node<I> {
             return;
         };
         let me = self.me.clone();
-        let skip_joint_quorum = self.has_mutation(Mutation::RenewalWithoutJointRule);
+        let skip_joint_quorum = self.has_mutation(Mutation::RenewalWithoutJointQuorum);
         let streaming: BTreeSet<I> = self.streaming_standbys().into_keys().collect();
         let Some(renewal) = self.primary_mut().and_then(|p| p.renewal.as_mut()) else {
             return;

@@ -141,7 +141,7 @@ impl<I: VoterId> Node<I> {
         }
         // A candidate with a higher term preempts this instance's own attempt.
         self.abort_election_up_to(now, term);
-        if self.has_mutation(Mutation::VoteBeforeCut)
+        if self.has_mutation(Mutation::VoteBeforeDetach)
             && let LocalState::Following { end, .. } = self.local.clone()
         {
             let previous_state = std::mem::replace(&mut self.local, LocalState::Detached { end });

@@ -72,7 +72,7 @@ impl FaultPlan {
     pub fn tune_for(&mut self, mutation: Mutation) {
         use Mutation as M;
         let (kinds, delay_one_in, step_crash_one_in): (&[FaultKind], u64, u64) = match mutation {
-            M::RenewalWithoutJointRule => (
+            M::RenewalWithoutJointQuorum => (
                 &[
                     FaultKind::FalseDownReport,
                     FaultKind::OneWayPartition,
@@ -120,7 +120,7 @@ impl FaultPlan {
                 20,
                 0,
             ),
-            M::NoneNeedsToBeHeard => (
+            M::NoMemberVoteRequired => (
                 &[
                     FaultKind::Crash,
                     FaultKind::Isolate,

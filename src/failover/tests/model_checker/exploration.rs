@@ -278,9 +278,9 @@ fn random_walks_detect_mutations() {
     let filter = std::env::var("DOMICILE_MISTAKE").ok();
     for (mutation, scenario_index, known_seed) in [
         (Mutation::PromotedAfterHigherVote, 0, 2_348),
-        (Mutation::VoteBeforeCut, 0, 312),
+        (Mutation::VoteBeforeDetach, 0, 312),
         (Mutation::NotFlushed, 5, 1_019_133),
-        (Mutation::NewRuleEarly, 5, 7),
+        (Mutation::NewQuorumEnforcedEarly, 5, 7),
     ] {
         if filter
             .as_ref()
