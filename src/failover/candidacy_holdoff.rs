@@ -8,20 +8,8 @@
 use super::message::{FailoverMilestone, Message};
 use super::mutations::Mutation;
 use super::node::Node;
+use super::role::CandidacyHoldoff;
 use super::types::{Millis, VoterId};
-
-/// The state of a hold-off in favor of the switchover target.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct CandidacyHoldoff<I: VoterId> {
-    successor: I,
-    /// When the successor last sent a message.
-    last_contact: Millis,
-    /// When the last liveness probe was sent.
-    last_probe: Millis,
-    deadline: Millis,
-    /// Whether this instance has reported that the hold-off is delaying its candidacy.
-    reported: bool,
-}
 
 impl<I: VoterId> Node<I> {
     /// Leaves the election to `successor`.

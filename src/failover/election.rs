@@ -24,6 +24,9 @@ pub(super) struct VoteTally<I: VoterId> {
     all_standbys_voted: bool,
 }
 
+/// The voters have already accepted a primary for the election's term or a later one.
+pub(super) struct OutdatedElectionError;
+
 impl<I: VoterId> Node<I> {
     /// Starts an election in `term`. The candidate votes like any other voter: it detaches,
     /// persists its promise, and then counts the vote.
@@ -251,7 +254,7 @@ impl<I: VoterId> Node<I> {
     pub(super) fn tally_votes(
         &self,
         election: &Election<I>,
-    ) -> Result<Option<VoteTally<I>>, &'static str> {
+    ) -> Result<Option<VoteTally<I>>, OutdatedElectionError> {
         let votes = &election.votes;
         let Some(base) = votes
             .values()
@@ -261,9 +264,7 @@ impl<I: VoterId> Node<I> {
             return Ok(None);
         };
         if base.term >= election.term {
-            return Err(
-                "the election is outdated, because the voters have already accepted a primary for this term or a later one",
-            );
+            return Err(OutdatedElectionError);
         }
         let voted: BTreeSet<I> = votes.keys().cloned().collect();
         let half_suffices =
@@ -293,11 +294,8 @@ impl<I: VoterId> Node<I> {
         // voters' positions are not comparable. The latest era takes precedence over the position:
         // a member that has not voted may have received WAL of that era through the old primary,
         // and attribute it to the previous era.
-        let last_era_term = |wal: &WalState| {
-            held_eras(&wal.history, wal.end)
-                .last()
-                .map(|last_era_term| last_era_term.term)
-        };
+        let last_era_term =
+            |wal: &WalState| held_eras(&wal.history, wal.end).last().map(|era| era.term);
         let most_recent = primary_wal
             .map(|wal| (&base.primary, wal))
             .into_iter()
@@ -342,7 +340,10 @@ impl<I: VoterId> Node<I> {
         let tally = match self.tally_votes(election) {
             Ok(Some(tally)) => tally,
             Ok(None) => return,
-            Err(reason) => return self.abort_election(now, reason),
+            Err(OutdatedElectionError) => {
+                let reason = "the election is outdated, because the voters have already accepted a primary for this term or a later one";
+                return self.abort_election(now, reason);
+            }
         };
         if !self.may_be_primary_under(&tally.base) {
             return self.abort_election(

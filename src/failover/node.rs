@@ -5,12 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::candidacy_holdoff::CandidacyHoldoff;
 use super::history::{Era, EraHistory, MAX_ERAS, newest_eras};
 use super::message::{DesiredConfiguration, Effect, FailoverMilestone, Message};
 use super::mutations::Mutation;
 use super::persistent_state::PersistentState;
-use super::role::{ElectionPhase, Role};
+use super::role::{CandidacyHoldoff, ElectionPhase, Role};
 use super::timing::Timing;
 use super::types::{Configuration, Durability, Lsn, Millis, SyncQuorum, Term, VoterId};
 

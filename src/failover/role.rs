@@ -1,6 +1,7 @@
 //! The roles of an instance (voter, candidate and primary) and the in-memory state of each.
 //!
-//! The transitions are implemented in `candidate`, `election`, `primary` and `reconfiguration`.
+//! The transitions are implemented in `candidate`, `election`, `primary`, `reconfiguration` and
+//! `candidacy_holdoff`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -196,4 +197,17 @@ pub enum ReconfigurationStage<I: VoterId> {
         /// When the proposal was last sent to the other voters.
         requested_at: Millis,
     },
+}
+
+/// The state of a former primary's candidacy hold-off in favor of the switchover target.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(super) struct CandidacyHoldoff<I: VoterId> {
+    pub(super) successor: I,
+    /// When the successor last sent a message.
+    pub(super) last_contact: Millis,
+    /// When the last liveness probe was sent.
+    pub(super) last_probe: Millis,
+    pub(super) deadline: Millis,
+    /// Whether this instance has reported that the hold-off is delaying its candidacy.
+    pub(super) reported: bool,
 }
