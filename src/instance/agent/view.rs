@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use jiff::Timestamp;
 
+use crate::postgres::conninfo::Upstream;
 use crate::postgres::procfs::ProcessId;
 use crate::postgres::rewind::UpstreamSource;
 use domicile_api::PrivacyDataStore;
