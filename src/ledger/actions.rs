@@ -14,8 +14,8 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json, variant_name};
 use super::pool::Query;
-use super::requests::{decode_error, decode_json, variant_name};
 use super::types::ActionOutcome;
 use crate::model::RequestState;
 

@@ -15,9 +15,9 @@ use domicile_shared::postgres::{Session, sqlstate};
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json};
 use super::migrate::redact_error;
 use super::pool::Query;
-use super::requests::{decode_error, decode_json};
 
 /// The number of entries that one query returns at most.
 const PAGE_SIZE: i32 = 1_000;

@@ -18,8 +18,8 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json};
 use super::pool::Query;
-use super::requests::{decode_error, decode_json};
 use crate::model::{Channel, PrivacyRequestKind};
 
 /// Has a long timeout because it reads every request of the year.

@@ -14,8 +14,8 @@ use uuid::Uuid;
 use super::Ledger;
 use super::desk::RequestRow;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json};
 use super::pool::Query;
-use super::requests::{decode_error, decode_json};
 use super::types::{ExportArchive, KeyedHash};
 
 const LOG_ACCESS_QUERY: Query = Query {

@@ -28,6 +28,7 @@ use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::identifier_variants::normalize;
+use super::json::variant_name;
 use super::model::{Identifiers, SubjectMessage, Submission};
 use super::types::{EncryptedSubmission, KeyedHash};
 pub use chunks::ChunkKey;
@@ -392,12 +393,12 @@ impl KeySet {
     /// Hashes the kind, channel, laws, approval flag, identifiers and message. The time of receipt
     /// is excluded, so that a later retry has the same hash.
     fn content_hash(&self, submission: &Submission) -> KeyedHash {
-        let mut regimes: Vec<String> = submission.regimes.iter().map(super::variant_name).collect();
+        let mut regimes: Vec<String> = submission.regimes.iter().map(variant_name).collect();
         regimes.sort();
         regimes.dedup();
         let head = [
-            super::variant_name(&submission.kind),
-            super::variant_name(&submission.channel),
+            variant_name(&submission.kind),
+            variant_name(&submission.channel),
             regimes.join(","),
         ];
         // Included only if set, so that the hashes of submissions that predate this flag do not

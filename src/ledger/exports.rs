@@ -13,8 +13,8 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json};
 use super::pool::Query;
-use super::requests::{decode_error, decode_json};
 use super::types::{ClaimedStep, ExportArchive, Lease, StepId, StoreChunkResult};
 use super::worker::{parse_claimed_step, update_batch_size};
 use crate::model::Evidence;

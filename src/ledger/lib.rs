@@ -13,13 +13,16 @@
 //! Types and formats:
 //!
 //! - [`model`], [`types`]: requests, steps and outcomes; parameters and results of queries
-//! - [`error`], [`failure`]: errors from the ledger and from targets
+//! - [`error`]: errors from the ledger, classified by how the caller should react
 //! - [`workflow_file`]: the resolved workflow that gateways and workers read
 //! - [`encryption`]: per-request encryption and keyed hashes of identifiers
 //! - [`identifier_variants`]: equivalent spellings of an identifier
+//! - [`combinations`]: the limit on the combinations of identifier values that a rule searches for
 //! - [`erasure_journal`]: the entries from which a restore replays erasures
 //! - [`evidence_labels`]: display labels for evidence in the CLI and the desk
+//! - [`export_format`]: the frames in which exported data is stored
 //! - [`export_omissions`]: the data that an export does not contain, and why
+//! - [`log_fields`]: the tracing spans that identify a request in the logs
 //!
 //! Queries:
 //!
@@ -31,6 +34,7 @@
 //! - [`audit_log`]: reading and signing the hash-chained audit log
 //! - [`compliance_metrics`]: yearly statistics and the request register
 //! - [`demand`]: the autoscaler's inputs
+//! - `json`: encoding of parameters and decoding of results
 //!
 //! Connections and setup:
 //!
@@ -38,7 +42,7 @@
 //! - [`standby_reads`]: reads that fall back to standbys, with a staleness bound
 //! - [`notify`]: `LISTEN`/`NOTIFY` wake-ups for workers
 //! - [`roles`], [`mod@migrate`]: roles, database and schema, set up by the primary's instance
-//!   manager
+//!   manager; `functions`: installs the SQL functions
 
 pub mod actions;
 pub mod audit_log;
@@ -68,13 +72,12 @@ mod connect;
 mod contacts;
 mod exports;
 mod functions;
+mod json;
 mod pool;
 mod requests;
 mod retry;
 mod submission;
 mod worker;
-
-pub(crate) use requests::variant_name;
 
 use std::path::Path;
 use std::sync::Arc;

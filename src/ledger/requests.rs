@@ -1,19 +1,17 @@
-//! Gateway queries that read and list requests and retire removed targets, and the JSON helpers
-//! that all queries share.
+//! Gateway queries that read and list requests and retire removed targets.
 //!
 //! This module only encodes parameters and decodes rows. The logic is in `functions/gateway.sql`,
 //! where it runs in one transaction.
 
 use std::time::Duration;
 
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json, parse_variant, variant_name};
 use super::pool::Query;
 use super::types::{Cursor, ListFilter, RequestSummary, RequestView};
 use crate::model::RequestState;
@@ -185,29 +183,4 @@ fn parse_summary(row: &Row, is_closed: bool) -> Result<RequestSummary, LedgerErr
             count("steps_failing")?
         },
     })
-}
-
-/// Returns the serde name of a unit enum variant.
-pub(crate) fn variant_name<T: Serialize>(value: &T) -> String {
-    match serde_json::to_value(value) {
-        Ok(serde_json::Value::String(name)) => name,
-        // The ledger's constraints reject an empty string.
-        _ => String::new(),
-    }
-}
-
-fn parse_variant<T: DeserializeOwned>(name: String) -> Result<T, LedgerError> {
-    decode_json(serde_json::Value::String(name))
-}
-
-/// Deserializes a JSON value that the ledger returned.
-pub(super) fn decode_json<T: DeserializeOwned>(value: serde_json::Value) -> Result<T, LedgerError> {
-    // Discard the parser's error, because it quotes the value.
-    serde_json::from_value(value).map_err(|_| decode_error())
-}
-
-/// Returns the error for a result that cannot be decoded, for example a request kind that only a
-/// newer gateway knows.
-pub(super) fn decode_error() -> LedgerError {
-    LedgerError::Rejected("DR005".to_owned())
 }

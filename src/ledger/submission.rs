@@ -12,8 +12,9 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::variant_name;
 use super::pool::Query;
-use super::requests::{target_params, variant_name};
+use super::requests::target_params;
 use super::types::{EncryptedSubmission, SubmitResult};
 use crate::workflow_file::Target;
 

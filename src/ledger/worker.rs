@@ -13,8 +13,9 @@ use uuid::Uuid;
 
 use super::Ledger;
 use super::error::LedgerError;
+use super::json::{decode_error, decode_json, parse_variant};
 use super::pool::Query;
-use super::requests::{decode_error, decode_json, target_params};
+use super::requests::target_params;
 use super::types::{
     AttemptResult, BatchStats, ClaimedStep, FinishedStep, Lease, LedgerCounts, StepId,
 };
@@ -497,7 +498,7 @@ pub(super) fn parse_claimed_step(row: &Row) -> Result<ClaimedStep, LedgerError> 
         },
         lease: Lease(row.try_get("lease")?),
         leased_until: row.try_get("until")?,
-        kind: decode_json(serde_json::Value::String(row.try_get("kind")?))?,
+        kind: parse_variant(row.try_get("kind")?)?,
         received_at: row.try_get("received_at")?,
         submitted_at: row.try_get("filed_at")?,
         deadline: row.try_get("deadline")?,
