@@ -58,22 +58,52 @@ impl Ledger {
     }
 }
 
+/// A failure to read the head of the audit log or to store its signature. Never includes
+/// PostgreSQL's message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckpointError {
+    #[error("the connection failed")]
+    ConnectionFailed,
+    #[error(
+        "the ledger schema has not been created yet, or the store's instances still run an earlier release"
+    )]
+    SchemaMissing,
+    #[error("the primary returned an error for the audit log query")]
+    QueryFailed,
+    #[error("the synchronous standbys did not confirm the commit")]
+    CommitUnconfirmed,
+    #[error("the audit log checkpoint data has an unexpected format")]
+    UnexpectedFormat,
+}
+
+impl From<tokio_postgres::Error> for CheckpointError {
+    fn from(error: tokio_postgres::Error) -> Self {
+        match sqlstate(&error).map(|c| c.code()) {
+            Some("42883" | "3F000") => Self::SchemaMissing,
+            Some(_) => Self::QueryFailed,
+            None => Self::ConnectionFailed,
+        }
+    }
+}
+
 /// Returns the head of the chain, and the hash and signature of the entry `last_signed` (0 if
 /// nothing was signed yet). Requires an observer session.
 pub async fn read_chain_head(
     session: &Session,
     last_signed: u64,
-) -> Result<AuditLogHead, &'static str> {
+) -> Result<AuditLogHead, CheckpointError> {
     let last_signed = i64::try_from(last_signed).unwrap_or(i64::MAX);
     let _ = session.take_unreplicated();
     let params: [&(dyn ToSql + Sync); 1] = [&last_signed];
-    let query = session
+    let row = session
         .client
-        .query_one("SELECT observer.head($1)", &params);
-    let row = query.await.map_err(|e| describe_error(&e))?;
+        .query_one("SELECT observer.head($1)", &params)
+        .await?;
     ensure_replicated(session)?;
-    let response: Value = row.try_get(0).map_err(|_| UNEXPECTED_FORMAT)?;
-    serde_json::from_value(response).map_err(|_| UNEXPECTED_FORMAT)
+    let response: Value = row
+        .try_get(0)
+        .map_err(|_| CheckpointError::UnexpectedFormat)?;
+    serde_json::from_value(response).map_err(|_| CheckpointError::UnexpectedFormat)
 }
 
 /// Stores a signature with the entry `number`. Requires an observer session. After an error, the
@@ -82,27 +112,16 @@ pub async fn store_signature(
     session: &Session,
     number: u64,
     signature: &CheckpointSignature,
-) -> Result<(), &'static str> {
+) -> Result<(), CheckpointError> {
     let number = i64::try_from(number).unwrap_or(i64::MAX);
-    let signature = serde_json::to_value(signature).map_err(|_| UNEXPECTED_FORMAT)?;
+    let signature =
+        serde_json::to_value(signature).map_err(|_| CheckpointError::UnexpectedFormat)?;
     let params: [&(dyn ToSql + Sync); 2] = [&number, &signature];
-    let statement = session
+    session
         .client
-        .execute("SELECT observer.sign($1, $2)", &params);
-    statement.await.map_err(|e| describe_error(&e))?;
+        .execute("SELECT observer.sign($1, $2)", &params)
+        .await?;
     ensure_replicated(session)
-}
-
-const UNEXPECTED_FORMAT: &str = "the audit log checkpoint data has an unexpected format";
-
-fn describe_error(error: &tokio_postgres::Error) -> &'static str {
-    match sqlstate(error).map(|c| c.code()) {
-        Some("42883" | "3F000") => {
-            "the ledger schema has not been created yet, or the store's instances still run an earlier release"
-        }
-        Some(_) => "the primary returned an error for the audit log query",
-        None => "the connection failed",
-    }
 }
 
 /// Appends a `restored` entry to the audit log of a ledger that was restored from a dump. Requires
@@ -118,9 +137,9 @@ pub async fn log_restore(client: &Client) -> anyhow::Result<()> {
 }
 
 /// Fails if the synchronous standbys did not confirm the session's last commit.
-fn ensure_replicated(session: &Session) -> Result<(), &'static str> {
+fn ensure_replicated(session: &Session) -> Result<(), CheckpointError> {
     if session.take_unreplicated() {
-        return Err("the synchronous standbys did not confirm the commit");
+        return Err(CheckpointError::CommitUnconfirmed);
     }
     Ok(())
 }

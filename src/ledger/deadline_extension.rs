@@ -4,30 +4,48 @@
 //! request.
 
 use domicile_api::rights_workflow::Regime;
-use domicile_rules::deadlines::{RequestDeadlines, compute_deadlines, extend_deadline};
+use domicile_rules::deadlines::{
+    DeadlineError, ExtensionError, RequestDeadlines, compute_deadlines, extend_deadline,
+};
 use jiff::Timestamp;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
 
 use crate::types::RequestView;
 
+/// The reason why a request's deadline cannot be extended.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DeadlineExtensionError {
+    /// A later release submitted the request.
+    #[error(
+        "this release of Domicile does not support the regime {0}: upgrade Domicile to extend the \
+         deadline, or respond by the current deadline"
+    )]
+    UnknownRegime(String),
+    #[error(transparent)]
+    Deadline(#[from] DeadlineError),
+    /// The request's laws do not permit the extension.
+    #[error(transparent)]
+    NotPermitted(#[from] ExtensionError),
+}
+
 /// Returns the extended deadline of a request that has not been extended yet, given that the data
-/// subject was notified at `notified_at`. Fails with the reason if the request's laws do not permit
-/// the extension.
+/// subject was notified at `notified_at`.
 pub fn extended_deadline(
     view: &RequestView,
     notified_at: Timestamp,
     now: Timestamp,
-) -> Result<Timestamp, String> {
-    let regimes = view.regimes.iter().map(|id| {
-        Regime::deserialize(StrDeserializer::<Error>::new(id)).map_err(|_| {
-            format!("this release of Domicile does not support the regime {id}: upgrade Domicile to extend the deadline, or respond \
-                by the current deadline")
-        })
-    });
-    let regimes: Vec<Regime> = regimes.collect::<Result<_, _>>()?;
-    let computed =
-        compute_deadlines(&regimes, view.kind, view.received_at).map_err(|e| e.to_string())?;
+) -> Result<Timestamp, DeadlineExtensionError> {
+    let parse_regime = |id: &String| {
+        Regime::deserialize(StrDeserializer::<Error>::new(id))
+            .map_err(|_| DeadlineExtensionError::UnknownRegime(id.clone()))
+    };
+    let regimes = view
+        .regimes
+        .iter()
+        .map(parse_regime)
+        .collect::<Result<Vec<_>, _>>()?;
+    let computed = compute_deadlines(&regimes, view.kind, view.received_at)?;
     let as_submitted = RequestDeadlines {
         // The deadline that was promised to the data subject applies, even if this release would
         // compute another one.
@@ -35,6 +53,5 @@ pub fn extended_deadline(
         extended_to: None,
         ..computed
     };
-    let clocks = extend_deadline(&as_submitted, notified_at, now).map_err(|e| e.to_string())?;
-    Ok(clocks.effective_deadline())
+    Ok(extend_deadline(&as_submitted, notified_at, now)?.effective_deadline())
 }

@@ -37,7 +37,7 @@ impl DemandClient {
     /// session is open.
     pub async fn read(
         &mut self,
-        connect: impl Future<Output = Result<Session, &'static str>>,
+        connect: impl Future<Output = Result<Session, BacklogError>>,
     ) -> Result<BacklogSample, BacklogError> {
         let result = tokio::time::timeout(QUERY_TIMEOUT, self.query(connect)).await;
         let reading = result.unwrap_or(Err(BacklogError::Unavailable(TIMED_OUT)));
@@ -50,12 +50,12 @@ impl DemandClient {
 
     async fn query(
         &mut self,
-        connect: impl Future<Output = Result<Session, &'static str>>,
+        connect: impl Future<Output = Result<Session, BacklogError>>,
     ) -> Result<BacklogSample, BacklogError> {
         let session = match &self.session {
             Some(session) => session,
             None => {
-                let session = connect.await.map_err(BacklogError::Unavailable)?;
+                let session = connect.await?;
                 let listen_result = session.client.batch_execute("LISTEN rights_work").await;
                 listen_result.map_err(|_| BacklogError::Unavailable("the connection failed"))?;
                 self.session.insert(session)

@@ -6,6 +6,7 @@
 //! did. Errors and `Debug` output never contain an identifier.
 
 use crate::model::Identifiers;
+use anyhow::anyhow;
 use domicile_api::rights_targets::TableErasure;
 use domicile_shared::encryption::{self, Keyring};
 use serde::{Deserialize, Serialize};
@@ -24,20 +25,21 @@ pub struct ErasureJournalEntry {
 
 impl ErasureJournalEntry {
     /// Encrypts the entry for an age recipient. Fails if `recipient` is not a valid public key.
-    pub fn encrypt(&self, recipient: &str) -> Result<Vec<u8>, String> {
+    pub fn encrypt(&self, recipient: &str) -> anyhow::Result<Vec<u8>> {
         let plaintext = serde_json::to_vec(self)
-            .map_err(|_| "failed to serialize the entry as JSON".to_owned())?;
-        encryption::encrypt(recipient, &plaintext)
+            .map_err(|_| anyhow!("failed to serialize the entry as JSON"))?;
+        Ok(encryption::encrypt(recipient, &plaintext)?)
     }
 
     /// Decrypts and parses an entry. Fails if no key matches or the content is invalid.
-    pub fn decrypt(keys: &Keyring, ciphertext: &[u8]) -> Result<Self, String> {
+    pub fn decrypt(keys: &Keyring, ciphertext: &[u8]) -> anyhow::Result<Self> {
         let mut plaintext = Vec::new();
-        let read = keys.decrypt(ciphertext)?.read_to_end(&mut plaintext);
-        read.map_err(|e| format!("is corrupt: {e}"))?;
+        keys.decrypt(ciphertext)?
+            .read_to_end(&mut plaintext)
+            .map_err(|e| anyhow!("is corrupt: {e}"))?;
         // Discard the parser's error, which could quote an identifier.
         serde_json::from_slice(&plaintext)
-            .map_err(|_| "does not contain a valid list of data subjects and rules".to_owned())
+            .map_err(|_| anyhow!("does not contain a valid list of data subjects and rules"))
     }
 }
 
@@ -66,7 +68,7 @@ mod tests {
         let decrypt = |key: &KeyPair| {
             ErasureJournalEntry::decrypt(&Keyring::new([key.private()]).unwrap(), &ciphertext)
         };
-        assert_eq!(decrypt(&key), Ok(entry));
+        assert_eq!(decrypt(&key).unwrap(), entry);
         assert!(decrypt(&other).is_err());
     }
 }
