@@ -22,8 +22,8 @@ use tokio_postgres::{AsyncMessage, Client};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::error::{CONNECTION_FAILED, LedgerError};
-use domicile_shared::postgres::StoreDatabase;
-use domicile_shared::postgres::tls_client_config;
+use domicile_shared::backoff::Backoff;
+use domicile_shared::postgres::{StoreDatabase, tls_client_config};
 use domicile_shared::tls::Certificate;
 
 /// The timeout of one connection attempt, including TLS and authentication.
@@ -31,10 +31,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to search for the primary. The caller then gets the cause of the failure, and decides
 /// whether to retry.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
-/// The initial delay between attempts on a host that is not the primary yet. Each attempt costs the
-/// host a backend process and a handshake while it is busy with a failover.
-const MIN_BACKOFF: Duration = Duration::from_millis(50);
-const MAX_BACKOFF: Duration = Duration::from_millis(200);
+/// The delay between attempts on a host that is not the primary yet. Each attempt costs the host a
+/// backend process and a handshake while it is busy with a failover.
+const HOST_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
 /// How long sent data may remain unacknowledged before the peer counts as dead. Also the delay that
 /// a frozen host causes its clients.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -233,16 +232,17 @@ impl PrimaryConnector {
         tls: &MakeRustlsConnect,
     ) -> Result<(usize, ClientAndConnection), LedgerError> {
         let deadline = Instant::now() + SEARCH_TIMEOUT;
-        let try_host = |host, delay| async move {
+        let try_host = |host, delay, backoff: Backoff| async move {
             sleep(delay).await;
-            (host, delay, self.connect_host(host, tls).await)
+            (host, backoff, self.connect_host(host, tls).await)
         };
         let hosts = 0..self.hosts.len();
         let mut pending: BTreeSet<usize> = hosts.clone().collect();
-        let mut attempts: FuturesUnordered<_> =
-            hosts.map(|host| try_host(host, Duration::ZERO)).collect();
+        let mut attempts: FuturesUnordered<_> = hosts
+            .map(|host| try_host(host, Duration::ZERO, HOST_BACKOFF))
+            .collect();
         let mut error = LedgerError::Unavailable("no primary was found");
-        while let Some((host, delay, attempt)) = attempts.next().await {
+        while let Some((host, mut backoff, attempt)) = attempts.next().await {
             pending.remove(&host);
             match attempt {
                 Ok(connected) => return Ok((host, connected)),
@@ -255,7 +255,8 @@ impl PrimaryConnector {
                     if matches!(error, LedgerError::Unavailable(_)) && cause != CONNECTION_FAILED {
                         error = LedgerError::Unavailable(cause);
                     }
-                    attempts.push(try_host(host, (delay * 2).clamp(MIN_BACKOFF, MAX_BACKOFF)));
+                    let delay = backoff.next_delay();
+                    attempts.push(try_host(host, delay, backoff));
                 }
             }
             let is_conclusive = !matches!(error, LedgerError::Unavailable(_)) && pending.is_empty();

@@ -81,7 +81,7 @@ pub struct EncryptedSubject {
 
 impl fmt::Debug for EncryptedSubject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SealedPerson(..)")
+        f.write_str("EncryptedSubject(..)")
     }
 }
 

@@ -107,8 +107,7 @@ mod tests {
         for line in lines().filter(|line| !line.trim_start().starts_with("--")) {
             digest.update(line);
         }
-        let digest = digest.finalize();
-        let digest: String = digest.iter().take(8).map(|b| format!("{b:02x}")).collect();
+        let digest = hex::encode(&digest.finalize()[..8]);
         assert_eq!(
             (SCHEMA_VERSION, &*digest),
             VERSION_AND_DIGEST,

@@ -6,13 +6,13 @@
 use std::future::Future;
 use std::time::Duration;
 
-use rand::Rng as _;
+use domicile_shared::backoff::Backoff;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{LedgerError, RESPONSE_TIMED_OUT};
 
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(250);
+const RETRY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(250)).with_jitter();
 
 /// Retries `operation` until `max_wait` has elapsed, and then returns the last error. Each attempt
 /// also times out after `max_wait`.
@@ -26,18 +26,17 @@ where
     F: Future<Output = Result<T, LedgerError>>,
 {
     let deadline = Instant::now() + max_wait;
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = RETRY_BACKOFF;
     loop {
         let error = match timeout(max_wait, operation()).await {
             Ok(Err(e @ LedgerError::Unavailable(_))) => e,
             Ok(result) => return result,
             Err(_) => LedgerError::Unavailable(RESPONSE_TIMED_OUT),
         };
-        let delay = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
+        let delay = backoff.next_delay();
         if Instant::now() + delay >= deadline {
             return Err(error);
         }
         sleep(delay).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }

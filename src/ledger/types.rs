@@ -61,7 +61,7 @@ pub struct EncryptedSubmission {
 
 impl fmt::Debug for EncryptedSubmission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "SealedFiling({})", self.id)
+        write!(f, "EncryptedSubmission({})", self.id)
     }
 }
 
@@ -189,7 +189,7 @@ pub struct ExportArchive {
 
 impl fmt::Debug for ExportArchive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Archive({} parts)", self.parts.len())
+        write!(f, "ExportArchive({} parts)", self.parts.len())
     }
 }
 
@@ -363,7 +363,7 @@ pub struct ClaimedStep {
 
 impl fmt::Debug for ClaimedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Claimed")
+        f.debug_struct("ClaimedStep")
             .field("step", &self.step)
             .field("lease", &self.lease)
             .field("deadline", &self.deadline)

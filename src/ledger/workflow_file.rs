@@ -207,12 +207,13 @@ impl Target {
     #[must_use]
     pub fn rules_digest(&self) -> String {
         let mut rules = self.system.rules(|store| json!(store.stable_identity()));
-        // Open requests must be exported again when the list changes, or they would keep a newly withheld value.
+        // Open requests must be exported again when the list changes, or they would keep a newly
+        // withheld value.
         if !self.withhold.is_empty() {
             rules = json!({"rules": rules, "withhold": self.withhold});
         }
         let digest = Sha256::digest(rules.to_string());
-        digest[..16].iter().map(|b| format!("{b:02x}")).collect()
+        hex::encode(&digest[..16])
     }
 }
 

@@ -18,7 +18,7 @@ pub struct ChunkKey {
 
 impl std::fmt::Debug for ChunkKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PieceKey(..)")
+        f.write_str("ChunkKey(..)")
     }
 }
 
