@@ -265,9 +265,9 @@ impl Modify for SecuritySchemes {
 
 fn api_routes() -> OpenApiRouter<SharedGateway> {
     OpenApiRouter::with_openapi(ApiDoc::openapi())
-        .routes(routes!(submit::one, read::list))
-        .routes(routes!(submit::bulk))
-        .routes(routes!(read::one))
+        .routes(routes!(submit::submit_request, read::list))
+        .routes(routes!(submit::submit_bulk))
+        .routes(routes!(read::get_request))
         .routes(routes!(archive::fetch))
         .routes(routes!(actions::withdraw))
         .routes(routes!(actions::approve))
@@ -276,7 +276,7 @@ fn api_routes() -> OpenApiRouter<SharedGateway> {
         .routes(routes!(actions::retry))
         .routes(routes!(actions::close))
         .routes(routes!(actions::supersede))
-        .routes(routes!(actions::responded))
+        .routes(routes!(actions::record_response))
         .routes(routes!(targets::retire))
         .routes(routes!(read::counts))
         .routes(routes!(audit_log::fetch))

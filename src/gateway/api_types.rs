@@ -11,9 +11,11 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::problem::Document;
+use super::problem::ProblemDocument;
 use super::validate::{NewRequest, wire_name};
-pub use counts::{EndedTally, KindTally, RuleTally, StateTally, Tally, TargetTally};
+pub use counts::{
+    FinishedCounts, KindCounts, RequestCounts, RuleFindingSummary, StateCounts, TargetCounts,
+};
 use domicile_ledger::model::{self, Evidence, FinalOutcome, RequestState, Submission};
 use domicile_ledger::{self, RequestSummary, RequestView, StepState, StepView};
 use domicile_rules::deadlines::RequestDeadlines;
@@ -482,7 +484,7 @@ pub struct ItemResult {
     /// The reason why the request was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
-    pub problem: Option<Document>,
+    pub problem: Option<ProblemDocument>,
 }
 
 /// The reason for a deadline extension, and when the data subject was notified.

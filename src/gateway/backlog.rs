@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::api_types::Tally;
+use super::api_types::RequestCounts;
 use domicile_ledger::model::RequestState;
 use domicile_ledger::{Ledger, LedgerError, ListFilter, StepState};
 
@@ -18,10 +18,10 @@ const MAX_REQUESTS_SCANNED: u32 = 100;
 const MAX_REQUESTS_READ: usize = 8;
 
 /// Returns the current request counts.
-pub async fn read_counts(ledger: &Ledger) -> Result<Tally, LedgerError> {
-    let mut counts = Tally::from(ledger.counts().await?);
+pub async fn read_counts(ledger: &Ledger) -> Result<RequestCounts, LedgerError> {
+    let mut counts = RequestCounts::from(ledger.counts().await?);
     let has_failed_steps =
-        |t: &super::api_types::TargetTally| t.last_failure.is_some() && t.held_up.is_none();
+        |t: &super::api_types::TargetCounts| t.last_failure.is_some() && t.held_up.is_none();
     if counts.targets.iter().any(has_failed_steps) {
         let retry_times = next_retry_times(ledger).await?;
         for target in counts.targets.iter_mut().filter(|t| has_failed_steps(t)) {

@@ -55,7 +55,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use api::{Gateway, SharedGateway};
-use api_types::Tally;
+use api_types::RequestCounts;
 use auth::Authenticator;
 use auth::review_client::ReviewScope;
 use auth::token_auth::TokenAuthenticator;
@@ -296,7 +296,7 @@ pub async fn run_with(
 /// Periodically refreshes the backlog counts and evicts idle clients from the rate limiters.
 async fn run_maintenance_loop(
     gateway: SharedGateway,
-    counts_tx: watch::Sender<Option<Arc<Tally>>>,
+    counts_tx: watch::Sender<Option<Arc<RequestCounts>>>,
 ) {
     loop {
         let ledger = gateway.settings.ledger();

@@ -52,7 +52,7 @@ pub struct RequestLimiter {
 
 impl std::fmt::Debug for RequestLimiter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Limits(..)")
+        f.write_str("RequestLimiter(..)")
     }
 }
 

@@ -16,7 +16,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::api_types::{RuleTally, Tally, TargetTally};
+use super::api_types::{RequestCounts, RuleFindingSummary, TargetCounts};
 use super::problem::ProblemKind;
 use super::validate::wire_name;
 use domicile_api::rights_workflow::Regime;
@@ -327,7 +327,7 @@ impl Metrics {
     }
 
     /// Updates the backlog gauges, and marks the ledger as reachable.
-    pub fn update_backlog(&self, counts: &Tally) {
+    pub fn update_backlog(&self, counts: &RequestCounts) {
         for state in OPEN_STATES {
             let n = to_gauge_value(counts.count_in_state(state));
             self.open_requests
@@ -352,13 +352,13 @@ impl Metrics {
                 .set(n);
         }
         let targets = || counts.targets.iter();
-        let failing = |t: &TargetTally| if t.retired { 0 } else { t.failing };
+        let failing = |t: &TargetCounts| if t.retired { 0 } else { t.failing };
         self.failing_steps
             .set_all(targets().map(|t| (&t.target, failing(t))));
-        let retired_steps = |t: &TargetTally| if t.retired { t.pending_steps() } else { 0 };
+        let retired_steps = |t: &TargetCounts| if t.retired { t.pending_steps() } else { 0 };
         self.retired_steps
             .set_all(targets().map(|t| (&t.target, retired_steps(t))));
-        let needs_action = |f: &RuleTally| u64::from(f.needs_action());
+        let needs_action = |f: &RuleFindingSummary| u64::from(f.needs_action());
         let findings = counts.findings.iter();
         self.findings
             .set_all(findings.map(|f| (&f.target, needs_action(f))));

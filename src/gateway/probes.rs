@@ -15,7 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use tokio::sync::watch;
 
-use super::api_types::Tally;
+use super::api_types::RequestCounts;
 use super::metrics::Metrics;
 use super::server::ServerPhase;
 use domicile_shared::telemetry;
@@ -24,7 +24,7 @@ use domicile_shared::telemetry;
 #[derive(Clone)]
 pub struct ProbeState {
     /// The latest request counts, or `None` until the ledger has been reached.
-    pub counts: watch::Receiver<Option<Arc<Tally>>>,
+    pub counts: watch::Receiver<Option<Arc<RequestCounts>>>,
     /// The shutdown phase of the API server.
     pub phase: watch::Receiver<ServerPhase>,
     pub metrics: Arc<Metrics>,
@@ -98,7 +98,7 @@ mod tests {
         };
         assert_eq!(fetch("/readyz").await.0, 503);
         assert_eq!(fetch("/counts").await.0, 503);
-        counts_tx.send_replace(Some(Arc::new(Tally {
+        counts_tx.send_replace(Some(Arc::new(RequestCounts {
             at: jiff::Timestamp::UNIX_EPOCH,
             open: 3,
             nearest_deadline: None,
@@ -112,7 +112,10 @@ mod tests {
         assert_eq!(fetch("/readyz").await.0, 200);
         let (status, text) = fetch("/counts").await;
         assert_eq!(status, 200);
-        assert_eq!(serde_json::from_str::<Tally>(&text).unwrap().open, 3);
+        assert_eq!(
+            serde_json::from_str::<RequestCounts>(&text).unwrap().open,
+            3
+        );
         phase_tx.send_replace(ServerPhase::Draining);
         assert_eq!(fetch("/readyz").await.0, 503);
         assert_eq!(fetch("/livez").await.0, 200);

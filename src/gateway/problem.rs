@@ -181,8 +181,8 @@ impl Problem {
 
     /// Converts the problem to its wire format.
     #[must_use]
-    pub fn to_document(&self) -> Document {
-        Document {
+    pub fn to_document(&self) -> ProblemDocument {
+        ProblemDocument {
             kind: format!("{TYPE_URI_PREFIX}{}", self.kind.slug()),
             title: self.kind.title().to_owned(),
             status: self.kind.status(),
@@ -195,7 +195,7 @@ impl Problem {
 /// An error response in the problem details format of RFC 9457.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Problem)]
-pub struct Document {
+pub struct ProblemDocument {
     /// A stable URI that identifies the problem type. Clients should match on this field.
     #[serde(rename = "type")]
     #[schema(example = "https://domicile.dev/problems/unknown-regime")]

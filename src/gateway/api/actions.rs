@@ -13,13 +13,13 @@ use crate::api_types::{
 };
 use crate::auth::{Caller, Verb};
 use crate::limits::{MAX_BODY_BYTES, RequestLimiter};
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemDocument, ProblemKind};
 use crate::strict_json::FieldReader;
 use crate::validate::MAX_CLOCK_SKEW;
 use domicile_ledger::actions::Letter;
 use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::model::RequestState;
 use domicile_ledger::{ActionOutcome, RequestAction, RequestView};
 
 type ActionResponse = Result<Json<api_types::Request>, Problem>;
@@ -53,12 +53,12 @@ async fn get_request(gateway: &SharedGateway, id: Uuid) -> Result<RequestView, P
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request is withdrawn", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or erasure has started", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or erasure has started", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -88,13 +88,13 @@ pub async fn withdraw(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request is approved", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 409, description = "The request has already finished without being processed (for example, it was \
-            withdrawn), or the two-person rule requires a different user to approve it", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+            withdrawn), or the two-person rule requires a different user to approve it", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -123,12 +123,12 @@ pub async fn approve(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The failed steps, if any, are scheduled for an immediate retry", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished or awaits approval", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished or awaits approval", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -164,14 +164,14 @@ pub async fn retry(
     request_body = Option<api_types::Conclusion>,
     responses(
         (status = 200, description = "The request is finished", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
         (status = 409, description = "The request cannot be closed for one of these reasons: it is not waiting for manual action; the \
-            rules do not cover some data; or a worker must first search a new or changed target", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 422, description = "The request is a correction or an opt-out, and the body has no valid outcome", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+            rules do not cover some data; or a worker must first search a new or changed target", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The request is a correction or an opt-out, and the body has no valid outcome", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -198,13 +198,14 @@ pub async fn close(
     if outcome == Some("refused") {
         caller.authorize_decision()?;
     }
-    if view.state == Stand::Ready {
+    if view.state == RequestState::Ready {
         caller.authorize_delivery()?;
     }
     let outcome = outcome.map(str::to_owned);
     let action_outcome =
         apply_action(&gateway, id, &caller, &RequestAction::Close { outcome }).await?;
-    let blocker = api_types::omission_blocker(&view).filter(|_| view.state == Stand::InReview);
+    let blocker =
+        api_types::omission_blocker(&view).filter(|_| view.state == RequestState::InReview);
     let conflict_detail = match &blocker {
         Some(reason) => &reason.detail,
         None => {
@@ -228,12 +229,12 @@ pub async fn close(
     responses(
         (status = 200, description = "The steps that failed for lack of an identifier now have outcome `retired`: they \
             will not be retried, and the new request that you submitted replaces them", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "No step of the request is failing because of a missing identifier", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "No step of the request is failing because of a missing identifier", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -258,16 +259,16 @@ pub async fn supersede(
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The ledger has recorded that the data subject was sent a response", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The request has not finished yet", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized (requires the RBAC verb `update`)", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has not finished yet", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub async fn responded(
+pub async fn record_response(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
@@ -293,16 +294,16 @@ pub async fn responded(
     request_body = api_types::Extension,
     responses(
         (status = 200, description = "The deadline is extended", body = api_types::Request),
-        (status = 400, description = "The body is not valid JSON", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or its deadline was already extended", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 422, description = "The applicable laws do not permit the extension, or the body failed validation", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or its deadline was already extended", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The applicable laws do not permit the extension, or the body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]

@@ -16,10 +16,10 @@ use crate::archive::ArchiveContents;
 use crate::archive_stream::stream_archive;
 use crate::auth::{Caller, Verb};
 use crate::limits::RequestLimiter;
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemDocument, ProblemKind};
 use domicile_ledger::RequestAction;
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::model::{PrivacyRequestKind as Asked, RequestState as Stand};
+use domicile_ledger::model::{PrivacyRequestKind, RequestState};
 use domicile_rules::deadlines::receipt_date;
 
 /// Maximum number of concurrent archive downloads per gateway. Each takes a blocking thread and a
@@ -36,13 +36,13 @@ pub const MAX_CONCURRENT_DOWNLOADS: usize = 4;
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The export archive", body = [u8], content_type = "application/zip"),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The archive is not ready, or the request is not an access request", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 410, description = "The request has finished, and its archive has been deleted", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The archive is not ready, or the request is not an access request", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 410, description = "The request has finished, and its archive has been deleted", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -62,7 +62,7 @@ pub async fn fetch(
     .await?
     .ok_or_else(request_not_found)?;
     record_request_id(id);
-    if view.kind != Asked::Access {
+    if view.kind != PrivacyRequestKind::Access {
         let reason = "the request is not an access request, so it has no export archive";
         return Err(Problem::new(ProblemKind::WrongState, reason));
     }
@@ -71,7 +71,7 @@ pub async fn fetch(
         Problem::retryable(ProblemKind::Overloaded, reason, Duration::from_secs(10))
     })?;
     let archive = match view.state {
-        Stand::Ready => {
+        RequestState::Ready => {
             // Write the audit log entry before any data is sent.
             apply_action(&gateway, id, &caller, &RequestAction::Fetch).await?;
             with_ledger(&gateway.settings, |ledger| async move {

@@ -13,13 +13,13 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{LEDGER_TIMEOUT, SharedGateway, parse_request_id, request_not_found, with_ledger};
-use crate::api_types::{self, Entry, Page, Tally};
+use crate::api_types::{self, Entry, Page, RequestCounts};
 use crate::auth::Verb;
 use crate::backlog;
 use crate::limits::RequestLimiter;
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemDocument, ProblemKind};
 use domicile_ledger::log_fields::record_request_id;
-use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::model::RequestState;
 use domicile_ledger::{Cursor, ListFilter};
 
 /// How long request counts are cached. Counting a million requests is expensive.
@@ -28,7 +28,7 @@ const MAX_PAGE_SIZE: u32 = 500;
 const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// The most recent request counts, and when they were read.
-pub type CountsCache = Mutex<Option<(Instant, Tally)>>;
+pub type CountsCache = Mutex<Option<(Instant, RequestCounts)>>;
 
 /// Get a request.
 #[utoipa::path(
@@ -36,15 +36,15 @@ pub type CountsCache = Mutex<Option<(Instant, Tally)>>;
     params(("id" = Uuid, Path, description = "The request ID")),
     responses(
         (status = 200, description = "The request, with its state and the evidence for each completed step", body = api_types::Request),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
-pub async fn one(
+pub async fn get_request(
     State(gateway): State<SharedGateway>,
     Path(id): Path<String>,
     request: HttpRequest,
@@ -80,11 +80,11 @@ pub async fn one(
     ),
     responses(
         (status = 200, description = "One page of requests", body = Page),
-        (status = 400, description = "A parameter is malformed", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 400, description = "A parameter is malformed", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -124,18 +124,18 @@ pub async fn list(
 #[utoipa::path(
     get, path = "/v1/counts", tag = "requests", operation_id = "countRequests",
     responses(
-        (status = 200, description = "The request statistics", body = Tally),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 200, description = "The request statistics", body = RequestCounts),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
 pub async fn counts(
     State(gateway): State<SharedGateway>,
     request: HttpRequest,
-) -> Result<Json<Tally>, Problem> {
+) -> Result<Json<RequestCounts>, Problem> {
     gateway
         .admit(request.headers(), request.extensions().get(), Verb::List)
         .await?;
@@ -181,7 +181,7 @@ fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem
             "state" => {
                 let text =
                     serde::de::value::StrDeserializer::<serde::de::value::Error>::new(&value);
-                let state = Stand::deserialize(text).map_err(|_| {
+                let state = RequestState::deserialize(text).map_err(|_| {
                     malformed_request("the state parameter must be awaiting-approval, open, in-review, ready, closed, nobody-found, withdrawn, \
                          unreadable or expired")
                 })?;
@@ -219,7 +219,7 @@ fn parse_list_params(pairs: Vec<(String, String)>) -> Result<ListParams, Problem
             ));
         }
     }
-    let is_terminal = params.filter.state.is_some_and(Stand::is_terminal);
+    let is_terminal = params.filter.state.is_some_and(RequestState::is_terminal);
     if is_terminal && params.filter.due_before.is_some() {
         return Err(malformed_request(
             "the due-before parameter applies only to unfinished requests: omit it, or filter by an unfinished state",
@@ -261,7 +261,7 @@ mod tests {
     #[test]
     fn parses_list_params_and_rejects_invalid_ones() {
         let params = parse_query("state=open&due-before=2026-03-01T00:00:00Z&limit=7").unwrap();
-        assert_eq!(params.filter.state, Some(Stand::Open));
+        assert_eq!(params.filter.state, Some(RequestState::Open));
         assert_eq!(params.limit, 7);
         assert_eq!(parse_query("").unwrap().limit, DEFAULT_PAGE_SIZE);
         for invalid in [

@@ -10,7 +10,7 @@ use super::{SharedGateway, apply_action, parse_request_id};
 use crate::api_types::{self, REFUSAL_FIELDS, REFUSAL_REASONS};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Fault, Problem, ProblemKind};
+use crate::problem::{Fault, Problem, ProblemDocument, ProblemKind};
 use crate::strict_json::FieldReader;
 use crate::validate::parse_wire_name;
 use domicile_ledger::RequestAction;
@@ -27,16 +27,16 @@ use domicile_ledger::actions::{Refusal, RefusalReason, is_legal_citation};
     request_body = api_types::Refusal,
     responses(
         (status = 200, description = "The request is refused", body = api_types::Request),
-        (status = 400, description = "The body is not valid JSON", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The request does not exist", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The request has finished, or erasure has started", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The request does not exist", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The request has finished, or erasure has started", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]
@@ -116,7 +116,7 @@ mod tests {
             json!({"reason": "exempt"}),
             json!({"reason": "exempt", "section": "she is a friend"}),
             json!({"reason": "other", "section": "Art. 17"}),
-            json!({"reason": "no wish to"}),
+            json!({"reason": "unknown-reason"}),
             json!({"reason": "other", "why": "x"}),
             json!({}),
         ] {

@@ -11,7 +11,7 @@ use super::{SharedGateway, with_ledger};
 use crate::api_types::{self, RETIREMENT_FIELDS, RETIREMENT_REASONS};
 use crate::auth::Verb;
 use crate::limits::MAX_BODY_BYTES;
-use crate::problem::{Problem, ProblemKind};
+use crate::problem::{Problem, ProblemDocument, ProblemKind};
 use crate::strict_json::FieldReader;
 
 /// How long one call keeps canceling steps before it responds. A large backlog takes several calls.
@@ -30,16 +30,16 @@ const PROPAGATION_RETRY_AFTER: Duration = Duration::from_secs(10);
     responses(
         (status = 200, description = "The target's pending steps were canceled with outcome `retired`. If `complete` \
             is false, some steps remain: repeat the call", body = api_types::Retired),
-        (status = 400, description = "The body is not valid JSON", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 401, description = "The caller is not authenticated", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 403, description = "The caller is not authorized", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 404, description = "The name is not a valid target name", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 409, description = "The target is still in the workflow", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 413, description = "The body is too large", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 415, description = "The content type is not `application/json`", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 422, description = "The body failed validation", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = crate::problem::Document, content_type = "application/problem+json"),
-        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = crate::problem::Document, content_type = "application/problem+json"),
+        (status = 400, description = "The body is not valid JSON", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 401, description = "The caller is not authenticated", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 403, description = "The caller is not authorized", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 404, description = "The name is not a valid target name", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 409, description = "The target is still in the workflow", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 413, description = "The body is too large", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 415, description = "The content type is not `application/json`", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 422, description = "The body failed validation", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 429, description = "The rate limit was exceeded, or the gateway is overloaded", body = ProblemDocument, content_type = "application/problem+json"),
+        (status = 503, description = "The ledger or the Kubernetes API server is unavailable", body = ProblemDocument, content_type = "application/problem+json"),
     ),
     security(("bearer" = []), ("mutualTLS" = [])),
 )]

@@ -16,7 +16,7 @@ use domicile_ledger::{ClosedCount, KindCount, LedgerCounts, RequestCount, RuleFi
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = Counts)]
-pub struct Tally {
+pub struct RequestCounts {
     /// When the statistics were collected, according to the ledger's clock.
     #[schema(value_type = String, format = DateTime)]
     pub at: Timestamp,
@@ -27,24 +27,24 @@ pub struct Tally {
     #[schema(value_type = Option<String>, format = DateTime, required = false)]
     pub nearest_deadline: Option<Timestamp>,
     /// Unfinished requests, by state.
-    pub requests: Vec<StateTally>,
+    pub requests: Vec<StateCounts>,
     /// Unfinished requests other than deletions, by kind and state.
     #[serde(default)]
-    pub others: Vec<KindTally>,
+    pub others: Vec<KindCounts>,
     /// Requests that finished in the last 24 hours, by final state.
     #[serde(default)]
-    pub ended: Vec<EndedTally>,
+    pub ended: Vec<FinishedCounts>,
     /// The steps of unfinished requests, by target.
-    pub targets: Vec<TargetTally>,
+    pub targets: Vec<TargetCounts>,
     /// The number of requests that are complete in every target but held in review, because the workflow's rules do not cover some data.
     #[serde(default)]
     pub held: u64,
     /// Problems that workers found when checking the rules against the targets.
     #[serde(default)]
-    pub findings: Vec<RuleTally>,
+    pub findings: Vec<RuleFindingSummary>,
 }
 
-impl Tally {
+impl RequestCounts {
     /// Returns the number of corrections and opt-outs that are waiting for a user to carry them
     /// out.
     #[must_use]
@@ -73,7 +73,7 @@ impl Tally {
 /// The number of requests of one kind in one state.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = KindCounts)]
-pub struct KindTally {
+pub struct KindCounts {
     /// The request kind: `access`, `correction` or `opt-out`.
     #[schema(example = "access")]
     pub kind: String,
@@ -90,7 +90,7 @@ pub struct KindTally {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = StateCounts)]
-pub struct StateTally {
+pub struct StateCounts {
     /// The request state.
     pub state: String,
     /// The number of requests.
@@ -108,7 +108,7 @@ pub struct StateTally {
 /// The number of requests that finished in one final state.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = EndedCounts)]
-pub struct EndedTally {
+pub struct FinishedCounts {
     /// The final state: `closed`, `nobody-found`, `withdrawn`, `unreadable` or `expired`.
     #[schema(example = "closed")]
     pub state: String,
@@ -119,7 +119,7 @@ pub struct EndedTally {
 /// A problem with a target's rules.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Finding)]
-pub struct RuleTally {
+pub struct RuleFindingSummary {
     /// The target name.
     pub target: String,
     /// The region of the worker that reported the finding.
@@ -140,7 +140,7 @@ pub struct RuleTally {
     pub accepted: Option<Acceptance>,
 }
 
-impl RuleTally {
+impl RuleFindingSummary {
     /// Returns whether the finding needs action: it is more than advice, and it is unaccepted or
     /// pending review.
     #[must_use]
@@ -164,7 +164,7 @@ impl RuleTally {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 #[schema(as = TargetCounts)]
-pub struct TargetTally {
+pub struct TargetCounts {
     /// The target name.
     pub target: String,
     /// The regions whose workers may process these steps.
@@ -209,7 +209,7 @@ pub struct TargetTally {
     pub retired: bool,
 }
 
-impl TargetTally {
+impl TargetCounts {
     /// Returns the number of steps that are not complete.
     #[must_use]
     pub fn pending_steps(&self) -> u64 {
@@ -217,31 +217,35 @@ impl TargetTally {
     }
 }
 
-impl From<LedgerCounts> for Tally {
+impl From<LedgerCounts> for RequestCounts {
     fn from(counts: LedgerCounts) -> Self {
         Self {
             at: counts.at,
             open: counts.open(),
             nearest_deadline: counts.nearest_deadline(),
-            requests: counts.requests.into_iter().map(StateTally::from).collect(),
+            requests: counts.requests.into_iter().map(StateCounts::from).collect(),
             others: counts
                 .non_erasures
                 .into_iter()
-                .map(KindTally::from)
+                .map(KindCounts::from)
                 .collect(),
             ended: counts
                 .recently_closed
                 .into_iter()
-                .map(EndedTally::from)
+                .map(FinishedCounts::from)
                 .collect(),
-            targets: counts.steps.into_iter().map(TargetTally::from).collect(),
+            targets: counts.steps.into_iter().map(TargetCounts::from).collect(),
             held: counts.held,
-            findings: counts.findings.into_iter().map(RuleTally::from).collect(),
+            findings: counts
+                .findings
+                .into_iter()
+                .map(RuleFindingSummary::from)
+                .collect(),
         }
     }
 }
 
-impl From<RequestCount> for StateTally {
+impl From<RequestCount> for StateCounts {
     fn from(count: RequestCount) -> Self {
         Self {
             state: wire_name(count.state),
@@ -254,7 +258,7 @@ impl From<RequestCount> for StateTally {
     }
 }
 
-impl From<KindCount> for KindTally {
+impl From<KindCount> for KindCounts {
     fn from(count: KindCount) -> Self {
         Self {
             kind: wire_name(count.kind),
@@ -265,7 +269,7 @@ impl From<KindCount> for KindTally {
     }
 }
 
-impl From<ClosedCount> for EndedTally {
+impl From<ClosedCount> for FinishedCounts {
     fn from(count: ClosedCount) -> Self {
         Self {
             state: wire_name(count.state),
@@ -274,7 +278,7 @@ impl From<ClosedCount> for EndedTally {
     }
 }
 
-impl From<RuleFinding> for RuleTally {
+impl From<RuleFinding> for RuleFindingSummary {
     fn from(rule_finding: RuleFinding) -> Self {
         Self {
             target: rule_finding.target,
@@ -288,7 +292,7 @@ impl From<RuleFinding> for RuleTally {
     }
 }
 
-impl From<StepCount> for TargetTally {
+impl From<StepCount> for TargetCounts {
     fn from(count: StepCount) -> Self {
         let held_up = if count.retired {
             Some(HeldUp::retired(&count.target))

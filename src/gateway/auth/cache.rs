@@ -226,7 +226,7 @@ pub struct AccessCache<T = Caller> {
 
 impl<T> std::fmt::Debug for AccessCache<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Memory(..)")
+        f.write_str("AccessCache(..)")
     }
 }
 

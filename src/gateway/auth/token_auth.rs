@@ -50,9 +50,9 @@ struct Reviewer {
 
 impl std::fmt::Debug for TokenAuthenticator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tokens")
-            .field("subject", self.reviewer.client.scope())
-            .field("memory", &self.cache)
+        f.debug_struct("TokenAuthenticator")
+            .field("scope", self.reviewer.client.scope())
+            .field("cache", &self.cache)
             .finish_non_exhaustive()
     }
 }

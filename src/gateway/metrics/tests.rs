@@ -44,7 +44,7 @@ fn renders_expected_series() {
     assert!(!metrics.render().contains("oldcache"));
 }
 
-fn counts_with_targets(targets: &Value) -> Tally {
+fn counts_with_targets(targets: &Value) -> RequestCounts {
     serde_json::from_value(json!({
         "at": "2027-01-28T00:00:00Z", "open": 3, "targets": targets,
         "requests": [{"state": "open", "count": 3, "overdue": 1, "withinDay": 1, "withinWeek": 1, "withinMonth": 3}],
