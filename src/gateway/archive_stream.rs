@@ -26,7 +26,7 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Fetches a page of encrypted chunks and their numbers, given a queue and the number of the first
 /// chunk.
 pub type FetchChunks =
-    Box<dyn Fn(i32, i32) -> BoxFuture<'static, Result<Vec<(i32, Vec<u8>)>, String>> + Send>;
+    Box<dyn Fn(i32, i32) -> BoxFuture<'static, anyhow::Result<Vec<(i32, Vec<u8>)>>> + Send>;
 
 /// Returns a response that streams the archive, and a receiver that completes successfully once
 /// delivery is confirmed. `permit` is held until the archive has been written.

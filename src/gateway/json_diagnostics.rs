@@ -5,6 +5,8 @@
 //! first construct that is invalid in JSON. Messages give a line and a column, but never quote the
 //! body.
 
+use super::problem::{Problem, ProblemKind};
+
 /// A description of a mistake, and its remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Diagnosis {
@@ -121,22 +123,23 @@ fn format_message(cause: Diagnosis, text: &str, offset: usize) -> String {
 }
 
 /// Decodes the body as UTF-8 and strips a byte order mark (BOM). If the body is empty or not UTF-8,
-/// returns a message with the likely cause and the remedy.
-pub fn decode_utf8(body: &[u8]) -> Result<&str, String> {
-    let message = |cause: Diagnosis| format!("{}: {}", cause.description, cause.remedy);
+/// returns a problem with the likely cause and the remedy.
+pub fn decode_utf8(body: &[u8]) -> Result<&str, Problem> {
+    let malformed = |detail: String| Problem::new(ProblemKind::MalformedJson, detail);
+    let problem = |cause: Diagnosis| malformed(format!("{}: {}", cause.description, cause.remedy));
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     if body.trim_ascii().is_empty() {
-        return Err(message(EMPTY_BODY));
+        return Err(problem(EMPTY_BODY));
     }
     // Magic numbers of gzip, zstd and ZIP (which includes office documents).
     let magic_numbers: [&[u8]; 3] = [b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"PK\x03\x04"];
     if magic_numbers.iter().any(|magic| body.starts_with(magic)) {
-        return Err(message(COMPRESSED));
+        return Err(problem(COMPRESSED));
     }
     let has_utf16_bom = body.starts_with(b"\xff\xfe") || body.starts_with(b"\xfe\xff");
     // Even without a BOM, the leading ASCII characters of UTF-16 or UTF-32 JSON contain NUL bytes.
     if has_utf16_bom || body.iter().take(4).any(|byte| *byte == 0) {
-        return Err(message(UTF16_OR_UTF32));
+        return Err(problem(UTF16_OR_UTF32));
     }
     std::str::from_utf8(body).map_err(|e| {
         let valid_prefix = body.get(..e.valid_up_to()).unwrap_or_default();
@@ -145,7 +148,7 @@ pub fn decode_utf8(body: &[u8]) -> Result<&str, String> {
             Some(_) => INVALID_UTF8,
             None => TRUNCATED_UTF8,
         };
-        format_message(cause, valid_prefix, valid_prefix.len())
+        malformed(format_message(cause, valid_prefix, valid_prefix.len()))
     })
 }
 

@@ -21,8 +21,7 @@ const DUPLICATE_KEY: &str = "duplicate key";
 /// Parses a UTF-8 JSON body. Fails with a diagnosis if the body is not valid JSON or an object has
 /// a duplicate key.
 pub fn parse(body: &[u8]) -> Result<Value, Problem> {
-    let malformed = |detail| Problem::new(ProblemKind::MalformedJson, detail);
-    let text = json_diagnostics::decode_utf8(body).map_err(malformed)?;
+    let text = json_diagnostics::decode_utf8(body)?;
     let parse_text = |text: &str| {
         let has_big_integer = Cell::new(false);
         let mut deserializer = serde_json::Deserializer::from_str(text);
@@ -31,16 +30,17 @@ pub fn parse(body: &[u8]) -> Result<Value, Problem> {
     };
     let result = match parse_text(text) {
         Ok((_, true)) => parse_text(&quote_big_integers(text)),
-        parse_text => parse_text,
+        result => result,
     };
     result.map(|(value, _)| value).map_err(|e| {
         // The parser's message may quote the input, so use only its position.
         let (line, column) = (e.line(), e.column());
-        malformed(if e.is_data() {
+        let detail = if e.is_data() {
             format!("{DUPLICATE_KEY} in a JSON object (line {line}, column {column}): remove one occurrence, or use an array for several values")
         } else {
             json_diagnostics::diagnose(text, line, column, e.is_eof())
-        })
+        };
+        Problem::new(ProblemKind::MalformedJson, detail)
     })
 }
 

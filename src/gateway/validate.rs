@@ -127,14 +127,18 @@ pub(super) fn parse_wire_name<T: for<'de> Deserialize<'de>>(text: &str) -> Optio
     T::deserialize(serde::de::value::StrDeserializer::<serde::de::value::Error>::new(text)).ok()
 }
 
-/// Validates an idempotency key, or returns a message that describes the valid format.
-pub fn parse_idempotency_key(text: &str) -> Result<String, String> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the idempotency key must be 1 to {MAX_IDEMPOTENCY_KEY_LEN} printable ASCII characters without \
+     spaces, for example a UUID"
+)]
+pub struct IdempotencyKeyError;
+
+pub fn parse_idempotency_key(text: &str) -> Result<String, IdempotencyKeyError> {
     let is_valid = !text.is_empty()
         && text.len() <= MAX_IDEMPOTENCY_KEY_LEN
         && text.bytes().all(|b| b.is_ascii_graphic());
-    is_valid.then(|| text.to_owned()).ok_or_else(|| {
-        format!("the idempotency key must be 1 to {MAX_IDEMPOTENCY_KEY_LEN} printable ASCII characters without spaces, for example a UUID")
-    })
+    is_valid.then(|| text.to_owned()).ok_or(IdempotencyKeyError)
 }
 
 /// Converts a request body to a submission, or returns all of its validation errors.
@@ -151,7 +155,7 @@ pub fn validate_submission(
     };
     let kind = parse_kind(&mut fields, &mut faults);
     let regimes = parse_regimes(&mut fields, workflow, &mut faults);
-    let identifiers = parse_identifiers(&mut fields, workflow, (kind, mode), &mut faults);
+    let identifiers = parse_identifiers(&mut fields, workflow, kind, mode, &mut faults);
     let channel = parse_channel(&mut fields, &mut faults);
     let received_at = parse_received_at(&mut fields, now, &mut faults);
     let needs_approval = fields

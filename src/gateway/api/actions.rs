@@ -387,7 +387,7 @@ fn compute_extension(
         notice_sent_at
     };
     extended_deadline(view, notified_at, now)
-        .map_err(|reason| Problem::new(ProblemKind::ExtensionNotAllowed, reason))
+        .map_err(|error| Problem::new(ProblemKind::ExtensionNotAllowed, error.to_string()))
 }
 
 /// Converts the outcome of an action to a response: the current request on success, and a problem

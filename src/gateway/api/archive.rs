@@ -119,7 +119,9 @@ pub async fn fetch(
             let chunks = with_ledger(&settings, |ledger| async move {
                 ledger.read_chunks(id, queue, first).await
             });
-            chunks.await.map_err(|problem| problem.detail)
+            chunks
+                .await
+                .map_err(|problem| anyhow::Error::msg(problem.detail))
         }
         .boxed()
     };

@@ -136,7 +136,7 @@ pub async fn submit_request(
     let key = single_header(request.headers(), "idempotency-key")?
         .map(validate::parse_idempotency_key)
         .transpose()
-        .map_err(|reason| Problem::new(ProblemKind::MalformedRequest, reason))?;
+        .map_err(|error| Problem::new(ProblemKind::MalformedRequest, error.to_string()))?;
     let (body, body_permit) = gateway.limiter.read_json(request, MAX_BODY_BYTES).await?;
     let pending = prepare_for_caller(
         body,
@@ -323,9 +323,9 @@ fn parse_bulk_item(item: Value, n: usize) -> Result<(Value, Option<String>), Pro
     let key = fields
         .take_string("idempotencyKey", &mut faults)
         .map(|text| validate::parse_idempotency_key(&text));
-    if let Some(Err(reason)) = &key {
+    if let Some(Err(error)) = &key {
         let pointer = fields.pointer("idempotencyKey");
-        faults.push(Fault::new(ProblemKind::Invalid, pointer, reason));
+        faults.push(Fault::new(ProblemKind::Invalid, pointer, error.to_string()));
     }
     let request = fields.take("request");
     if request.is_none() {

@@ -1,6 +1,6 @@
 //! Sends TokenReview and SubjectAccessReview requests to the Kubernetes API server.
 //!
-//! Results are not cached here. Errors are static strings, so that they cannot leak a token.
+//! Results are not cached here.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,11 @@ use kube::Client;
 use kube::api::{Api, PostParams};
 
 use domicile_api::GROUP;
+
+/// The cause of a failed review. It is a static string, so that it cannot leak a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ReviewError(pub &'static str);
 
 /// The workflow for which access is reviewed, and the token audiences that it accepts.
 #[derive(Clone, Debug)]
@@ -45,7 +50,7 @@ impl ReviewClient {
     pub async fn review_token(
         &self,
         token: &str,
-    ) -> Result<Option<(String, UserInfo)>, &'static str> {
+    ) -> Result<Option<(String, UserInfo)>, ReviewError> {
         let review = TokenReview {
             spec: TokenReviewSpec {
                 token: token.to_owned(),
@@ -79,7 +84,7 @@ impl ReviewClient {
 
     /// Returns whether `user` may perform `verb` on the workflow's requests. Fails if the API
     /// server call fails.
-    pub async fn is_allowed(&self, user: UserInfo, verb: &str) -> Result<bool, &'static str> {
+    pub async fn is_allowed(&self, user: UserInfo, verb: &str) -> Result<bool, ReviewError> {
         let review = SubjectAccessReview {
             spec: SubjectAccessReviewSpec {
                 user: user.username,
@@ -114,12 +119,12 @@ impl ReviewClient {
 
 /// Returns a static description of the error. The original message may quote the request, which
 /// contains the token.
-fn redact_error(e: &kube::Error) -> &'static str {
-    match e {
+fn redact_error(e: &kube::Error) -> ReviewError {
+    ReviewError(match e {
         kube::Error::Api(s) if s.is_forbidden() => {
             "forbidden: this pod's service account needs the ClusterRole domicile-rights-gateway, which the operator binds"
         }
         kube::Error::Api(_) => "the API server returned an error",
         _ => "the API server is unreachable",
-    }
+    })
 }

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tracing::warn;
 
 use super::cache::{AccessCache, AccessDecision, CacheTtls, get_or_review};
-use super::review_client::{ReviewClient, ReviewScope};
+use super::review_client::{ReviewClient, ReviewError, ReviewScope};
 use super::{Caller, StaffPermissions, Verb};
 use crate::metrics::Metrics;
 use crate::problem::{Problem, ProblemKind};
@@ -153,7 +153,7 @@ impl Reviewer {
         permits: &Semaphore,
     ) -> Option<AccessDecision> {
         let result = tokio::time::timeout(REVIEW_TIMEOUT, self.review(token, verb, permits)).await;
-        match result.unwrap_or(Err("timed out after 3s")) {
+        match result.unwrap_or(Err(ReviewError("timed out after 3s"))) {
             Ok(decision) => {
                 self.metrics.record_review(match decision {
                     AccessDecision::Allowed(_) => "allowed",
@@ -162,9 +162,8 @@ impl Reviewer {
                 });
                 Some(decision)
             }
-            Err(reason) => {
+            Err(ReviewError(reason)) => {
                 self.metrics.record_review("failed");
-                // `reason` is a static string, so it cannot contain the token.
                 warn!(
                     error = reason,
                     "failed to review a token with the API server"
@@ -179,9 +178,9 @@ impl Reviewer {
         token: &str,
         verb: Verb,
         permits: &Semaphore,
-    ) -> Result<AccessDecision, &'static str> {
+    ) -> Result<AccessDecision, ReviewError> {
         let Ok(_permit) = permits.acquire().await else {
-            return Err("the gateway is shutting down");
+            return Err(ReviewError("the gateway is shutting down"));
         };
         let Some((name, user)) = self.client.review_token(token).await? else {
             return Ok(AccessDecision::Unauthenticated);
@@ -191,7 +190,8 @@ impl Reviewer {
         if !is_allowed(verb).await? {
             return Ok(AccessDecision::Denied(caller));
         }
-        // Cached together with the verb, so that an API server outage cannot make staff pass for a service integration.
+        // Cached together with the verb, so that an API server outage cannot make staff pass for a
+        // service integration.
         if matches!(verb, Verb::Create | Verb::Update) && is_allowed(Verb::Identify).await? {
             let (approve, fetch) =
                 tokio::try_join!(is_allowed(Verb::Approve), is_allowed(Verb::Fetch))?;

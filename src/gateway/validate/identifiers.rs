@@ -51,7 +51,8 @@ pub enum OneValue {
 pub fn parse_identifiers(
     fields: &mut FieldReader,
     workflow: &Workflow,
-    (kind, mode): (Option<PrivacyRequestKind>, SubmissionMode),
+    kind: Option<PrivacyRequestKind>,
+    mode: SubmissionMode,
     faults: &mut Vec<Fault>,
 ) -> Option<Identifiers> {
     let pointer = fields.pointer("identifiers");
