@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rand::Rng as _;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -23,6 +22,7 @@ use tracing::{error, info};
 use super::metrics::Metrics;
 use domicile_ledger::log_fields::RequestIds;
 use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult};
+use domicile_shared::backoff::Backoff;
 
 /// Maximum number of queued submissions that share one transaction.
 pub const MAX_BATCH_SIZE: usize = 256;
@@ -31,9 +31,10 @@ pub const MAX_CONCURRENT_BATCHES: usize = 4;
 /// latency of a commit within a region. Cross-region commits take longer, so several of them
 /// overlap.
 pub const OVERLAP_AFTER: Duration = Duration::from_millis(20);
-/// Initial retry backoff. The backoff stays short, because a failover takes about a second.
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(250);
+/// Stays short, because a failover takes about a second. Jitter keeps the gateways from retrying at
+/// the same time.
+const RETRY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(250)).with_jitter();
 
 /// The part of the ledger that group commit needs.
 pub trait SubmissionStore: Send + Sync {
@@ -213,7 +214,7 @@ async fn commit_with_retry(
     deadline: Instant,
 ) -> Result<Vec<SubmitResult>, SubmitError> {
     metrics.observe_batch_size(submissions.len());
-    let mut backoff = MIN_BACKOFF;
+    let mut backoff = RETRY_BACKOFF;
     loop {
         match ledger.submit(submissions).await {
             Ok(outcome) if outcome.len() == submissions.len() => {
@@ -233,14 +234,12 @@ async fn commit_with_retry(
             }
             Err(LedgerError::Unavailable(_)) => {}
         }
-        // Jitter keeps the gateways from retrying at the same moment.
-        let delay = backoff.mul_f64(rand::rng().random_range(0.5..1.0));
+        let delay = backoff.next_delay();
         if Instant::now() + delay >= deadline {
             return Err(SubmitError::Unavailable);
         }
         metrics.record_ledger_retry();
         sleep(delay).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
     }
 }
 

@@ -7,7 +7,15 @@ use std::io::{self, Write};
 
 use domicile_ledger::export_omissions::is_withheld_marker;
 use domicile_shared::html::escape_html;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
+
+/// The characters that are escaped in a link. The rest are safe in a URL and in an HTML attribute.
+const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'/');
 
 /// The start of every page, including its Content Security Policy.
 const PAGE_HEAD: &str = r#"<!doctype html>
@@ -34,15 +42,7 @@ pub fn start_page(out: &mut impl Write, title: &str) -> io::Result<()> {
 /// Returns a relative HTML link to a file in the archive.
 #[must_use]
 pub fn link(path: &str, text: &str) -> String {
-    let mut url = String::with_capacity(path.len() + 16);
-    for byte in path.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'/' => {
-                url.push(char::from(byte));
-            }
-            other => url.push_str(&format!("%{other:02X}")),
-        }
-    }
+    let url = utf8_percent_encode(path, PATH_ESCAPES);
     format!("<a href=\"./{url}\">{}</a>", escape_html(text))
 }
 

@@ -145,7 +145,7 @@ fn archive_contains_html_json_files_and_checksums() {
     for file in entries {
         let bytes = &files[file["path"].as_str().unwrap()];
         let hash = digest(&SHA256, bytes);
-        let hash: String = hash.as_ref().iter().map(|b| format!("{b:02x}")).collect();
+        let hash = hex::encode(hash);
         assert_eq!(
             (&file["sha256"], &file["bytes"]),
             (&json!(hash), &json!(bytes.len()))

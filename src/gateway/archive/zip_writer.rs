@@ -115,7 +115,7 @@ impl<W: Write> ArchiveWriter<W> {
                 path: file.path,
                 name: file.name,
                 bytes: file.bytes,
-                sha256: hash.as_ref().iter().map(|b| format!("{b:02x}")).collect(),
+                sha256: hex::encode(hash),
             });
         }
     }

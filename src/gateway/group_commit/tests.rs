@@ -267,7 +267,7 @@ async fn rejects_submissions_when_queue_is_full() {
 /// Whatever the ledger does, an acknowledged submission is stored exactly once.
 #[tokio::test(start_paused = true)]
 async fn results_match_ledger_state_under_random_faults() {
-    use rand::SeedableRng as _;
+    use rand::{Rng as _, SeedableRng as _};
     for seed in 0..200 {
         let mut rng = rand::rngs::StdRng::seed_from_u64(seed);
         let ledger = FakeLedger::default();
