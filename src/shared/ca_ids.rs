@@ -5,7 +5,6 @@
 //! private keys.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
@@ -35,9 +34,10 @@ pub fn issuer_key_id(certificate: &[u8]) -> Option<String> {
         .extensions()
         .iter()
         .find_map(|e| match e.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(extension) => {
-                extension.key_identifier.as_ref().map(|id| hex(id.0))
-            }
+            ParsedExtension::AuthorityKeyIdentifier(extension) => extension
+                .key_identifier
+                .as_ref()
+                .map(|id| hex::encode(id.0)),
             _ => None,
         })
 }
@@ -48,14 +48,7 @@ pub fn subject_key_id(ca: &X509Certificate<'_>) -> Option<String> {
     ca.extensions()
         .iter()
         .find_map(|e| match e.parsed_extension() {
-            ParsedExtension::SubjectKeyIdentifier(key_id) => Some(hex(key_id.0)),
+            ParsedExtension::SubjectKeyIdentifier(key_id) => Some(hex::encode(key_id.0)),
             _ => None,
         })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, b| {
-        let _ = write!(text, "{b:02x}");
-        text
-    })
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`backoff`]: exponential retry delays
 //! - [`ca_ids`]: key identifiers of certificate authorities
-//! - [`clock`]: the monotonic clock for leases
+//! - `clock`: the monotonic clock for leases (Linux only)
 //! - [`encryption`]: public-key encryption with age
 //! - [`files`]: atomic file replacement
 //! - [`html`]: HTML escaping
@@ -19,6 +19,8 @@
 
 pub mod backoff;
 pub mod ca_ids;
+// The kubectl plugin uses this crate and is also built for other systems.
+#[cfg(target_os = "linux")]
 pub mod clock;
 pub mod encryption;
 pub mod files;
