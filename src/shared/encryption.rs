@@ -12,6 +12,28 @@ use age::pq::{Identity, Recipient};
 use age::secrecy::ExposeSecret as _;
 use zeroize::Zeroizing;
 
+/// An invalid key, or a failure to encrypt.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum EncryptionError {
+    #[error("a backup key is not a valid age private key")]
+    InvalidBackupKey,
+    #[error("failed to parse an age private key")]
+    InvalidPrivateKey,
+    #[error("invalid age public key: {0}")]
+    InvalidPublicKey(String),
+    #[error("failed to encrypt: {0}")]
+    Encrypt(String),
+}
+
+/// A failure to decrypt. The message has no subject: callers put the file's name before it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecryptionError {
+    #[error("is not a valid age-encrypted file: {0}")]
+    InvalidFile(String),
+    #[error("is encrypted with a key that was not provided")]
+    NoMatchingKey,
+}
+
 /// An age private key and its public key.
 pub struct KeyPair {
     private: Zeroizing<String>,
@@ -39,10 +61,9 @@ impl KeyPair {
 }
 
 /// Derives the public key from a private key.
-pub fn derive_public_key(private: &str) -> Result<String, String> {
-    let identity = Identity::from_str(private.trim());
+pub fn derive_public_key(private: &str) -> Result<String, EncryptionError> {
     let identity =
-        identity.map_err(|_| "a backup key is not a valid age private key".to_owned())?;
+        Identity::from_str(private.trim()).map_err(|_| EncryptionError::InvalidBackupKey)?;
     Ok(identity.to_public().to_string())
 }
 
@@ -51,23 +72,24 @@ pub fn derive_public_key(private: &str) -> Result<String, String> {
 pub fn encrypting_writer<W: Write>(
     recipient: &str,
     output: W,
-) -> Result<age::stream::StreamWriter<W>, String> {
-    let recipient = Recipient::from_str(recipient.trim());
-    let recipient = recipient.map_err(|e| format!("invalid age public key: {e}"))?;
+) -> Result<age::stream::StreamWriter<W>, EncryptionError> {
+    let recipient = Recipient::from_str(recipient.trim())
+        .map_err(|e| EncryptionError::InvalidPublicKey(e.to_string()))?;
     let recipients = std::iter::once(&recipient as &dyn age::Recipient);
-    let encryptor = age::Encryptor::with_recipients(recipients);
-    let encryptor = encryptor.map_err(|e| format!("failed to encrypt: {e}"))?;
-    encryptor
+    age::Encryptor::with_recipients(recipients)
+        .map_err(|e| EncryptionError::Encrypt(e.to_string()))?
         .wrap_output(output)
-        .map_err(|e| format!("failed to encrypt: {e}"))
+        .map_err(|e| EncryptionError::Encrypt(e.to_string()))
 }
 
 /// Encrypts an in-memory buffer to `recipient`.
-pub fn encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, String> {
+pub fn encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
     let mut ciphertext = Vec::with_capacity(plaintext.len() + 512);
     let mut writer = encrypting_writer(recipient, &mut ciphertext)?;
-    let result = writer.write_all(plaintext).and_then(|()| writer.finish());
-    result.map_err(|e| format!("failed to encrypt: {e}"))?;
+    writer
+        .write_all(plaintext)
+        .and_then(|()| writer.finish())
+        .map_err(|e| EncryptionError::Encrypt(e.to_string()))?;
     Ok(ciphertext)
 }
 
@@ -81,10 +103,11 @@ pub struct Keyring {
 
 impl Keyring {
     /// Parses the private keys. Fails if any of them is invalid.
-    pub fn new<T: AsRef<str>>(private: impl IntoIterator<Item = T>) -> Result<Self, String> {
+    pub fn new<T: AsRef<str>>(
+        private: impl IntoIterator<Item = T>,
+    ) -> Result<Self, EncryptionError> {
         let identities = private.into_iter().map(|key| {
-            let identity = Identity::from_str(key.as_ref().trim());
-            identity.map_err(|_| "failed to parse an age private key".to_owned())
+            Identity::from_str(key.as_ref().trim()).map_err(|_| EncryptionError::InvalidPrivateKey)
         });
         Ok(Self {
             identities: identities.collect::<Result<_, _>>()?,
@@ -100,9 +123,12 @@ impl Keyring {
 
     /// Returns a reader that decrypts `ciphertext`. Fails if it is not an age file or no key
     /// matches. Tampering surfaces as a read error.
-    pub fn decrypt<R: Read>(&self, ciphertext: R) -> Result<age::stream::StreamReader<R>, String> {
+    pub fn decrypt<R: Read>(
+        &self,
+        ciphertext: R,
+    ) -> Result<age::stream::StreamReader<R>, DecryptionError> {
         let decryptor = age::Decryptor::new(ciphertext)
-            .map_err(|e| format!("is not a valid age-encrypted file: {e}"))?;
+            .map_err(|e| DecryptionError::InvalidFile(e.to_string()))?;
         let last = self
             .last_match
             .load(Ordering::Relaxed)
@@ -123,7 +149,7 @@ impl Keyring {
         let identities = candidates.iter().map(|key| key as &dyn age::Identity);
         let reader = decryptor
             .decrypt(identities)
-            .map_err(|_| "is encrypted with a key that was not provided".to_owned())?;
+            .map_err(|_| DecryptionError::NoMatchingKey)?;
         let matched_index = matched_index.load(Ordering::Relaxed);
         if matched_index != usize::MAX {
             self.last_match.store(matched_index, Ordering::Relaxed);

@@ -117,17 +117,23 @@ mod tests {
         let mut stream = TcpStream::connect(listener.local_addr().unwrap())
             .await
             .unwrap();
-        let app = Router::new().route("/", get(async || "so it is"));
+        let app = Router::new().route("/", get(async || "healthy"));
         let server = tokio::spawn(serve_routes(listener, app));
-        let request = b"GET / HTTP/1.1\r\nhost: it\r\n\r\n";
+        let request = b"GET / HTTP/1.1\r\nhost: test\r\n\r\n";
         stream.write_all(request).await.unwrap();
         let mut response = Vec::new();
-        while !response.ends_with(b"so it is") {
+        while !response.ends_with(b"healthy") {
             assert!(stream.read_buf(&mut response).await.unwrap() > 0);
         }
         server.abort();
+        assert!(server.await.unwrap_err().is_cancelled());
+        // A surviving connection would answer this request. A closed one may be reset instead, so
+        // I/O errors are expected.
+        let last_request = b"GET / HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n";
+        let _ = stream.write_all(last_request).await;
         let mut rest = Vec::new();
-        let closed = tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.read_to_end(&mut rest));
+        let closed = tokio::time::timeout(Duration::from_secs(60), stream.read_to_end(&mut rest));
         assert!(closed.await.is_ok(), "the connection is still open");
+        assert!(rest.is_empty(), "the connection outlived the server");
     }
 }

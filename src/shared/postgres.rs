@@ -5,9 +5,10 @@
 //! and the certificate must match the host name. Errors never include the server's message, which
 //! may quote values, or the URL, which contains a password.
 
+mod url;
+
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::str::FromStr as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,11 +20,12 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use serde::{Deserialize, Serialize};
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, NoTls, Socket};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use self::url::{UrlError, named_hosts, parse_url};
 use crate::tls_error::TlsHandshakeError;
 
 /// The location of a database in a store.
@@ -183,8 +185,8 @@ impl PgConnector {
         application_name: &str,
     ) -> Result<Self, ConnectError> {
         let pair = (&identity.certificate[..], &identity.key[..]);
-        let tls_config =
-            tls_client_config(Some(&identity.ca), Some(pair)).map_err(ConnectError::Setup)?;
+        let tls_config = tls_client_config(Some(&identity.ca), Some(pair))
+            .map_err(|error| ConnectError::Setup(error.to_string()))?;
         let mut config = Config::new();
         config
             .user(role)
@@ -213,21 +215,9 @@ impl PgConnector {
         ca: Option<&[u8]>,
         application_name: &str,
     ) -> Result<Self, ConnectError> {
-        let url_error = |message: &str| ConnectError::Setup(format!("the database URL {message}"));
-        let url = url.trim();
-        if !url.starts_with("postgresql://") && !url.starts_with("postgres://") {
-            return Err(url_error("must start with postgresql://"));
-        }
-        let url = normalize_url(url, ca.is_some()).map_err(|message| url_error(&message))?;
-        let parsed = Config::from_str(&url).map_err(|_| {
-            url_error(
-                "is invalid; use postgresql://USER:PASSWORD@HOST:PORT/DATABASE and percent-encode special characters in the password (%XX)",
-            )
-        })?;
-        let hosts = named_hosts(&parsed).map_err(url_error)?;
-        let Some(user) = parsed.get_user() else {
-            return Err(url_error("does not specify a user"));
-        };
+        let parsed = parse_url(url, ca.is_some())?;
+        let hosts = named_hosts(&parsed)?;
+        let user = parsed.get_user().ok_or(UrlError::NoUser)?;
         let mut config = Config::new();
         config
             .user(user)
@@ -246,9 +236,9 @@ impl PgConnector {
             None
         } else {
             config.ssl_mode(SslMode::Require);
-            let tls_config = tls_client_config(ca, None).map_err(|message| {
+            let tls_config = tls_client_config(ca, None).map_err(|error| {
                 ConnectError::Setup(format!(
-                    "failed to load the database's CA certificate: {message}"
+                    "failed to load the database's CA certificate: {error}"
                 ))
             })?;
             Some(tls_connector(tls_config))
@@ -496,67 +486,23 @@ fn classify_connect_error(
     }
 }
 
-/// Reduces a libpq URL to the parameters that `Config` supports. Certificates are always fully
-/// verified. If `has_ca` is set, the server's CA is already known and `sslrootcert` is ignored.
-fn normalize_url(url: &str, has_ca: bool) -> Result<String, String> {
-    let Some((base, query)) = url.split_once('?') else {
-        return Ok(url.to_owned());
-    };
-    let mut params = Vec::new();
-    for pair in query.split('&').filter(|p| !p.is_empty()) {
-        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        match (name, value) {
-            ("sslmode", "disable") => params.push(pair),
-            ("sslmode", "allow" | "prefer" | "require" | "verify-ca" | "verify-full") => {}
-            ("sslmode", _) => return Err("has an unsupported sslmode".into()),
-            ("sslrootcert", "system") => {}
-            // The URLs in a store's connection Secrets have this parameter.
-            ("sslrootcert", _) if has_ca => {}
-            ("sslrootcert" | "sslcert" | "sslkey", _) => {
-                return Err(format!(
-                    "sets {name}, but certificate and key files are not supported; provide the CA certificate as ca.crt in the Secret \
-                     that holds the URL"
-                ));
-            }
-            // Overridden: the connector always looks for the primary, with its own timeout.
-            ("target_session_attrs" | "connect_timeout" | "gssencmode", _) => {}
-            _ => params.push(pair),
-        }
-    }
-    Ok(if params.is_empty() {
-        base.to_owned()
-    } else {
-        format!("{base}?{}", params.join("&"))
-    })
-}
-
-fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, &'static str> {
-    let (hosts, addresses, ports) = (
-        config.get_hosts(),
-        config.get_hostaddrs(),
-        config.get_ports(),
-    );
-    if hosts.is_empty() {
-        return Err("does not specify a host");
-    }
-    if !addresses.is_empty() && addresses.len() != hosts.len() {
-        return Err("has a different number of hostaddr and host values");
-    }
-    let mut named = Vec::new();
-    for (i, host) in hosts.iter().enumerate() {
-        let Host::Tcp(name) = host else {
-            return Err("specifies a Unix socket; use a host name instead");
-        };
-        if name.is_empty() {
-            return Err("does not specify a host");
-        }
-        named.push(NamedHost {
-            name: name.clone(),
-            address: addresses.get(i).copied(),
-            port: ports.get(i).or(ports.first()).copied().unwrap_or(5432),
-        });
-    }
-    Ok(named)
+/// An unusable CA bundle, certificate or key. The message names the file in the Secret.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TlsConfigError {
+    #[error("ca.crt is not valid PEM")]
+    CaNotPem,
+    #[error("ca.crt contains an invalid CA certificate")]
+    InvalidCa,
+    #[error("no CA certificate was found; provide ca.crt")]
+    NoCa,
+    #[error("tls.crt is not valid PEM")]
+    CertificateNotPem,
+    #[error("tls.key is not a valid PEM private key")]
+    KeyNotPem,
+    #[error("tls.key does not match tls.crt")]
+    KeyMismatch,
+    #[error("{0}")]
+    ProtocolVersions(String),
 }
 
 /// Builds a TLS client configuration that verifies the host name and checks certificates against
@@ -565,15 +511,13 @@ fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, &'static str> {
 pub fn tls_client_config(
     ca: Option<&[u8]>,
     identity: Option<(&[u8], &[u8])>,
-) -> Result<ClientConfig, String> {
+) -> Result<ClientConfig, TlsConfigError> {
     let mut roots = RootCertStore::empty();
     match ca {
         Some(pem) => {
             for root in CertificateDer::pem_slice_iter(pem) {
-                let root = root.map_err(|_| "ca.crt is not valid PEM")?;
-                roots
-                    .add(root)
-                    .map_err(|_| "ca.crt contains an invalid CA certificate")?;
+                let root = root.map_err(|_| TlsConfigError::CaNotPem)?;
+                roots.add(root).map_err(|_| TlsConfigError::InvalidCa)?;
             }
         }
         None => {
@@ -582,23 +526,22 @@ pub fn tls_client_config(
         }
     }
     if roots.is_empty() {
-        return Err("no CA certificate was found; provide ca.crt".into());
+        return Err(TlsConfigError::NoCa);
     }
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .map_err(|e| e.to_string())?
+        .map_err(|e| TlsConfigError::ProtocolVersions(e.to_string()))?
         .with_root_certificates(roots);
     Ok(match identity {
         None => builder.with_no_client_auth(),
         Some((cert, key)) => {
             let chain = CertificateDer::pem_slice_iter(cert)
                 .collect::<Result<Vec<_>, _>>()
-                .map_err(|_| "tls.crt is not valid PEM")?;
-            let key = PrivateKeyDer::from_pem_slice(key)
-                .map_err(|_| "tls.key is not a valid PEM private key")?;
+                .map_err(|_| TlsConfigError::CertificateNotPem)?;
+            let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsConfigError::KeyNotPem)?;
             builder
                 .with_client_auth_cert(chain, key)
-                .map_err(|_| "tls.key does not match tls.crt")?
+                .map_err(|_| TlsConfigError::KeyMismatch)?
         }
     })
 }
@@ -611,6 +554,7 @@ fn tls_connector(mut config: ClientConfig) -> MakeRustlsConnect {
 
 #[cfg(test)]
 mod tests {
+    use super::url::normalize_url;
     use super::*;
 
     fn url_error(url: &str) -> String {
@@ -661,17 +605,17 @@ mod tests {
     #[test]
     fn url_errors_do_not_leak_password() {
         for url in [
-            "mysql://u:geheim@h/d",
-            "postgresql://u:geheim@h/d?sslmode=no",
-            "postgresql://u:geheim@h/d?sslrootcert=/x",
-            "postgresql://u:geheim@h:port/d",
-            "postgresql://u:geheim@%2Frun/d?sslmode=disable",
+            "mysql://u:hunter2@h/d",
+            "postgresql://u:hunter2@h/d?sslmode=no",
+            "postgresql://u:hunter2@h/d?sslrootcert=/x",
+            "postgresql://u:hunter2@h:port/d",
+            "postgresql://u:hunter2@%2Frun/d?sslmode=disable",
             "postgresql://h/d?sslmode=disable",
             "postgresql:///d?user=u&sslmode=disable",
         ] {
             let message = url_error(url);
             assert!(message.starts_with("the database URL "), "{message}");
-            assert!(!message.contains("geheim"), "{message}");
+            assert!(!message.contains("hunter2"), "{message}");
         }
     }
 

@@ -46,7 +46,6 @@ impl TlsHandshakeError {
     /// Like [`Self::from_error`], for clients that expose only an error message.
     #[must_use]
     pub fn from_message(text: &str, remedy: &str) -> Option<Self> {
-        use CertificateError as Why;
         if text.contains(HANDSHAKE_EOF) {
             return Some(Self::connection_closed());
         }
@@ -55,11 +54,14 @@ impl TlsHandshakeError {
         }
         let (_, text) = text.split_once("invalid peer certificate: ")?;
         let known_errors = [
-            ("UnknownIssuer", Why::UnknownIssuer),
-            ("BadSignature", Why::BadSignature),
-            ("certificate not valid for name", Why::NotValidForName),
-            ("certificate expired", Why::Expired),
-            ("certificate not valid yet", Why::NotValidYet),
+            ("UnknownIssuer", CertificateError::UnknownIssuer),
+            ("BadSignature", CertificateError::BadSignature),
+            (
+                "certificate not valid for name",
+                CertificateError::NotValidForName,
+            ),
+            ("certificate expired", CertificateError::Expired),
+            ("certificate not valid yet", CertificateError::NotValidYet),
         ];
         let cert_error = known_errors
             .into_iter()
@@ -87,23 +89,22 @@ impl TlsHandshakeError {
     }
 
     fn from_certificate_error(cert_error: &CertificateError, remedy: &str) -> Self {
-        use CertificateError as Why;
         let message = match cert_error {
             // `BadSignature` means that the trusted CA has the issuer's name but a different key.
-            Why::UnknownIssuer | Why::BadSignature => {
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 let message = format!("presented a certificate signed by an unknown CA; {remedy}");
                 return Self {
                     message,
                     permanent: true,
                 };
             }
-            Why::NotValidForName | Why::NotValidForNameContext { .. } => {
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 "presented a certificate that is not valid for its host name; connect with a name that the certificate lists"
             }
-            Why::Expired | Why::ExpiredContext { .. } => {
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "presented an expired certificate; renew the certificate"
             }
-            Why::NotValidYet | Why::NotValidYetContext { .. } => {
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 "presented a certificate that is not yet valid; check this node's clock"
             }
             cert_error if format!("{cert_error:?}").contains(CA_USED_AS_END_ENTITY) => {
@@ -155,9 +156,9 @@ mod tests {
         let nested = io::Error::other(io());
         let errors: [&(dyn Error + 'static); 4] = [&unknown(), &io(), &shared, &nested];
         for error in errors {
-            let found = TlsHandshakeError::from_error(error, "do this").unwrap();
+            let found = TlsHandshakeError::from_error(error, "add the CA").unwrap();
             assert!(
-                found.permanent && found.message.ends_with("; do this"),
+                found.permanent && found.message.ends_with("; add the CA"),
                 "{found:?}"
             );
         }
@@ -169,15 +170,14 @@ mod tests {
 
     #[test]
     fn message_parsing_matches_typed_error() {
-        use CertificateError as Why;
         for cert_error in [
-            Why::UnknownIssuer,
-            Why::BadSignature,
-            Why::ExpiredContext {
+            CertificateError::UnknownIssuer,
+            CertificateError::BadSignature,
+            CertificateError::ExpiredContext {
                 time: rustls::pki_types::UnixTime::now(),
                 not_after: rustls::pki_types::UnixTime::now(),
             },
-            Why::Revoked,
+            CertificateError::Revoked,
         ] {
             let error = rustls::Error::InvalidCertificate(cert_error);
             let parsed =

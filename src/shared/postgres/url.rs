@@ -1,0 +1,109 @@
+//! Parses `postgresql://` URLs, and rejects the libpq features that the connector does not support.
+
+use std::str::FromStr as _;
+
+use tokio_postgres::Config;
+use tokio_postgres::config::Host;
+
+use super::{ConnectError, NamedHost};
+
+/// An unusable URL. The message never quotes the URL, which contains a password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum UrlError {
+    #[error("must start with postgresql://")]
+    Scheme,
+    #[error(
+        "is invalid; use postgresql://USER:PASSWORD@HOST:PORT/DATABASE and percent-encode special characters in the password (%XX)"
+    )]
+    Syntax,
+    #[error("has an unsupported sslmode")]
+    SslMode,
+    #[error(
+        "sets {0}, but certificate and key files are not supported; provide the CA certificate as \
+         ca.crt in the Secret that holds the URL"
+    )]
+    FileParameter(String),
+    #[error("does not specify a user")]
+    NoUser,
+    #[error("does not specify a host")]
+    NoHost,
+    #[error("has a different number of hostaddr and host values")]
+    HostaddrCount,
+    #[error("specifies a Unix socket; use a host name instead")]
+    UnixSocket,
+}
+
+impl From<UrlError> for ConnectError {
+    fn from(error: UrlError) -> Self {
+        Self::Setup(format!("the database URL {error}"))
+    }
+}
+
+/// Parses `url`. See [`normalize_url`] for `has_ca`.
+pub(super) fn parse_url(url: &str, has_ca: bool) -> Result<Config, UrlError> {
+    let url = url.trim();
+    if !url.starts_with("postgresql://") && !url.starts_with("postgres://") {
+        return Err(UrlError::Scheme);
+    }
+    Config::from_str(&normalize_url(url, has_ca)?).map_err(|_| UrlError::Syntax)
+}
+
+/// Reduces a libpq URL to the parameters that `Config` supports. Certificates are always fully
+/// verified. If `has_ca` is set, the server's CA is already known and `sslrootcert` is ignored.
+pub(super) fn normalize_url(url: &str, has_ca: bool) -> Result<String, UrlError> {
+    let Some((base, query)) = url.split_once('?') else {
+        return Ok(url.to_owned());
+    };
+    let mut params = Vec::new();
+    for pair in query.split('&').filter(|p| !p.is_empty()) {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        match (name, value) {
+            ("sslmode", "disable") => params.push(pair),
+            ("sslmode", "allow" | "prefer" | "require" | "verify-ca" | "verify-full") => {}
+            ("sslmode", _) => return Err(UrlError::SslMode),
+            ("sslrootcert", "system") => {}
+            // The URLs in a store's connection Secrets have this parameter.
+            ("sslrootcert", _) if has_ca => {}
+            ("sslrootcert" | "sslcert" | "sslkey", _) => {
+                return Err(UrlError::FileParameter(name.to_owned()));
+            }
+            // Overridden: the connector always looks for the primary, with its own timeout.
+            ("target_session_attrs" | "connect_timeout" | "gssencmode", _) => {}
+            _ => params.push(pair),
+        }
+    }
+    Ok(if params.is_empty() {
+        base.to_owned()
+    } else {
+        format!("{base}?{}", params.join("&"))
+    })
+}
+
+pub(super) fn named_hosts(config: &Config) -> Result<Vec<NamedHost>, UrlError> {
+    let (hosts, addresses, ports) = (
+        config.get_hosts(),
+        config.get_hostaddrs(),
+        config.get_ports(),
+    );
+    if hosts.is_empty() {
+        return Err(UrlError::NoHost);
+    }
+    if !addresses.is_empty() && addresses.len() != hosts.len() {
+        return Err(UrlError::HostaddrCount);
+    }
+    let mut named = Vec::new();
+    for (i, host) in hosts.iter().enumerate() {
+        let Host::Tcp(name) = host else {
+            return Err(UrlError::UnixSocket);
+        };
+        if name.is_empty() {
+            return Err(UrlError::NoHost);
+        }
+        named.push(NamedHost {
+            name: name.clone(),
+            address: addresses.get(i).copied(),
+            port: ports.get(i).or(ports.first()).copied().unwrap_or(5432),
+        });
+    }
+    Ok(named)
+}
