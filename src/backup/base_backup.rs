@@ -1,10 +1,9 @@
 //! Defines the metadata of a completed base backup (`done.json`), and selects the backup from which
 //! a restore starts.
 
+use domicile_failover::Lsn;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-
-use crate::layout::Lsn;
 
 /// Metadata of a completed base backup, stored in `done.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

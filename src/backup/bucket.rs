@@ -99,10 +99,9 @@ impl BackupBucket {
         config: &mounted_secret::BackupDestination,
         access: &BucketCredentials,
     ) -> Result<Self, TargetError> {
-        let key = (access.key_id.as_str(), access.secret.as_str());
         let http = HttpClient::new(access.ca.as_deref(), CONNECT_TIMEOUT, RESPONSE_TIMEOUT)?;
         Ok(Self {
-            client: ObjectStoreClient::new(&config.bucket, key, http)?,
+            client: ObjectStoreClient::new(&config.bucket, &access.key_id, &access.secret, http)?,
             prefix: config.folder.clone(),
         })
     }

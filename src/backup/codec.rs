@@ -2,19 +2,35 @@
 //!
 //! The result can be decoded with the standard tools: `age --decrypt`, then `zstd --decompress`.
 
-use std::io::Read;
+use std::io::{self, Read};
 
-use domicile_shared::encryption::{Keyring, encrypt};
+use domicile_shared::encryption::{DecryptionError, EncryptionError, Keyring, encrypt};
 
 /// A zstd level that is fast enough to keep up with the disk and the network.
 pub const COMPRESSION_LEVEL: i32 = 1;
 
+/// A failure to encode or decode an object. The messages of decoding failures have no subject:
+/// callers put the object's name before them.
+#[derive(Debug, thiserror::Error)]
+pub enum CodecError {
+    #[error("failed to compress backup data: {0}")]
+    Compress(io::Error),
+    #[error(transparent)]
+    Encrypt(#[from] EncryptionError),
+    #[error(transparent)]
+    Decrypt(#[from] DecryptionError),
+    #[error("is corrupt: {0}")]
+    Corrupt(io::Error),
+    #[error("exceeds the size limit of {max_bytes} bytes when decompressed")]
+    TooLarge { max_bytes: usize },
+}
+
 /// Compresses `plaintext` and encrypts it to `recipient`. Fails if `recipient` is not a valid
 /// public key.
-pub fn compress_and_encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, String> {
-    let compressed = zstd::bulk::compress(plaintext, COMPRESSION_LEVEL)
-        .map_err(|e| format!("failed to compress backup data: {e}"))?;
-    encrypt(recipient, &compressed)
+pub fn compress_and_encrypt(recipient: &str, plaintext: &[u8]) -> Result<Vec<u8>, CodecError> {
+    let compressed =
+        zstd::bulk::compress(plaintext, COMPRESSION_LEVEL).map_err(CodecError::Compress)?;
+    Ok(encrypt(recipient, &compressed)?)
 }
 
 /// Reverses [`compress_and_encrypt`]. Fails if no key matches, the data is corrupt, or the result
@@ -23,19 +39,17 @@ pub fn decrypt_and_decompress(
     keys: &Keyring,
     ciphertext: &[u8],
     max_bytes: usize,
-) -> Result<Vec<u8>, String> {
+) -> Result<Vec<u8>, CodecError> {
     let compressed = keys.decrypt(ciphertext)?;
-    let reader = zstd::stream::read::Decoder::new(compressed);
     let mut plaintext = Vec::new();
     let limit = u64::try_from(max_bytes)
         .unwrap_or(u64::MAX)
         .saturating_add(1);
-    let result = reader.and_then(|reader| reader.take(limit).read_to_end(&mut plaintext));
-    result.map_err(|e| format!("is corrupt: {e}"))?;
+    zstd::stream::read::Decoder::new(compressed)
+        .and_then(|reader| reader.take(limit).read_to_end(&mut plaintext))
+        .map_err(CodecError::Corrupt)?;
     if plaintext.len() > max_bytes {
-        return Err(format!(
-            "exceeds the size limit of {max_bytes} bytes when decompressed"
-        ));
+        return Err(CodecError::TooLarge { max_bytes });
     }
     Ok(plaintext)
 }

@@ -28,9 +28,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::restore_request::RestoreOrigin;
 
-/// A log sequence number: a byte position in the WAL.
-pub type Lsn = u64;
-
 /// Describes the directory's contents to a human reader.
 pub const README_FILE: &str = "README.txt";
 /// A script that restores a backup without Domicile.
@@ -249,20 +246,6 @@ pub fn parse_segment_name(file: &str, segment_bytes: u64) -> Option<(u32, u64)> 
     is_hex.then_some((u32::try_from(timeline).ok()?, number))
 }
 
-/// Formats an LSN as PostgreSQL does, such as `1/3000028`.
-#[must_use]
-pub fn format_lsn(lsn: Lsn) -> String {
-    format!("{:X}/{:X}", lsn >> 32, lsn & 0xFFFF_FFFF)
-}
-
-/// Parses an LSN in PostgreSQL's format.
-#[must_use]
-pub fn parse_lsn(text: &str) -> Option<Lsn> {
-    let (high, low) = text.split_once('/')?;
-    let part = |text| u32::from_str_radix(text, 16).ok().map(u64::from);
-    Some((part(high)? << 32) | part(low)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -299,7 +282,6 @@ mod tests {
             let history = WalObject { term, file: format!("{timeline:08X}.history"), partial_len: None };
             prop_assert_eq!(WalObject::parse(&history.name()), Some(history));
             prop_assert_eq!(parse_journal_number(&journal_object_path(term, number)), Some(number));
-            prop_assert_eq!(parse_lsn(&format_lsn(number)), Some(number));
         }
     }
 }

@@ -6,8 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use domicile_api::rights_targets::files;
-use domicile_ledger::workflow_file::ObjectStore;
+use domicile_api::rights_targets::{ObjectStore, files};
 use domicile_shared::files::read_bounded;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -20,6 +19,23 @@ pub const RECIPIENTS_FILE: &str = "recipients";
 /// The file that holds a [`SuspendedBackups`]. It replaces the [`BackupDestination`] while writing
 /// to a bucket is not allowed.
 pub const SUSPENDED_FILE: &str = "resting.json";
+
+/// A file of the mounted Secret that is missing, unreadable or invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SecretReadError {
+    #[error("failed to read {file} from the mounted backup Secret: {cause}")]
+    Read { file: &'static str, cause: String },
+    #[error("failed to parse {file} in the mounted backup Secret: {cause}")]
+    Parse { file: &'static str, cause: String },
+    #[error("{0} is missing from the mounted backup Secret")]
+    Missing(&'static str),
+    #[error("{0} in the mounted backup Secret is not valid UTF-8")]
+    NotUtf8(&'static str),
+    #[error("failed to read {file}: {cause}", file = SUSPENDED_FILE)]
+    ReadSuspended { cause: String },
+    #[error("failed to parse {file}: {cause}", file = SUSPENDED_FILE)]
+    ParseSuspended { cause: String },
+}
 
 /// The settings of a store that has backups but must not make new ones. Workers still record
 /// erasures in the journal, which is uploaded as soon as that is allowed again.
@@ -44,13 +60,16 @@ impl SuspendedBackups {
     }
 
     /// Reads the file from the mounted Secret. Returns `None` if the file does not exist.
-    pub fn read(dir: &Path) -> Result<Option<Self>, String> {
-        let bytes = read_bounded(&dir.join(SUSPENDED_FILE), 1 << 16);
-        let bytes = bytes.map_err(|e| format!("failed to read {SUSPENDED_FILE}: {e}"))?;
-        let parsed = bytes.map(|bytes| serde_json::from_slice(&bytes));
-        parsed
+    pub fn read(dir: &Path) -> Result<Option<Self>, SecretReadError> {
+        read_bounded(&dir.join(SUSPENDED_FILE), 1 << 16)
+            .map_err(|e| SecretReadError::ReadSuspended {
+                cause: e.to_string(),
+            })?
+            .map(|bytes| serde_json::from_slice::<Self>(&bytes))
             .transpose()
-            .map_err(|e| format!("failed to parse {SUSPENDED_FILE}: {e}"))
+            .map_err(|e| SecretReadError::ParseSuspended {
+                cause: e.to_string(),
+            })
     }
 
     /// Derives the settings from the Secret's current files when backups are suspended. Returns
@@ -118,7 +137,7 @@ pub struct BucketCredentials {
 
 impl std::fmt::Debug for BucketCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("BucketAccess(..)")
+        f.write_str("BucketCredentials(..)")
     }
 }
 
@@ -134,22 +153,24 @@ pub struct BackupSecret {
 impl BackupSecret {
     /// Reads the Secret's files. Returns `None` if backups are not configured, and fails if a
     /// required file is missing or invalid.
-    pub fn read(dir: &Path) -> Result<Option<Self>, String> {
-        let read = |name: &str| {
-            let result = read_bounded(&dir.join(name), 1 << 20);
-            result.map_err(|e| format!("failed to read {name} from the mounted backup Secret: {e}"))
+    pub fn read(dir: &Path) -> Result<Option<Self>, SecretReadError> {
+        let read = |file: &'static str| {
+            read_bounded(&dir.join(file), 1 << 20).map_err(|e| SecretReadError::Read {
+                file,
+                cause: e.to_string(),
+            })
         };
         let Some(destination) = read(DESTINATION_FILE)? else {
             return Ok(None);
         };
-        let destination = serde_json::from_slice(&destination).map_err(|e| {
-            format!("failed to parse {DESTINATION_FILE} in the mounted backup Secret: {e}")
-        })?;
-        let read_text = |name: &str| {
-            let bytes = read(name)?
-                .ok_or_else(|| format!("{name} is missing from the mounted backup Secret"))?;
-            String::from_utf8(bytes)
-                .map_err(|_| format!("{name} in the mounted backup Secret is not valid UTF-8"))
+        let destination =
+            serde_json::from_slice(&destination).map_err(|e| SecretReadError::Parse {
+                file: DESTINATION_FILE,
+                cause: e.to_string(),
+            })?;
+        let read_text = |file: &'static str| {
+            let bytes = read(file)?.ok_or(SecretReadError::Missing(file))?;
+            String::from_utf8(bytes).map_err(|_| SecretReadError::NotUtf8(file))
         };
         Ok(Some(Self {
             destination,

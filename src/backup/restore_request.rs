@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use domicile_api::privacy_data_store::Database;
 use domicile_api::store_backup::{Restore, RestorePoint, RestorePointType};
+use domicile_shared::lsn::parse_lsn;
 use serde::{Deserialize, Serialize};
 
 use crate::base_backup::RecoveryTarget;
-use crate::layout::parse_lsn;
 
 /// The file's key in the Secret `STORE-restore`.
 pub const RESTORE_REQUEST_FILE: &str = "restore.json";
@@ -55,14 +55,24 @@ pub struct RestoreOrigin {
     pub recovery_target: RecoveryTarget,
 }
 
+/// An invalid `spec.restore.to`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RecoveryTargetError {
+    #[error("spec.restore.to.time is required when spec.restore.to.type is Time")]
+    MissingTime,
+    #[error("spec.restore.to.lsn must be a valid LSN, such as 1/3000028")]
+    InvalidLsn,
+}
+
 impl RestoreRequest {
     /// Builds the request from the restore spec, namespace, name and database of the new store.
     /// Fails if the recovery target is invalid.
     pub fn new(
         restore: &Restore,
-        (namespace, name): (&str, &str),
+        namespace: &str,
+        name: &str,
         database: &Database,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RecoveryTargetError> {
         let store = match restore.store.contains('/') {
             true => restore.store.clone(),
             false => format!("{namespace}/{}", restore.store),
@@ -91,19 +101,22 @@ impl RestoreRequest {
 
 /// Converts `spec.restore.to` to a recovery target. Fails if the field that its type requires is
 /// missing or invalid.
-pub fn parse_recovery_target(point: &RestorePoint) -> Result<RecoveryTarget, String> {
+pub fn parse_recovery_target(point: &RestorePoint) -> Result<RecoveryTarget, RecoveryTargetError> {
     match point.kind {
         RestorePointType::Latest => Ok(RecoveryTarget::Latest),
         RestorePointType::Time => {
             let time = point
                 .time
                 .as_ref()
-                .ok_or("spec.restore.to.time is required when spec.restore.to.type is Time")?;
+                .ok_or(RecoveryTargetError::MissingTime)?;
             Ok(RecoveryTarget::Time(time.0))
         }
         RestorePointType::Lsn => {
-            let lsn = point.lsn.as_deref().and_then(parse_lsn);
-            let lsn = lsn.ok_or("spec.restore.to.lsn must be a valid LSN, such as 1/3000028")?;
+            let lsn = point
+                .lsn
+                .as_deref()
+                .and_then(parse_lsn)
+                .ok_or(RecoveryTargetError::InvalidLsn)?;
             Ok(RecoveryTarget::Position(lsn))
         }
     }
@@ -128,8 +141,7 @@ mod tests {
         ] {
             let text = format!(r#"{{"locationRef":{{"name":"b"}},"store":"old","to":{to}}}"#);
             let restore = serde_json::from_str(&text).unwrap();
-            let request =
-                RestoreRequest::new(&restore, ("ns", "new"), &Database::default()).unwrap();
+            let request = RestoreRequest::new(&restore, "ns", "new", &Database::default()).unwrap();
             assert_eq!(
                 (request.store.as_str(), request.recovery_target),
                 ("ns/old", expected)

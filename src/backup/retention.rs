@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use domicile_failover::Lsn;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::base_backup::BaseBackup;
 use crate::bucket::BucketObject;
-use crate::layout::{self, Lsn};
+use crate::layout;
 use crate::wal_summary::WalSummary;
 
 /// An incomplete backup that has received no chunk for this long is considered abandoned.

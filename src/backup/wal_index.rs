@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use domicile_failover::Lsn;
 use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
-use crate::layout::{Lsn, WalObject, parse_segment_name};
+use crate::layout::{WalObject, parse_segment_name};
 
 /// Upper bound on the number of segments that an archiver uploads concurrently.
 pub(crate) const MAX_SEGMENTS_IN_FLIGHT: u64 = 8;

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use domicile_failover::Lsn;
 use jiff::Timestamp;
 
 use crate::bucket::BucketObject;
-use crate::layout::{Lsn, WalObject, parse_segment_name};
+use crate::layout::{WalObject, parse_segment_name};
 use crate::wal_index::{MAX_SEGMENTS_IN_FLIGHT, rank};
 
 /// The archived WAL of one lineage, stored as runs of consecutive segments.
@@ -84,16 +85,18 @@ impl WalSummary {
         let Some((parsed, segment_id)) = self.parse_segment(object) else {
             return;
         };
+        let (timeline, number) = segment_id;
         let Some(len) = parsed.partial_len else {
             self.has_superseded |= self.partials.remove(&segment_id).is_some();
-            self.add_complete_segment(segment_id, parsed.term, object.last_modified);
+            self.add_complete_segment(timeline, number, parsed.term, object.last_modified);
             return;
         };
         let existing = self.partials.get(&segment_id);
-        self.has_superseded |= existing.is_some() || self.find_run(segment_id).is_some();
+        let is_complete = self.find_run(timeline, number).is_some();
+        self.has_superseded |= existing.is_some() || is_complete;
         let is_better =
             existing.is_none_or(|existing| (len, parsed.term) > (existing.len, existing.term));
-        if is_better && self.find_run(segment_id).is_none() {
+        if is_better && !is_complete {
             let partial = PartialSegment {
                 len,
                 term: parsed.term,
@@ -104,19 +107,14 @@ impl WalSummary {
     }
 
     /// Returns the first segment number and the run that contain the given segment.
-    fn find_run(&self, (timeline, number): (u32, u64)) -> Option<(u64, &SegmentRun)> {
+    fn find_run(&self, timeline: u32, number: u64) -> Option<(u64, &SegmentRun)> {
         let earlier_runs = self.runs.range((timeline, 0)..=(timeline, number));
         let ((_, first), run) = earlier_runs.last()?;
         (number <= run.last).then_some((*first, run))
     }
 
-    fn add_complete_segment(
-        &mut self,
-        (timeline, number): (u32, u64),
-        term: u64,
-        written: Timestamp,
-    ) {
-        let existing = self.find_run((timeline, number));
+    fn add_complete_segment(&mut self, timeline: u32, number: u64, term: u64, written: Timestamp) {
+        let existing = self.find_run(timeline, number);
         if let Some((first, existing)) = existing.map(|(first, existing)| (first, existing.clone()))
         {
             self.has_superseded = true;
@@ -137,7 +135,7 @@ impl WalSummary {
             }
         }
         let previous = number.checked_sub(1).and_then(|previous| {
-            let (first, _) = self.find_run((timeline, previous))?;
+            let (first, _) = self.find_run(timeline, previous)?;
             self.runs.get_mut(&(timeline, first))
         });
         match previous {
@@ -281,13 +279,14 @@ impl WalSummary {
             return false;
         };
         let partial = self.partials.get(&segment_id);
-        let best = match self.find_run(segment_id) {
+        let (timeline, number) = segment_id;
+        let best = match self.find_run(timeline, number) {
             Some((_, run)) => Some(rank(None, run.term)),
             None => partial.map(|partial| rank(Some(partial.len), partial.term)),
         };
         // The object may be newer than this summary, because archiving continues during pruning.
         let superseded = best.is_some_and(|best| best > rank(parsed.partial_len, parsed.term));
-        (segment_id.1 + 1) * self.segment_bytes <= cutoff || superseded
+        (number + 1) * self.segment_bytes <= cutoff || superseded
     }
 }
 
