@@ -19,9 +19,10 @@ use tokio::sync::OnceCell;
 
 use crate::error::{RequestContext, S3Error, classify_error};
 use crate::http::{HttpClient, StreamingResponse};
-use crate::objects::ObjectVersion;
+use crate::object_id::ObjectVersion;
 use crate::response::validate_response;
 use crate::xml::XmlElement;
+use domicile_shared::backoff::Backoff;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
 /// Validity of a signature. Object stores tolerate the same amount of clock skew.
@@ -30,6 +31,8 @@ const SIGNATURE_TTL_SECONDS: u64 = 900;
 const MAX_ERROR_BODY_BYTES: usize = 1 << 16;
 /// Maximum number of attempts while the object store is busy.
 const MAX_ATTEMPTS: u32 = 4;
+const BUSY_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(300), Duration::from_millis(1200)).with_jitter();
 /// Host suffixes of Amazon S3, which reports its bucket configuration reliably and supports
 /// virtual-hosted-style URLs.
 const AWS_HOST_SUFFIXES: [&str; 3] = [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu"];
@@ -94,7 +97,8 @@ impl ObjectStoreClient {
     /// a valid URL.
     pub fn new(
         config: &ObjectStore,
-        (key, secret): (&str, &str),
+        key_id: &str,
+        secret: &str,
         http: HttpClient,
     ) -> Result<Self, TargetError> {
         let (bucket, is_aws) = resolve_bucket(config).ok_or_else(|| {
@@ -108,7 +112,7 @@ impl ObjectStoreClient {
         Ok(Self {
             bucket,
             is_gcs,
-            access_key_id: key.trim().to_owned(),
+            access_key_id: key_id.trim().to_owned(),
             secret_access_key: secret.trim().to_owned(),
             http,
             is_aws,
@@ -395,7 +399,6 @@ impl ObjectStoreClient {
         request: S3Request<'_>,
     ) -> Result<XmlElement, S3Error> {
         let document = XmlElement::parse(body);
-        let expected = (self.bucket.name(), request.operation, self.is_gcs);
         let context = RequestContext {
             bucket: self.bucket.name(),
             region: self.bucket.region(),
@@ -404,10 +407,10 @@ impl ObjectStoreClient {
         match document {
             // S3 can return an error document with a success status.
             Some(document) if status.is_success() && document.name != "Error" => {
-                validate_response(document, request.query, expected)
+                validate_response(document, request.query, context, self.is_gcs)
             }
             None if status.is_success() && body.is_empty() => {
-                validate_response(XmlElement::default(), request.query, expected)
+                validate_response(XmlElement::default(), request.query, context, self.is_gcs)
             }
             None if status.is_success() => Err(protocol_failure(INVALID_RESPONSE_MESSAGE).into()),
             document => {
@@ -444,8 +447,7 @@ impl RetryState {
         if !busy || self.0 == MAX_ATTEMPTS {
             return false;
         }
-        let backoff_ms = rand::random_range(50..150) << self.0;
-        tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
+        tokio::time::sleep(BUSY_BACKOFF.delay_after(self.0)).await;
         true
     }
 }

@@ -57,7 +57,8 @@ impl HttpClient {
     ) -> Result<Self, TargetError> {
         let credentials_error =
             |message: String| TargetError::new(FailureReason::Credentials, message);
-        let tls = tls_client_config(ca, None).map_err(credentials_error)?;
+        let tls =
+            tls_client_config(ca, None).map_err(|error| credentials_error(error.to_string()))?;
         let client = Client::builder()
             .tls_backend_preconfigured(tls)
             .connect_timeout(connect_timeout)

@@ -2,6 +2,7 @@
 //!
 //! - `client`: request signing and retries
 //! - `conditional_write`: compare-and-swap on an object
+//! - `object_id`: keys, prefixes and version IDs
 //! - `objects`: listing and deleting object versions and incomplete multipart uploads
 //! - `response`, `error`, `region`, `xml`: parsing the responses of different vendors
 //! - [`http`], [`tls`]: the HTTP client and the TLS error mapping, which other connectors also use
@@ -15,6 +16,7 @@ pub mod tls;
 mod client;
 mod conditional_write;
 mod error;
+mod object_id;
 mod objects;
 mod region;
 mod response;
@@ -22,9 +24,8 @@ mod xml;
 
 pub use client::{ObjectStoreClient, S3Request};
 pub use error::{S3Error, is_not_found_code, is_retryable_code};
-pub use objects::{
-    ListCursor, MultipartUpload, ObjectPath, ObjectVersion, VersionEntry, VersionPage,
-};
+pub use object_id::{ObjectPath, ObjectVersion};
+pub use objects::{ListCursor, MultipartUpload, VersionEntry, VersionPage};
 pub use region::parse_bucket_location;
 pub use rusty_s3::Method;
 pub use xml::XmlElement;

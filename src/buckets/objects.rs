@@ -3,12 +3,12 @@
 //! Only the versions and uploads that the caller passes in are ever deleted.
 
 use std::collections::HashMap;
-use std::fmt;
 
 use rusty_s3::Method;
 
 use crate::client::{ObjectStoreClient, S3Request};
 use crate::error::S3Error;
+use crate::object_id::{ObjectPath, ObjectVersion};
 use crate::xml::{XmlElement, escape};
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -17,41 +17,6 @@ pub const MAX_KEYS_PER_REQUEST: usize = 1000;
 /// Page size for listing the versions of a single object. It is small because other data subjects'
 /// objects follow in the listing.
 const SINGLE_OBJECT_PAGE_SIZE: usize = 100;
-
-/// Selects one object by its key, or all objects under a prefix.
-#[derive(Clone, PartialEq, Eq)]
-pub struct ObjectPath {
-    /// The key or prefix.
-    pub path: String,
-    pub is_prefix: bool,
-}
-
-impl fmt::Debug for ObjectPath {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ObjectPath(..)")
-    }
-}
-
-impl ObjectPath {
-    /// Returns whether the key `object` is selected.
-    #[must_use]
-    pub fn matches(&self, object: &str) -> bool {
-        if self.is_prefix {
-            object.starts_with(&self.path)
-        } else {
-            object == self.path
-        }
-    }
-}
-
-/// Identifies an object version or a delete marker.
-#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct ObjectVersion {
-    /// The object key.
-    pub object: String,
-    /// The version ID. `None` in an unversioned bucket, or to request a new delete marker.
-    pub id: Option<String>,
-}
 
 /// An entry of a version listing.
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 //!
 //! A response to a different operation must never be mistaken for an empty result.
 
-use crate::error::S3Error;
+use crate::error::{RequestContext, S3Error};
 use crate::xml::XmlElement;
 use domicile_shared::target_error::{FailureReason, TargetError};
 
@@ -40,16 +40,19 @@ const GCS_TO_S3_ELEMENTS: [(&str, &str); 3] = [
     ("NextGenerationMarker", "NextVersionIdMarker"),
 ];
 
-/// Returns `response` if it matches the query and the bucket. `operation` describes the request in
-/// error messages.
+/// Returns `response` if it matches the query and the bucket.
 ///
 /// Fails with `NotImplemented` if the object store ignored the subresource, and with a protocol
 /// error for any other mismatch.
 pub fn validate_response(
     response: XmlElement,
     query: &[(&str, &str)],
-    (bucket, operation, is_gcs): (&str, &str, bool),
+    context: RequestContext<'_>,
+    is_gcs: bool,
 ) -> Result<XmlElement, S3Error> {
+    let RequestContext {
+        bucket, operation, ..
+    } = context;
     let mut roots = EXPECTED_ROOTS.iter();
     let entry = roots.find(|(subresource, _)| query.iter().any(|(param, _)| param == subresource));
     let name = response.child("Name").map(|name| name.text.as_str());
@@ -106,7 +109,12 @@ mod tests {
         validate_response(
             response,
             &[(subresource, ""), ("prefix", "a/")],
-            ("photos", "do it", is_gcs),
+            RequestContext {
+                bucket: "photos",
+                region: "eu-west-1",
+                operation: "list objects",
+            },
+            is_gcs,
         )
     }
 

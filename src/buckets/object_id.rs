@@ -1,0 +1,39 @@
+//! Identifies objects and their versions. Keys can contain personal data, so `Debug` never shows
+//! them.
+
+use std::fmt;
+
+/// Selects one object by its key, or all objects under a prefix.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ObjectPath {
+    /// The key or prefix.
+    pub path: String,
+    pub is_prefix: bool,
+}
+
+impl fmt::Debug for ObjectPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ObjectPath(..)")
+    }
+}
+
+impl ObjectPath {
+    /// Returns whether the key `object` is selected.
+    #[must_use]
+    pub fn matches(&self, object: &str) -> bool {
+        if self.is_prefix {
+            object.starts_with(&self.path)
+        } else {
+            object == self.path
+        }
+    }
+}
+
+/// Identifies an object version or a delete marker.
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct ObjectVersion {
+    /// The object key.
+    pub object: String,
+    /// The version ID. `None` in an unversioned bucket, or to request a new delete marker.
+    pub id: Option<String>,
+}
