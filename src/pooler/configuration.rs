@@ -71,7 +71,8 @@ impl PgBouncerVersion {
             .collect()
     }
 
-    /// Whether PgBouncer relies on prepared statements that `DISCARD ALL` would deallocate without its knowledge.
+    /// Whether PgBouncer relies on prepared statements that `DISCARD ALL` would deallocate without
+    /// its knowledge.
     fn keeps_prepared_statements(self) -> bool {
         (Self::PREPARED_STATEMENTS..Self::DISCARD_TRACKING).contains(&self)
     }
@@ -150,14 +151,14 @@ impl PoolSettings<'_> {
              client_tls_ca_file = {tls_dir}/ca.crt\n\
              client_tls_cert_file = {tls_dir}/tls.crt\n\
              client_tls_key_file = {tls_dir}/tls.key\n\
-             ; The door has TLS with PostgreSQL.\n\
+             ; The proxy uses TLS to PostgreSQL.\n\
              server_tls_sslmode = disable\n\
-             ; The door answers once there is a primary: a login that is given up would have clients refused.\n\
+             ; The proxy responds once there is a primary. After a login timeout, PgBouncer would reject clients.\n\
              server_login_retry = 1\n\
              server_connect_timeout = 86400\n\
-             ; A role's connections may all be another pooler's, whose clients are quiet while others wait.\n\
+             ; Release idle connections, because another pooler may need them to stay within a role's limit.\n\
              server_idle_timeout = 30\n\
-             ; As long as a transaction waits for a primary, so may a first connection.\n\
+             ; A new client may wait for a primary as long as a transaction does.\n\
              client_login_timeout = 120\n\
              ignore_startup_parameters = extra_float_digits{ignored}\n\
              log_connections = 0\n\

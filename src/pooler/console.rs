@@ -138,10 +138,11 @@ impl AdminConsole {
         }
     }
 
-    /// Makes PgBouncer close each connection when its transaction ends, and waits until none is left. The primary proxy holds new logins
-    /// meanwhile, so clients queue.
+    /// Makes PgBouncer close each connection when its transaction ends, and waits until none is
+    /// left. The primary proxy holds new logins meanwhile, so clients queue.
     ///
-    /// `RETRY_DELAY` and `RECONNECT` are unsuitable: they abort pending logins, and PgBouncer then rejects clients until a login succeeds.
+    /// `RETRY_DELAY` and `RECONNECT` are unsuitable: they abort pending logins, and PgBouncer then
+    /// rejects clients until a login succeeds.
     async fn drain(&self) -> anyhow::Result<()> {
         loop {
             // Repeated because a concurrent RELOAD restores the configured value.

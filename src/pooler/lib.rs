@@ -78,7 +78,8 @@ pub struct Args {
     /// HTTP port of the instances.
     #[arg(long, default_value_t = HTTP_PORT)]
     pub instances_http: u16,
-    /// Host names that resolve to all poolers of the store, including this one. Cancel requests are forwarded between them.
+    /// Host names that resolve to all poolers of the store, including this one. Cancel requests are
+    /// forwarded between them.
     #[arg(long, value_delimiter = ',', requires = "address")]
     pub peers: Vec<String>,
     /// This pooler's address, as the names in --peers resolve to it.

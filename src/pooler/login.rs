@@ -147,7 +147,7 @@ impl Authenticator {
     async fn start_tls(&self, mut stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
         // Read the CA bundle for each connection, because it can be rotated at any time.
         let ca = std::fs::read(self.tls_dir.join("ca.crt")).context("failed to read ca.crt")?;
-        let config = tls_client_config(Some(&ca), None).map_err(anyhow::Error::msg)?;
+        let config = tls_client_config(Some(&ca), None)?;
         let mut request = BytesMut::new();
         frontend::ssl_request(&mut request);
         stream.write_all(&request).await?;

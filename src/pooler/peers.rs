@@ -1,7 +1,8 @@
 //! Discovers a store's poolers through DNS and configures them as PgBouncer peers.
 //!
-//! A cancel request is a new TCP connection, so the Service can send it to any pooler. PgBouncer puts its peer ID into each cancel key,
-//! and forwards requests with another ID. IDs are derived from pod addresses, so poolers need no coordination and no API server.
+//! A cancel request is a new TCP connection, so the Service can send it to any pooler. PgBouncer
+//! puts its peer ID into each cancel key, and forwards requests with another ID. IDs are derived
+//! from pod addresses, so poolers need no coordination and no API server.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +24,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a DNS cache can serve an outdated list. Clusters commonly use a TTL of 5 to 30 seconds.
 const MAX_DNS_LAG: Duration = Duration::from_secs(40);
 
-/// Derives a peer ID. Addresses in any range of `MAX_PEER_ID` consecutive addresses get distinct IDs.
+/// Derives a peer ID. Addresses in any range of `MAX_PEER_ID` consecutive addresses get distinct
+/// IDs.
 #[must_use]
 pub fn derive_id(address: IpAddr) -> u16 {
     let number = match address {
@@ -38,7 +40,8 @@ pub fn derive_id(address: IpAddr) -> u16 {
 struct PeerList(BTreeMap<IpAddr, Instant>);
 
 impl PeerList {
-    /// Records a DNS response. A missing address is kept for a while: DNS replicas have separate caches, which can disagree.
+    /// Records a DNS response. A missing address is kept for a while: DNS replicas have separate
+    /// caches, which can disagree.
     fn update(&mut self, addresses: &[IpAddr], now: Instant) {
         for &address in addresses {
             let shares_id =
@@ -67,8 +70,9 @@ impl PeerList {
 
 /// Keeps PgBouncer's peers equal to the addresses of `hosts`. Returns only if peering is disabled.
 ///
-/// Sets `discovered` once DNS lists this pooler, because the other poolers then find it too. Sets it after `MAX_DNS_LAG` in any case:
-/// lost cancel requests are less harmful than a pooler that never becomes ready.
+/// Sets `discovered` once DNS lists this pooler, because the other poolers then find it too. Sets
+/// it after `MAX_DNS_LAG` in any case: lost cancel requests are less harmful than a pooler that
+/// never becomes ready.
 pub async fn sync_peers(
     hosts: &[String],
     settings: &PoolSettings<'_>,

@@ -76,7 +76,8 @@ async fn proxy_connection(
     let (packet, role) = match read_startup_request(&mut client).await {
         Ok(StartupRequest::Session { packet, role }) => (packet, role),
         Ok(StartupRequest::Cancel(packet)) => {
-            // Sent even while logins are held: the statement runs on the current primary, not on the next one.
+            // Sent even while logins are held: the statement runs on the current primary, not on
+            // the next one.
             let primary = route.borrow().primary;
             if let Some(primary) = primary
                 && let Some(server) = connect(primary).await
@@ -192,7 +193,8 @@ async fn forward_requests(
         }
         let request = buffer.get(..length).unwrap_or_default();
         pending.any.store(true, Ordering::Relaxed);
-        // PgBouncer writes the reset query in one piece, and sends nothing more until it has the response.
+        // PgBouncer writes the reset query in one piece, and sends nothing more until it has the
+        // response.
         let query = request.strip_suffix(b"\0").unwrap_or_default();
         if query.ends_with(RESET_MARKER.as_bytes()) {
             pending.reset.store(true, Ordering::Relaxed);
@@ -292,12 +294,17 @@ mod tests {
         for _ in 0..3 {
             drop(primary.accept().await.unwrap());
         }
-        let response = timeout(RETRY_DELAY, pgbouncer.read_u8()).await;
-        assert!(response.is_err(), "{response:?}");
+        // The next attempt shows that the proxy has handled all three failures.
+        let _attempt = primary.accept().await.unwrap();
+        let response = std::io::Read::read(&mut pgbouncer.into_std().unwrap(), &mut [0]);
+        assert_eq!(
+            response.map_err(|e| e.kind()),
+            Err(std::io::ErrorKind::WouldBlock)
+        );
     }
 
     /// Until PgBouncer sees the close, it assigns the session to clients, which then get an error.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn closes_idle_session_without_delay() {
         let (postgres, mut server_reader) = tokio::io::duplex(64);
         let (mut client_writer, pending) = (tokio::io::sink(), PendingRequests::default());

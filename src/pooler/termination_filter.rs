@@ -35,8 +35,8 @@ impl TerminationFilter {
         self.resetting = true;
     }
 
-    /// Returns how many bytes to forward. Fewer than all means that the connection must be closed: PostgreSQL is terminating the idle
-    /// session, or the reset query failed.
+    /// Returns how many bytes to forward. Fewer than all means that the connection must be closed:
+    /// PostgreSQL is terminating the idle session, or the reset query failed.
     pub fn forwardable_len(&mut self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -56,7 +56,8 @@ impl TerminationFilter {
             if let [kind, length @ ..] = self.header.as_slice()
                 && let Ok(length) = <[u8; 4]>::try_from(length)
             {
-                // A client's statement_timeout can abort the reset. PgBouncer ignores that error, and would reuse the session as it is.
+                // A client's statement_timeout can abort the reset. PgBouncer ignores that error,
+                // and would reuse the session as it is.
                 if self.resetting && *kind == ERROR_RESPONSE {
                     return 0;
                 }
