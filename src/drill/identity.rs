@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, ensure};
 use rustls::client::Resumption;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
@@ -37,8 +37,7 @@ impl RunCertificate<'_> {
     /// Returns the TLS configuration for connecting with the run's certificate.
     pub fn client_tls_config(&self) -> anyhow::Result<Arc<ClientConfig>> {
         let pair = (self.cert, self.key);
-        let mut config =
-            tls_client_config(Some(self.ca), Some(pair)).map_err(|message| anyhow!(message))?;
+        let mut config = tls_client_config(Some(self.ca), Some(pair))?;
         config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }

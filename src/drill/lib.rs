@@ -30,7 +30,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -59,7 +59,8 @@ pub struct Args {
     /// Name of the PrivacyDataStore.
     #[arg(long)]
     pub store: String,
-    /// Service names of the store's instances. The client connects to the current primary among them.
+    /// Service names of the store's instances. The client connects to the current primary among
+    /// them.
     #[arg(long = "host", required = true, num_args = 1.., value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub hosts: Vec<String>,
     /// Number of rows to commit per second.
@@ -88,12 +89,12 @@ pub struct Args {
     pub https: SocketAddr,
 }
 
-fn parse_run_name(name: &str) -> Result<String, String> {
-    if drills::is_run(name) {
-        Ok(name.to_owned())
-    } else {
-        Err("a run name must be drill- followed by 8 lowercase hexadecimal digits".to_owned())
-    }
+fn parse_run_name(name: &str) -> anyhow::Result<String> {
+    ensure!(
+        drills::is_run(name),
+        "a run name must be drill- followed by 8 lowercase hexadecimal digits"
+    );
+    Ok(name.to_owned())
 }
 
 /// Runs a drill client until `stop` is canceled or an hour has passed. Fails if the certificate

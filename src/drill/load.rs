@@ -82,7 +82,7 @@ impl LoadGenerator {
         // Use a dedicated thread: Tokio's timer has a resolution of one millisecond, which is as
         // long as a commit takes.
         std::thread::Builder::new()
-            .name("moments".to_owned())
+            .name("commit-schedule".to_owned())
             .spawn(move || load.run_schedule(target_rate))?;
         tokio::select! {
             () = end => self.stop.cancel(),

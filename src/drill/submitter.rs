@@ -310,7 +310,7 @@ impl RequestSubmitter {
         let subjects = query_strings(session, &format!("select number from {PEOPLE}")).await?;
         let mut stats = lock(&self.stats);
         *lock(&self.verification) =
-            compare_with_ledger(&stats.accepted, self.requests, (&open, &closed), &subjects);
+            compare_with_ledger(&stats.accepted, self.requests, &open, &closed, &subjects);
         stats.open = saturating_i64(open.len());
         Ok(())
     }
@@ -321,7 +321,8 @@ impl RequestSubmitter {
 fn compare_with_ledger(
     accepted: &HashMap<String, u64>,
     requests: u32,
-    (open, closed): (&[&str], &[&str]),
+    open: &[&str],
+    closed: &[&str],
     subjects: &[String],
 ) -> RequestsMeasured {
     let open = open.iter().map(|id| id.trim_start_matches('+'));
@@ -391,7 +392,7 @@ mod tests {
             .map(|(id, n)| ((*id).to_owned(), *n))
             .collect();
         let subjects: Vec<String> = subjects.iter().map(|n| (*n).to_owned()).collect();
-        let result = compare_with_ledger(&accepted, 3, (open, closed), &subjects);
+        let result = compare_with_ledger(&accepted, 3, open, closed, &subjects);
         (result.lost, result.doubled, result.left)
     }
 
