@@ -421,5 +421,4 @@ impl CleanupTracker {
 }
 
 #[cfg(test)]
-#[path = "tracker_tests.rs"]
 mod tests;
