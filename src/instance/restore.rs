@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use tokio_util::sync::CancellationToken;
@@ -48,11 +48,13 @@ use domicile_api::names::{POSTGRES_PORT, paths};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::layout::{LineageMetadata, Lsn, format_lsn};
+use domicile_backup::layout::LineageMetadata;
 use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::restore_request::{RESTORE_REQUEST_FILE, RestoreRequest};
+use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
 use domicile_shared::files::read_bounded;
+use domicile_shared::lsn::format_lsn;
 
 /// Restores a store's data directory from a backup. Runs as an init container of the first primary.
 #[derive(clap::Args, Clone, Debug)]
@@ -80,6 +82,8 @@ pub struct RestoreArgs {
     pub drill: bool,
 }
 
+/// The role that re-applies the erasures and runs the restore checks.
+const RESTORE_ROLE: &str = "domicile_restore";
 /// The state file with the restore record, so that a restarted container reports the same result.
 const RECORD_FILE: &str = "restored.json";
 /// How long to wait for in-flight uploads to close a gap in the WAL archive.
@@ -102,23 +106,22 @@ pub async fn run(args: RestoreArgs, stop: CancellationToken) -> anyhow::Result<(
     let restoring = Box::pin(restore(&args, &children));
     let result = tokio::select! {
         result = restoring => result,
-        () = stop.cancelled() => Err("the restore was interrupted by a shutdown signal and will start over".to_owned()),
+        () = stop.cancelled() => Err(anyhow!("the restore was interrupted by a shutdown signal and will start over")),
     };
     let report = match &result {
         Ok(record) => serde_json::to_string(record)?,
-        Err(message) => message.chars().take(MAX_ERROR_CHARS).collect(),
+        Err(error) => format!("{error:#}").chars().take(MAX_ERROR_CHARS).collect(),
     };
     std::fs::write(&args.report, report)
         .with_context(|| format!("failed to write {}", args.report.display()))?;
-    result.map(|_| ()).map_err(anyhow::Error::msg)
+    result.map(drop)
 }
 
 async fn restore(
     args: &RestoreArgs,
     children: &reaper::ChildRegistry,
-) -> Result<RestoreRecord, String> {
-    let format_error = |e: anyhow::Error| format!("{e:#}");
-    let volume = Volume::open(&args.volume).map_err(format_error)?;
+) -> anyhow::Result<RestoreRecord> {
+    let volume = Volume::open(&args.volume)?;
     let (mounted, request) = read_request(&args.restore)?;
     if volume.pgdata().exists() {
         info!("skipping the restore: the volume already contains data");
@@ -133,16 +136,16 @@ async fn restore(
     let selected = select_restorable_backup(&mounted, &keys, request.recovery_target).await?;
     check_database_matches(&selected.lineage, &request)?;
     let major = selected.lineage.postgres;
-    let programs = binaries::find(args.bin.as_deref(), Some(major), children).await?;
-    if programs.major != major {
-        return Err(format!(
+    let binaries = binaries::find(args.bin.as_deref(), Some(major), children).await?;
+    if binaries.major != major {
+        bail!(
             "the backup was taken with PostgreSQL {major}, but the image has PostgreSQL {}; set spec.postgres.image to a PostgreSQL \
              {major} image",
-            programs.major
-        ));
+            binaries.major
+        );
     }
     let tools = JobContext {
-        binaries: programs,
+        binaries,
         volume_root: args.volume.clone(),
         run_dir: args.run_dir.clone(),
         children: children.clone(),
@@ -210,15 +213,13 @@ async fn restore(
     };
     if !args.drill {
         provenance::write_provenance(&volume.staging_dir(), &request, &record)?;
-        volume
-            .write_state(RECORD_FILE, &record)
-            .map_err(format_error)?;
+        volume.write_state(RECORD_FILE, &record)?;
         let root = args.volume.clone();
-        let published = tokio::task::spawn_blocking(move || sync_and_publish(&root)).await;
-        let published = published
+        tokio::task::spawn_blocking(move || sync_and_publish(&root))
+            .await
             .map_err(std::io::Error::other)
-            .and_then(|result| result);
-        published.map_err(|e| format!("failed to finalize the restored data directory: {e}"))?;
+            .and_then(|result| result)
+            .context("failed to finalize the restored data directory")?;
     }
     Ok(record)
 }
@@ -231,18 +232,18 @@ async fn select_restorable_backup(
     mounted: &BackupSecret,
     keys: &Keyring,
     target: RecoveryTarget,
-) -> Result<SelectedBackup, String> {
+) -> anyhow::Result<SelectedBackup> {
     let started = Instant::now();
     loop {
         let selected = selection::select_backup(mounted, keys, target, None).await?;
         if target == RecoveryTarget::Latest
             && let Some(at) = selected.superseded_at
         {
-            return Err(format!(
+            bail!(
                 "the source store began a new backup lineage (a separate series of backups) at {at}. That lineage has no completed \
                  base backup, so commits after that time cannot be restored. To restore without them, set spec.restore.to.time to a \
                  time before {at}"
-            ));
+            );
         }
         let Some((from, to)) = selected.gap.filter(|_| target == RecoveryTarget::Latest) else {
             return Ok(selected);
@@ -252,15 +253,20 @@ async fn select_restorable_backup(
             tokio::time::sleep(WAL_GAP_POLL_INTERVAL).await;
             continue;
         }
-        let gap_time = selected.wal.last_write_time_before(from);
-        let gap_time = gap_time.map(|at| at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)"));
-        let gap_time = gap_time.map_or_else(String::new, |gap_time| gap_time.to_string());
+        let gap_time = selected
+            .wal
+            .last_write_time_before(from)
+            .map(|at| {
+                at.strftime(" (approximately %Y-%m-%d %H:%M:%S UTC)")
+                    .to_string()
+            })
+            .unwrap_or_default();
         let (from, to) = (format_lsn(from), format_lsn(to));
-        return Err(format!(
+        bail!(
             "the WAL archive has a gap from {from} to {to}, so commits after the start of the gap cannot be recovered; restore the \
              missing objects from object versions or a copy of the bucket. To discard those commits instead, set spec.restore.to to \
              {{type: LSN, lsn: {from}}}{gap_time}"
-        ));
+        );
     }
 }
 
@@ -268,7 +274,7 @@ async fn select_restorable_backup(
 fn check_database_matches(
     lineage: &LineageMetadata,
     request: &RestoreRequest,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let owners = lineage.owner.as_ref().zip(request.owner.as_ref());
     if lineage.database == request.database
         && owners.is_none_or(|(backup_owner, requested_owner)| backup_owner == requested_owner)
@@ -279,7 +285,7 @@ fn check_database_matches(
         .owner
         .as_ref()
         .map_or_else(String::new, |owner| format!(", owner: {owner}"));
-    Err(format!(
+    Err(anyhow!(
         "spec.database does not match the database in the backup; set it to {{name: {}{backup_owner}}} (the field can be changed until the restore \
          completes)",
         lineage.database
@@ -292,32 +298,31 @@ fn check_database_matches(
 async fn check_owner_exists(
     server: &RecoveredPostgres,
     request: &RestoreRequest,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Some(owner) = &request.owner else {
         return Ok(());
     };
-    let read_error = |e| format!("failed to read the owner of the restored database: {e:#}");
+    let read_error =
+        |e: anyhow::Error| e.context("failed to read the owner of the restored database");
     let connection =
-        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT);
-    let connection = connection.await.map_err(read_error)?;
+        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, "postgres", "", SQL_TIMEOUT)
+            .await
+            .map_err(read_error)?;
     let sql = "SELECT pg_get_userbyid(datdba)::text, EXISTS (SELECT FROM pg_roles WHERE rolname = $2::text::name) \
         FROM pg_database WHERE datname = $1::text::name";
     let found = connection
         .client
         .query_opt(sql, &[&request.database, owner])
-        .await;
-    let found = found.map_err(|e| read_error(redact_error(&e)))?;
+        .await
+        .map_err(|e| read_error(redact_error(&e)))?;
     let Some(row) = found else {
-        return Err(format!(
-            "database {} does not exist in the backup",
-            request.database
-        ));
+        bail!("database {} does not exist in the backup", request.database);
     };
     let role_exists = row.try_get(1).map_err(|e| read_error(redact_error(&e)))?;
     let actual_owner: String = row.try_get(0).map_err(|e| read_error(redact_error(&e)))?;
     match role_exists {
         true => Ok(()),
-        false => Err(format!(
+        false => Err(anyhow!(
             "role {owner} does not exist in the backup, where the database is owned by {actual_owner}; set spec.database.owner to {actual_owner} (the field \
              can be changed until the restore completes)"
         )),
@@ -348,7 +353,7 @@ impl RestoreContext<'_> {
         target: RecoveryTarget,
         pgdata: &Path,
         name: &str,
-    ) -> Result<(RecoveredPostgres, Duration), String> {
+    ) -> anyhow::Result<(RecoveredPostgres, Duration)> {
         let started = Instant::now();
         self.check_free_space(selected.base_backup.unpacked_bytes)?;
         let bucket = open_lineage(self.mounted, &selected.lineage_dir)?;
@@ -373,7 +378,7 @@ impl RestoreContext<'_> {
             && let Some((from, to)) = selected.gap
             && is_after_gap(target, from, server.last_commit)
         {
-            return Err(format!(
+            bail!(
                 "the recovery target cannot be reached, because the WAL archive has a gap from {} to {}; choose the last commit before \
                  the gap (spec.restore.to.time: {}) or a time after the next base backup",
                 format_lsn(from),
@@ -381,32 +386,32 @@ impl RestoreContext<'_> {
                 server
                     .last_commit
                     .map_or_else(|| "none".to_owned(), |at| at.to_string()),
-            ));
+            );
         }
         if server.ended_early
             && let Some(at) = selected.superseded_at
         {
-            return Err(format!(
+            bail!(
                 "the source store began a new backup lineage (a separate series of backups) at {at}. That lineage had no completed \
                  base backup by the recovery target; choose a time before {at} or after the first base backup of the new lineage",
-            ));
+            );
         }
         Ok((server, fetch_time))
     }
 
-    fn check_free_space(&self, bytes: u64) -> Result<(), String> {
+    fn check_free_space(&self, bytes: u64) -> anyhow::Result<()> {
         let (free, _) = self
             .volume
             .space()
-            .map_err(|e| format!("failed to read the free space of the volume: {e}"))?;
+            .context("failed to read the free space of the volume")?;
         // Allow for the WAL, whose size is bounded during recovery.
         let needed = bytes + bytes / 20 + (512 << 20).min(bytes);
         if free < needed {
-            return Err(format!(
+            bail!(
                 "the volume has {} MiB free, but the restore needs {} MiB; increase spec.storage.size",
                 free >> 20,
                 needed >> 20
-            ));
+            );
         }
         Ok(())
     }
@@ -424,42 +429,44 @@ fn is_after_gap(target: RecoveryTarget, gap_start: Lsn, last_commit: Option<Time
 }
 
 /// Opens the bucket, scoped to the lineage directory `dir`.
-fn open_lineage(mounted: &BackupSecret, dir: &str) -> Result<BackupBucket, String> {
-    let bucket = BackupBucket::open(&mounted.destination, &mounted.credentials);
-    let bucket = bucket.map_err(|e| format!("failed to open the bucket: {e}"))?;
+fn open_lineage(mounted: &BackupSecret, dir: &str) -> anyhow::Result<BackupBucket> {
+    let bucket = BackupBucket::open(&mounted.destination, &mounted.credentials)
+        .context("failed to open the bucket")?;
     Ok(bucket.with_subdir(dir))
 }
 
-fn read_request(dir: &Path) -> Result<(BackupSecret, RestoreRequest), String> {
+fn read_request(dir: &Path) -> anyhow::Result<(BackupSecret, RestoreRequest)> {
     let mounted = BackupSecret::read(dir)?
-        .ok_or("the mounted restore Secret does not specify a backup location")?;
-    let request = read_bounded(&dir.join(RESTORE_REQUEST_FILE), 1 << 20);
-    let request = request.map_err(|e| format!("failed to read {RESTORE_REQUEST_FILE}: {e}"))?;
-    let request = request.ok_or_else(|| {
-        format!("{RESTORE_REQUEST_FILE} is missing from the mounted restore Secret")
-    })?;
+        .context("the mounted restore Secret does not specify a backup location")?;
+    let request = read_bounded(&dir.join(RESTORE_REQUEST_FILE), 1 << 20)
+        .with_context(|| format!("failed to read {RESTORE_REQUEST_FILE}"))?
+        .with_context(|| {
+            format!("{RESTORE_REQUEST_FILE} is missing from the mounted restore Secret")
+        })?;
     let request = serde_json::from_slice(&request)
-        .map_err(|e| format!("failed to parse {RESTORE_REQUEST_FILE}: {e}"))?;
+        .with_context(|| format!("failed to parse {RESTORE_REQUEST_FILE}"))?;
     Ok((mounted, request))
 }
 
-fn read_keys(dir: &Path) -> Result<Keyring, String> {
-    let read_error = |e: std::io::Error| format!("failed to read the backup keys: {e}");
+fn read_keys(dir: &Path) -> anyhow::Result<Keyring> {
+    const READ_FAILED: &str = "failed to read the backup keys";
     let mut keys = Vec::new();
-    for entry in std::fs::read_dir(dir).map_err(read_error)? {
-        let path = entry.map_err(read_error)?.path();
+    for entry in std::fs::read_dir(dir).context(READ_FAILED)? {
+        let path = entry.context(READ_FAILED)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         // Skip the kubelet's hidden entries in the Secret volume.
         if name.starts_with('.') || !path.is_file() {
             continue;
         }
-        let text = read_bounded(&path, 64 << 10).map_err(read_error)?;
+        let text = read_bounded(&path, 64 << 10).context(READ_FAILED)?;
         let text = String::from_utf8(text.unwrap_or_default());
-        keys.push(text.map_err(|_| format!("backup key {name} is not valid UTF-8"))?);
+        keys.push(text.map_err(|_| anyhow!("backup key {name} is not valid UTF-8"))?);
     }
     if keys.is_empty() {
-        return Err("no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
-             spec.restore.keysSecretRef".to_owned());
+        bail!(
+            "no backup keys were found; check that the source store's Secret STORE-backup-keys exists, or correct \
+             spec.restore.keysSecretRef"
+        );
     }
-    Keyring::new(keys)
+    Ok(Keyring::new(keys)?)
 }

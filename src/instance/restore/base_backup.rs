@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow};
 use futures::StreamExt as _;
 use tokio::sync::mpsc;
 
@@ -33,7 +34,7 @@ pub async fn download_and_extract(
     backup: &BaseBackup,
     keys: &Arc<Keyring>,
     pgdata: &Path,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let (sender, receiver) = mpsc::channel(1);
     let (task_keys, task_pgdata) = (keys.clone(), pgdata.to_owned());
     let extracting = tokio::task::spawn_blocking(move || {
@@ -56,11 +57,10 @@ pub async fn download_and_extract(
         }
     }
     drop((sender, chunks));
-    let extracted = extracting
+    extracting
         .await
-        .map_err(|e| e.to_string())
-        .and_then(|backup| backup);
-    extracted.map_err(|reason| format!("base backup {id} {reason}"))?;
+        .unwrap_or_else(|e| Err(e.into()))
+        .map_err(|reason| anyhow!("base backup {id} {reason}"))?;
     verify(tools, pgdata).await
 }
 
@@ -85,8 +85,9 @@ impl Read for ChunkReader {
     }
 }
 
-fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> Result<(), String> {
-    let extract_error = |e: std::io::Error| format!("could not be extracted: {e}");
+/// Error messages have no subject: the caller puts the backup's name before them.
+fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> anyhow::Result<()> {
+    let extract_error = |e: std::io::Error| anyhow!("could not be extracted: {e}");
     tls::create_private_dir(pgdata).map_err(extract_error)?;
     let compressed = keys.decrypt(chunks)?;
     let tar = zstd::stream::read::Decoder::new(compressed).map_err(extract_error)?;
@@ -100,7 +101,7 @@ fn extract(chunks: ChunkReader, keys: &Keyring, pgdata: &Path) -> Result<(), Str
 }
 
 /// Checks all files against the backup manifest, if the image has `pg_verifybackup`.
-async fn verify(tools: &JobContext, pgdata: &Path) -> Result<(), String> {
+async fn verify(tools: &JobContext, pgdata: &Path) -> anyhow::Result<()> {
     let manifest = pgdata.join(MANIFEST_FILE);
     if !manifest.exists() {
         return Ok(());
@@ -114,5 +115,5 @@ async fn verify(tools: &JobContext, pgdata: &Path) -> Result<(), String> {
         run_tool(command, "pg_verifybackup", tools, None, Duration::MAX).await?;
     }
     // The manifest does not belong in PGDATA, and would soon be outdated.
-    std::fs::remove_file(&manifest).map_err(|e| format!("failed to remove {MANIFEST_FILE}: {e}"))
+    std::fs::remove_file(&manifest).with_context(|| format!("failed to remove {MANIFEST_FILE}"))
 }

@@ -4,17 +4,17 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, bail};
 use domicile_backup::bucket::BackupBucket;
+use domicile_shared::backoff::Backoff;
 
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-/// The backoff doubles until it exceeds this. The restore attempt then fails, and the next attempt
-/// starts over.
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(30));
+/// The attempts span about half a minute. The restore then fails, and starts over.
+const MAX_ATTEMPTS: u32 = 8;
 
 /// Like [`fetch_optional`], but fails if the object does not exist.
-pub async fn fetch(bucket: &BackupBucket, name: &str, max_bytes: usize) -> Result<Vec<u8>, String> {
-    let content = fetch_optional(bucket, name, max_bytes).await?;
-    content.ok_or_else(|| {
+pub async fn fetch(bucket: &BackupBucket, name: &str, max_bytes: usize) -> anyhow::Result<Vec<u8>> {
+    fetch_optional(bucket, name, max_bytes).await?.with_context(|| {
         format!(
             "object {name} is missing from the bucket; restore it from an object version or a copy of the bucket"
         )
@@ -27,16 +27,16 @@ pub async fn fetch_optional(
     bucket: &BackupBucket,
     name: &str,
     max_bytes: usize,
-) -> Result<Option<Vec<u8>>, String> {
-    let mut backoff = INITIAL_BACKOFF;
+) -> anyhow::Result<Option<Vec<u8>>> {
+    let mut attempt = 1;
     loop {
         match bucket.get(name, max_bytes).await {
             Ok(content) => return Ok(content),
-            Err(error) if backoff > MAX_BACKOFF => {
-                return Err(format!("failed to read {name} from the bucket: {error}"));
+            Err(error) if attempt == MAX_ATTEMPTS => {
+                bail!("failed to read {name} from the bucket: {error}");
             }
-            Err(_) => tokio::time::sleep(backoff).await,
+            Err(_) => tokio::time::sleep(RETRY_BACKOFF.delay_after(attempt)).await,
         }
-        backoff *= 2;
+        attempt += 1;
     }
 }

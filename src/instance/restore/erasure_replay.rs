@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
@@ -25,7 +26,7 @@ use super::schema::{
 };
 use super::selection::{MAX_CLOCK_SKEW, SelectedBackup};
 use super::tenants::{expand_request, group_by_schema};
-use super::{SQL_TIMEOUT, open_lineage};
+use super::{RESTORE_ROLE, SQL_TIMEOUT, open_lineage};
 use crate::postgres::session::{LocalConnection, redact_error};
 use crate::workflows::grants;
 use domicile_api::names::POSTGRES_PORT;
@@ -47,8 +48,6 @@ use domicile_shared::files::read_bounded;
 use domicile_shared::postgres::PgConnector;
 use domicile_shared::target_error::TargetError;
 
-/// The role that re-applies the erasures.
-pub const RESTORE_ROLE: &str = "domicile_restore";
 const MAX_JOURNAL_OBJECT_BYTES: usize = 256 << 20;
 /// Size limit for the object that holds the journal's highest object number.
 const MAX_WATERMARK_BYTES: usize = 1 << 10;
@@ -95,14 +94,14 @@ pub struct ErasureJournal {
 
 /// Reads the journal entries that the source store has not uploaded, for example because its
 /// backups were disabled. The operator obtains them from the source store.
-pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, String> {
+pub fn read_unarchived_entries(dir: &Path) -> anyhow::Result<Option<ErasureJournal>> {
     let content = read_bounded(&dir.join(UNARCHIVED_ROWS_FILE), 1 << 20);
-    let Some(rows) = content.map_err(|e| format!("failed to read {UNARCHIVED_ROWS_FILE}: {e}"))?
+    let Some(rows) = content.with_context(|| format!("failed to read {UNARCHIVED_ROWS_FILE}"))?
     else {
         return Ok(None);
     };
     let rows: JournalBatch = serde_json::from_slice(&rows)
-        .map_err(|_| format!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
+        .map_err(|_| anyhow!("failed to parse {UNARCHIVED_ROWS_FILE}"))?;
     Ok(Some(ErasureJournal {
         is_restored_lineage: false,
         object_numbers: BTreeSet::new(),
@@ -115,9 +114,9 @@ pub fn read_unarchived_entries(dir: &Path) -> Result<Option<ErasureJournal>, Str
 pub async fn read_journals(
     mounted: &BackupSecret,
     selected: &SelectedBackup,
-) -> Result<Vec<ErasureJournal>, String> {
-    let is_restored_lineage = std::iter::once((true, &selected.lineage_dir));
-    let lineages = is_restored_lineage.chain(selected.related_dirs.iter().map(|dir| (false, dir)));
+) -> anyhow::Result<Vec<ErasureJournal>> {
+    let lineages = std::iter::once((true, &selected.lineage_dir))
+        .chain(selected.related_dirs.iter().map(|dir| (false, dir)));
     // The restored database already has the entries from before the backup started, or has expired
     // them. Allow for clock skew.
     let since = selected.base_backup.begun_at.checked_sub(MAX_CLOCK_SKEW);
@@ -131,14 +130,17 @@ pub async fn read_journals(
         let watermark: Option<JournalWatermark> = watermark
             .map(|watermark| serde_json::from_slice(&watermark))
             .transpose()
-            .map_err(|e| format!("failed to parse {dir}{WATERMARK_FILE}: {e}"))?;
+            .with_context(|| format!("failed to parse {dir}{WATERMARK_FILE}"))?;
         // The objects up to an older watermark may have expired.
         let recent_watermark = watermark.filter(|watermark| watermark.at >= since);
-        let objects = bucket.list("erased/", "").await;
-        let objects = objects
-            .map_err(|e| format!("failed to list the erasure journal in the bucket: {e}"))?;
-        let object_numbers = objects.iter().filter_map(|o| parse_journal_number(&o.name));
-        let object_numbers = object_numbers.collect();
+        let objects = bucket
+            .list("erased/", "")
+            .await
+            .context("failed to list the erasure journal in the bucket")?;
+        let object_numbers = objects
+            .iter()
+            .filter_map(|o| parse_journal_number(&o.name))
+            .collect();
         let names = objects
             .into_iter()
             .filter(|object| {
@@ -149,8 +151,8 @@ pub async fn read_journals(
         let rows = futures::stream::iter(names).map(|name| async move {
             let bytes = fetch(bucket, &name, MAX_JOURNAL_OBJECT_BYTES).await?;
             let rows: JournalBatch = serde_json::from_slice(&bytes)
-                .map_err(|_| format!("failed to parse erasure journal object {name}"))?;
-            Ok::<_, String>(rows.rows)
+                .map_err(|_| anyhow!("failed to parse erasure journal object {name}"))?;
+            anyhow::Ok(rows.rows)
         });
         let rows: Vec<Vec<JournalRow>> = rows.buffered(FETCH_CONCURRENCY).try_collect().await?;
         journals.push(ErasureJournal {
@@ -170,16 +172,13 @@ impl ErasureReplay<'_> {
     /// Re-applies all erasures in `journals` that the restored database has not recorded.
     ///
     /// After an error, the store must not accept connections.
-    pub async fn run(&self, journals: Vec<ErasureJournal>) -> Result<ReplaySummary, String> {
-        let add_context = |reason: String| {
-            format!(
-                "erasure replay failed, so the restored store does not accept connections: {reason}"
-            )
-        };
-        Box::pin(self.replay(journals)).await.map_err(add_context)
+    pub async fn run(&self, journals: Vec<ErasureJournal>) -> anyhow::Result<ReplaySummary> {
+        Box::pin(self.replay(journals))
+            .await
+            .context("erasure replay failed, so the restored store does not accept connections")
     }
 
-    async fn replay(&self, journals: Vec<ErasureJournal>) -> Result<ReplaySummary, String> {
+    async fn replay(&self, journals: Vec<ErasureJournal>) -> anyhow::Result<ReplaySummary> {
         let connection = self.connect().await?;
         let client = &connection.client;
         let (applied, last_applied) = read_applied_erasures(client).await?;
@@ -198,10 +197,10 @@ impl ErasureReplay<'_> {
             if let Some(number) =
                 first_missing_object(&journal.object_numbers, applied, journal.last_number)
             {
-                return Err(format!(
+                bail!(
                     "erasure journal object {number} is missing from the bucket, so the list of data subjects to erase is incomplete; \
                      restore it from an object version or a copy of the bucket"
-                ));
+                );
             }
         }
         let rows = journals.into_iter().flat_map(|journal| journal.rows);
@@ -227,9 +226,10 @@ impl ErasureReplay<'_> {
         for (rules, subjects) in subjects.into_values() {
             summary.listed += subjects.len();
             let connector = self.connector(&prune_rules(rules, &tables));
-            let replayable = connector.replayable_rules().await;
-            let replayable =
-                replayable.map_err(|e| format!("failed to check the stored erasure rules: {e}"))?;
+            let replayable = connector
+                .replayable_rules()
+                .await
+                .context("failed to check the stored erasure rules")?;
             for (table, reason) in replayable.skipped {
                 warn!(%table, %reason, "skipping a stored erasure rule: rows of erased data subjects may remain in this table");
                 summary.skipped_rules.insert(table);
@@ -244,21 +244,21 @@ impl ErasureReplay<'_> {
         Ok(summary)
     }
 
-    async fn connect(&self) -> Result<LocalConnection, String> {
+    async fn connect(&self) -> anyhow::Result<LocalConnection> {
         let run_dir = &self.server.run_dir;
-        let connection =
-            LocalConnection::connect(run_dir, POSTGRES_PORT, self.database, "", SQL_TIMEOUT).await;
-        connection.map_err(|e| format!("failed to connect to database {}: {e:#}", self.database))
+        LocalConnection::connect(run_dir, POSTGRES_PORT, self.database, "", SQL_TIMEOUT)
+            .await
+            .with_context(|| format!("failed to connect to database {}", self.database))
     }
 
     fn decrypt_entries<'r>(
         &self,
         ciphertext: impl Iterator<Item = &'r Vec<u8>>,
-    ) -> Result<SubjectsByRules, String> {
+    ) -> anyhow::Result<SubjectsByRules> {
         let mut groups = SubjectsByRules::new();
         for ciphertext in ciphertext {
             let entry = ErasureJournalEntry::decrypt(self.keys, ciphertext)
-                .map_err(|reason| format!("an erasure journal entry {reason}; restore with all keys of the source store's Secret \
+                .map_err(|reason| anyhow!("an erasure journal entry {reason:#}; restore with all keys of the source store's Secret \
                      STORE-backup-keys"))?;
             let rules = serde_json::to_string(&entry.rules).unwrap_or_default();
             let group = groups.entry(rules).or_insert_with(|| {
@@ -276,7 +276,7 @@ impl ErasureReplay<'_> {
         &self,
         subjects: &SubjectsByRules,
         tables: &RestoredTables,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let absent = &self.request.absent_tables;
         let absent_tables: BTreeSet<_> = absent.iter().map(|name| split_name(name)).collect();
         let rules = subjects.values().flat_map(|(rules, _)| rules);
@@ -303,11 +303,11 @@ impl ErasureReplay<'_> {
                 .filter_map(|rule| Some((rule, missing_required_column(rule, rules, tables)?)))
         });
         if let Some((rule, column)) = required.next() {
-            return Err(format!(
+            bail!(
                 "table {} in the backup has no column {column}, which is needed to identify the rows of erased data subjects; choose a \
                  recovery target after that column was added",
                 rule.table
-            ));
+            );
         }
         if missing.is_empty() {
             return Ok(());
@@ -315,7 +315,7 @@ impl ErasureReplay<'_> {
         let more = missing.len().saturating_sub(MAX_NAMED_TABLES);
         let mut missing: Vec<String> = missing.into_iter().take(MAX_NAMED_TABLES).collect();
         missing.extend((more > 0).then(|| format!("and {more} more")));
-        Err(format!(
+        Err(anyhow!(
             "the erasure journal refers to tables or columns that are not in the backup: {}. If a table or column had a different name \
              at the recovery target, map it in spec.restore.renamed ({}: OLD_NAME). If a table did not exist yet, list it in \
              spec.restore.absentTables",
@@ -330,7 +330,7 @@ impl ErasureReplay<'_> {
         &self,
         subjects: &SubjectsByRules,
         in_backup: &RestoredTables,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let rules = subjects.values().flat_map(|(rules, _)| rules);
         let ruled_tables = rules.map(|rule| split_name(&rule.table)).collect();
         for (rules, subjects) in subjects.values() {
@@ -349,16 +349,16 @@ impl ErasureReplay<'_> {
                 if found {
                     let RenameCandidate {
                         missing,
-                        former_name: in_backup,
-                        qualified_name: place,
+                        former_name,
+                        qualified_name,
                         ..
                     } = candidate;
-                    return Err(format!(
-                        "data subjects were erased from table {missing}, which is not in the backup, but {place} in the backup has \
-                         rows that may belong to them. If {in_backup} is the former name of {missing}, set spec.restore.renamed to \
-                         {{{missing}: {in_backup}}}. If the two tables are unrelated and the rows must be kept, list {place} in \
+                    bail!(
+                        "data subjects were erased from table {missing}, which is not in the backup, but {qualified_name} in the backup has \
+                         rows that may belong to them. If {former_name} is the former name of {missing}, set spec.restore.renamed to \
+                         {{{missing}: {former_name}}}. If the two tables are unrelated and the rows must be kept, list {qualified_name} in \
                          spec.restore.unrelated"
-                    ));
+                    );
                 }
             }
         }
@@ -391,32 +391,31 @@ impl ErasureReplay<'_> {
         rules: &[TableErasure],
         identifier_sets: &BTreeSet<Identifiers>,
         tables: &RestoredTables,
-    ) -> Result<usize, String> {
+    ) -> anyhow::Result<usize> {
         let connector = self.connector(rules);
         let subjects: Vec<Subject<'_>> = identifier_sets
             .iter()
             .map(|identifiers| Subject { identifiers })
             .collect();
-        let erase_error = |e| format!("failed to re-apply erasures: {e}");
+        let erase_error = |e: TargetError| anyhow!("failed to re-apply erasures: {e}");
         let evidence = connector.erase(&subjects).await.map_err(erase_error)?;
         let evidence: Vec<Evidence> = evidence
             .into_iter()
             .collect::<Result<_, _>>()
             .map_err(erase_error)?;
         let execute = async |sql: String| {
-            let result = client.batch_execute(&sql).await;
-            result.map_err(|e| {
-                format!(
-                    "failed to refresh or vacuum a relation after re-applying erasures: {}",
-                    redact_error(&e)
-                )
-            })
+            client
+                .batch_execute(&sql)
+                .await
+                .map_err(|e| redact_error(&e))
+                .context("failed to refresh or vacuum a relation after re-applying erasures")
         };
         let ruled_tables: BTreeSet<_> = rules.iter().map(|rule| split_name(&rule.table)).collect();
         for table in &ruled_tables {
             // A materialized view holds its own copy of the rows.
             if tables.get(table).is_some_and(|table| table.kind == "m") {
-                execute(format!("REFRESH MATERIALIZED VIEW {}", quote_name(table))).await?;
+                let name = quote_name(&table.0, &table.1);
+                execute(format!("REFRESH MATERIALIZED VIEW {name}")).await?;
             }
         }
         let probed = connector
@@ -429,17 +428,18 @@ impl ErasureReplay<'_> {
                 Presence::Present => Ok(1),
                 Presence::Absent { .. } | Presence::NotDurable { .. } => Ok(0),
             });
-        let remaining: usize = remaining.sum::<Result<_, String>>()?;
+        let remaining: usize = remaining.sum::<anyhow::Result<_>>()?;
         if remaining > 0 {
-            return Err(format!(
+            bail!(
                 "{remaining} data subjects still have rows after their erasures were re-applied; check whether a trigger recreates the rows"
-            ));
+            );
         }
         let found = evidence.iter().filter(|e| e.found() == Some(true)).count();
         if found > 0 {
             for table in &ruled_tables {
                 if tables.get(table).is_some_and(|table| table.kind != "m") {
-                    execute(format!("VACUUM {}", quote_name(table))).await?;
+                    let name = quote_name(&table.0, &table.1);
+                    execute(format!("VACUUM {name}")).await?;
                 }
             }
         }
@@ -472,12 +472,9 @@ impl ErasureReplay<'_> {
 
 /// Returns the IDs of the erasures that the restored database has recorded, and the highest journal
 /// object number among them.
-async fn read_applied_erasures(client: &Client) -> Result<(BTreeSet<Uuid>, u64), String> {
-    let read_error = |e| {
-        format!(
-            "failed to read domicile.erased in the restored database: {}",
-            redact_error(&e)
-        )
+async fn read_applied_erasures(client: &Client) -> anyhow::Result<(BTreeSet<Uuid>, u64)> {
+    let read_error = |e: tokio_postgres::Error| {
+        redact_error(&e).context("failed to read domicile.erased in the restored database")
     };
     let journal_exists = "SELECT to_regclass('domicile.erased') IS NOT NULL";
     let journal_exists = client
@@ -505,12 +502,9 @@ async fn read_applied_erasures(client: &Client) -> Result<(BTreeSet<Uuid>, u64),
 async fn record_applied_erasures(
     client: &Client,
     entries: BTreeMap<Uuid, Vec<u8>>,
-) -> Result<(), String> {
-    let write_error = |e| {
-        format!(
-            "failed to record the re-applied erasures in domicile.erased: {}",
-            redact_error(&e)
-        )
+) -> anyhow::Result<()> {
+    let write_error = |e: tokio_postgres::Error| {
+        redact_error(&e).context("failed to record the re-applied erasures in domicile.erased")
     };
     let create_schema =
         "CREATE SCHEMA IF NOT EXISTS domicile; REVOKE ALL ON SCHEMA domicile FROM PUBLIC;";
@@ -536,29 +530,34 @@ async fn record_applied_erasures(
 }
 
 /// Creates [`RESTORE_ROLE`].
-async fn create_role(client: &Client, database: &str) -> Result<(), String> {
+async fn create_role(client: &Client, database: &str) -> anyhow::Result<()> {
     let sql = format!(
         "DROP ROLE IF EXISTS {RESTORE_ROLE}; \
          CREATE ROLE {RESTORE_ROLE} LOGIN BYPASSRLS IN ROLE pg_read_all_data, pg_write_all_data; \
          GRANT CONNECT ON DATABASE {} TO {RESTORE_ROLE};",
         escape_identifier(database)
     );
-    let result = client.batch_execute(&sql).await;
-    result.map_err(|e| format!("failed to create role {RESTORE_ROLE}: {}", redact_error(&e)))
+    client
+        .batch_execute(&sql)
+        .await
+        .map_err(|e| redact_error(&e))
+        .with_context(|| format!("failed to create role {RESTORE_ROLE}"))
 }
 
 /// Drops [`RESTORE_ROLE`].
-pub async fn drop_role(server: &RecoveredPostgres, database: &str) -> Result<(), String> {
-    let result = async {
-        let connection =
-            LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
-                .await?;
-        let sql = format!("DROP OWNED BY {RESTORE_ROLE}; DROP ROLE {RESTORE_ROLE};");
-        let result = connection.client.batch_execute(&sql).await;
-        result.map_err(|e| redact_error(&e))
-    };
-    let result: anyhow::Result<()> = result.await;
-    result.map_err(|e| format!("failed to drop role {RESTORE_ROLE}: {e:#}"))
+pub async fn drop_role(server: &RecoveredPostgres, database: &str) -> anyhow::Result<()> {
+    let drop_failed = || format!("failed to drop role {RESTORE_ROLE}");
+    let connection =
+        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
+            .await
+            .with_context(drop_failed)?;
+    let sql = format!("DROP OWNED BY {RESTORE_ROLE}; DROP ROLE {RESTORE_ROLE};");
+    connection
+        .client
+        .batch_execute(&sql)
+        .await
+        .map_err(|e| redact_error(&e))
+        .with_context(drop_failed)
 }
 
 /// Runs the user's restore checks. Fails unless each query returns a single row with the value
@@ -567,7 +566,7 @@ pub async fn run_checks(
     server: &RecoveredPostgres,
     database: &str,
     checks: &[String],
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     if checks.is_empty() {
         return Ok(());
     }
@@ -580,29 +579,22 @@ pub async fn run_checks(
     );
     for check in checks {
         // Use a new connection for each check, so that one check cannot affect the next.
-        let session = address
-            .connect_primary(SQL_TIMEOUT)
+        let session = address.connect_primary(SQL_TIMEOUT).await?;
+        session
+            .client
+            .batch_execute("BEGIN READ ONLY")
             .await
-            .map_err(|e| e.to_string())?;
-        let result = session.client.batch_execute("BEGIN READ ONLY").await;
-        result.map_err(|e| {
-            format!(
-                "failed to begin the transaction for a restore check: {}",
-                redact_error(&e)
-            )
-        })?;
-        let rows = session.client.query(check.as_str(), &[]).await;
-        let rows = rows.map_err(|e| {
-            format!(
-                "failed to run restore check `{check}`: {}",
-                redact_error(&e)
-            )
-        })?;
+            .map_err(|e| redact_error(&e))
+            .context("failed to begin the transaction for a restore check")?;
+        let rows = session
+            .client
+            .query(check.as_str(), &[])
+            .await
+            .map_err(|e| redact_error(&e))
+            .with_context(|| format!("failed to run restore check `{check}`"))?;
         let value = rows.first().and_then(|row| row.try_get::<_, bool>(0).ok());
         if rows.len() != 1 || value != Some(true) {
-            return Err(format!(
-                "restore check `{check}` did not return a single row with the value true"
-            ));
+            bail!("restore check `{check}` did not return a single row with the value true");
         }
     }
     Ok(())

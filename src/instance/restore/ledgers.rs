@@ -7,6 +7,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use postgres_protocol::escape::escape_identifier;
 use tracing::info;
 
@@ -31,26 +32,26 @@ const LIST_LEDGERS_SQL: &str =
 pub async fn source_had_ledgers(
     mounted: &BackupSecret,
     selected: &SelectedBackup,
-) -> Result<bool, String> {
+) -> anyhow::Result<bool> {
     for dir in std::iter::once(&selected.lineage_dir).chain(&selected.related_dirs) {
         let marker = open_lineage(mounted, dir)?
             .get(WORKFLOWS_MARKER_FILE, 1 << 10)
             .await;
-        if marker
-            .map_err(|e| format!("failed to read the backups: {e}"))?
-            .is_some()
-        {
+        if marker.context("failed to read the backups")?.is_some() {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-async fn list_workflows(server: &RecoveredPostgres) -> Result<Vec<String>, String> {
+async fn list_workflows(server: &RecoveredPostgres) -> anyhow::Result<Vec<String>> {
     let connection = connect(server, "postgres").await?;
-    let rows = connection.client.query(LIST_LEDGERS_SQL, &[]).await;
-    let rows =
-        rows.map_err(|e| format!("failed to list the ledger databases: {}", redact_error(&e)))?;
+    let rows = connection
+        .client
+        .query(LIST_LEDGERS_SQL, &[])
+        .await
+        .map_err(|e| redact_error(&e))
+        .context("failed to list the ledger databases")?;
     let names = rows
         .iter()
         .filter_map(|row| row.try_get::<_, String>(0).ok());
@@ -60,10 +61,10 @@ async fn list_workflows(server: &RecoveredPostgres) -> Result<Vec<String>, Strin
         .collect())
 }
 
-async fn connect(server: &RecoveredPostgres, database: &str) -> Result<LocalConnection, String> {
-    let connection =
-        LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT).await;
-    connection.map_err(|e| format!("failed to connect to the restored PostgreSQL server: {e:#}"))
+async fn connect(server: &RecoveredPostgres, database: &str) -> anyhow::Result<LocalConnection> {
+    LocalConnection::connect(&server.run_dir, POSTGRES_PORT, database, "", SQL_TIMEOUT)
+        .await
+        .context("failed to connect to the restored PostgreSQL server")
 }
 
 /// Replaces the ledgers on the `restored` server with their latest archived state.
@@ -71,7 +72,7 @@ pub async fn replace_with_latest(
     context: &RestoreContext<'_>,
     selected: &SelectedBackup,
     restored: &RecoveredPostgres,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     info!(
         "restoring a temporary second copy of the database with all archived WAL, to recover the privacy requests that were submitted \
          after the recovery target"
@@ -86,13 +87,13 @@ pub async fn replace_with_latest(
     )
     .await?;
     let dir = context.volume.root().join(OLD_DATA_DIR);
-    let temporary = context
+    let (mut temporary, _) = context
         .restore_into(&latest, RecoveryTarget::Latest, &dir, "ledgers")
-        .await;
-    let (mut temporary, _) = temporary.map_err(|reason| {
-        format!("failed to restore the temporary second copy of the database, from which the latest state of privacy requests is \
-            recovered: {reason}")
-    })?;
+        .await
+        .context(
+            "failed to restore the temporary second copy of the database, from which the latest \
+             state of privacy requests is recovered",
+        )?;
     let workflows = list_workflows(&temporary).await?;
     for workflow in &workflows {
         let file = dir.join("ledger.dump");
@@ -104,11 +105,11 @@ pub async fn replace_with_latest(
         );
     }
     temporary.stop().await?;
-    let removed = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
-    let removed = removed
+    tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir))
+        .await
         .map_err(std::io::Error::other)
-        .and_then(|result| result);
-    removed.map_err(|e| format!("failed to remove the temporary second copy of the database: {e}"))
+        .and_then(|result| result)
+        .context("failed to remove the temporary second copy of the database")
 }
 
 async fn dump_ledger(
@@ -116,11 +117,12 @@ async fn dump_ledger(
     source: &RecoveredPostgres,
     workflow: &str,
     file: &Path,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let mut command = binaries::command(&tools.binaries.dir, "pg_dump");
     command.arg("--format=custom").arg("--file").arg(file);
     add_connection_args(&mut command, source, &rights::database(workflow));
-    run_tool(command, "pg_dump", tools, None, Duration::MAX).await
+    run_tool(command, "pg_dump", tools, None, Duration::MAX).await?;
+    Ok(())
 }
 
 async fn restore_ledger(
@@ -128,18 +130,24 @@ async fn restore_ledger(
     target: &RecoveredPostgres,
     workflow: &str,
     file: &Path,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let connection = connect(target, "postgres").await?;
-    let restore_error =
-        |e: anyhow::Error| format!("failed to restore the ledger of workflow {workflow}: {e:#}");
+    let restore_error = |e: anyhow::Error| {
+        e.context(format!(
+            "failed to restore the ledger of workflow {workflow}"
+        ))
+    };
     // The workflow's roles may have been created after the recovery target.
     roles::ensure_roles_and_database(&connection.client, workflow)
         .await
         .map_err(restore_error)?;
     let name = escape_identifier(&rights::database(workflow));
     let drop_sql = format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)");
-    let dropped = connection.client.batch_execute(&drop_sql).await;
-    dropped.map_err(|e| restore_error(redact_error(&e)))?;
+    connection
+        .client
+        .batch_execute(&drop_sql)
+        .await
+        .map_err(|e| restore_error(redact_error(&e)))?;
     let mut command = binaries::command(&tools.binaries.dir, "pg_restore");
     command.args(["--create", "--exit-on-error"]);
     add_connection_args(&mut command, target, "postgres");

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use anyhow::{Context as _, anyhow};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_backup::base_backup::RecoveryTarget;
 use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata};
@@ -37,13 +38,12 @@ pub fn write_provenance(
     pgdata: &Path,
     request: &RestoreRequest,
     record: &RestoreRecord,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let (source, record) = (request.origin(), record.clone());
-    let json = serde_json::to_vec(&Provenance { by: source, record });
-    let result = json.map_err(std::io::Error::other);
-    let result =
-        result.and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600));
-    result.map_err(|e| format!("failed to write {PROVENANCE_FILE}: {e}"))
+    serde_json::to_vec(&Provenance { by: source, record })
+        .map_err(std::io::Error::other)
+        .and_then(|json| files::replace(&pgdata.join(PROVENANCE_FILE), &json, 0o600))
+        .with_context(|| format!("failed to write {PROVENANCE_FILE}"))
 }
 
 /// Returns the restore that created `pgdata`. Returns `None` if it was not restored, or was
@@ -63,23 +63,18 @@ fn read_provenance(pgdata: &Path) -> Option<Provenance> {
 /// # Errors
 /// Fails if `request` did not create that data. It is never overwritten, and must not be mistaken
 /// for the requested restore.
-pub fn existing_record(volume: &Volume, request: &RestoreRequest) -> Result<RestoreRecord, String> {
+pub fn existing_record(volume: &Volume, request: &RestoreRequest) -> anyhow::Result<RestoreRecord> {
     let requested = request.origin();
     let (source, record) = match read_provenance(&volume.pgdata()) {
         Some(provenance) => (Some(provenance.by), Some(provenance.record)),
-        None => (
-            None,
-            volume
-                .read_state(RECORD_FILE)
-                .map_err(|e| format!("{e:#}"))?,
-        ),
+        None => (None, volume.read_state(RECORD_FILE)?),
     };
     if let Some(record) = record.filter(|record| is_same_restore(record, source, &requested)) {
         return Ok(record);
     }
     let name = request.into.as_deref().unwrap_or_default();
     let (namespace, name) = name.split_once('/').unwrap_or_default();
-    Err(format!(
+    Err(anyhow!(
         "the volume contains data from a previous store with the same name, and a restore never overwrites existing data. To keep that \
          data, remove spec.restore. To replace it with the backup, delete the store and its PVCs (kubectl -n {namespace} delete pds \
          {name}; kubectl -n {namespace} delete pvc -l domicile.dev/store={name}) and apply the store again"
@@ -110,7 +105,7 @@ fn is_same_restore(
 pub async fn ensure_no_newer_backups(
     mounted: &BackupSecret,
     request: &RestoreRequest,
-) -> Result<(), String> {
+) -> anyhow::Result<()> {
     let Some(target_store) = &request.into else {
         return Ok(());
     };
@@ -133,7 +128,7 @@ pub async fn ensure_no_newer_backups(
         true => "omit spec.restore.to".to_owned(),
         false => format!("set spec.restore.store to {name} and omit spec.restore.to"),
     };
-    Err(format!(
+    Err(anyhow!(
         "store {target_store} was restored with the same spec.restore before, and then wrote its own backups until {}. To restore \
          those newer backups, {remedy}. To restore the backup of {} again, give the new store a different name",
         last_archived.strftime("%Y-%m-%d %H:%M UTC"),
@@ -146,13 +141,13 @@ pub async fn ensure_no_newer_backups(
 async fn last_archive_time(
     own_location: &BackupSecret,
     requested: &RestoreOrigin,
-) -> Result<Option<Timestamp>, String> {
-    let read_error = |e| format!("failed to read this store's own backups: {e}");
+) -> anyhow::Result<Option<Timestamp>> {
+    const READ_FAILED: &str = "failed to read this store's own backups";
     let mut last_archived = None;
     for lineage_dir in open_lineage(own_location, "")?
         .list_dirs("")
         .await
-        .map_err(read_error)?
+        .context(READ_FAILED)?
     {
         if layout::parse_lineage_term(&lineage_dir, None).is_none() {
             continue;
@@ -168,7 +163,7 @@ async fn last_archive_time(
         if backups.is_empty() {
             continue;
         }
-        let wal_objects = bucket.list("wal/", "").await.map_err(read_error)?;
+        let wal_objects = bucket.list("wal/", "").await.context(READ_FAILED)?;
         last_archived = wal_objects
             .iter()
             .map(|object| object.last_modified)

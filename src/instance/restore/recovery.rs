@@ -10,13 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use tracing::info;
 
-use super::SQL_TIMEOUT;
-use super::erasure_replay::RESTORE_ROLE;
 use super::wal_server::{WalServer, WalSource};
+use super::{RESTORE_ROLE, SQL_TIMEOUT};
 use crate::postgres::hba;
 use crate::postgres::jobs::JobContext;
 use crate::postgres::logs::LogEvents;
@@ -25,7 +24,7 @@ use crate::postgres::session::LocalConnection;
 use crate::postgres::{binaries, settings};
 use domicile_api::names::{POSTGRES_PORT, SUPERUSER};
 use domicile_backup::base_backup::RecoveryTarget;
-use domicile_backup::layout::format_lsn;
+use domicile_shared::lsn::format_lsn;
 use domicile_shared::{files, tls};
 
 /// Interval between checks whether recovery has finished.
@@ -63,7 +62,7 @@ pub async fn recover(
     run_dir: &Path,
     source: WalSource,
     recovery_target: RecoveryTarget,
-) -> Result<RecoveredPostgres, String> {
+) -> anyhow::Result<RecoveredPostgres> {
     Box::pin(run_recovery(
         tools,
         pgdata,
@@ -72,7 +71,7 @@ pub async fn recover(
         recovery_target,
     ))
     .await
-    .map_err(|e| format!("WAL recovery failed: {e:#}"))
+    .context("WAL recovery failed")
 }
 
 async fn run_recovery(
@@ -97,8 +96,7 @@ async fn run_recovery(
     let timeline = source.wal.latest_timeline();
     let wal_server = WalServer::serve(source, run_dir, pgdata)?;
     let minimum_settings =
-        binaries::control_settings(&tools.binaries, pgdata, &tools.children).await;
-    let minimum_settings = minimum_settings.map_err(anyhow::Error::msg)?;
+        binaries::control_settings(&tools.binaries, pgdata, &tools.children).await?;
     let minimum_settings =
         settings::raised_parameters(&std::collections::BTreeMap::new(), &minimum_settings);
     let mut ended_early = false;
@@ -116,13 +114,13 @@ async fn run_recovery(
         )?;
         match start_and_wait(tools, pgdata, run_dir).await? {
             Ok(postmaster) => break postmaster,
-            Err(reason) if !ended_early && reason.contains(TARGET_NOT_REACHED_MESSAGE) => {
+            Err(exit) if !ended_early && exit.message.contains(TARGET_NOT_REACHED_MESSAGE) => {
                 info!(
                     "the WAL archive ends before the recovery target; replaying all available WAL"
                 );
                 ended_early = true;
             }
-            Err(reason) => anyhow::bail!(wal_server.last_error().unwrap_or(reason)),
+            Err(exit) => bail!(wal_server.last_error().unwrap_or(exit.message)),
         }
     };
     let connection =
@@ -141,13 +139,19 @@ async fn run_recovery(
     })
 }
 
-/// Starts PostgreSQL and waits until it accepts writes. If it exits first, the inner result holds
-/// its fatal error message.
+/// PostgreSQL exited before it accepted writes.
+struct EarlyExitError {
+    /// Its last fatal log message, or else its exit status.
+    message: String,
+}
+
+/// Starts PostgreSQL and waits until it accepts writes. The outer error means that it could not be
+/// started.
 async fn start_and_wait(
     tools: &JobContext,
     pgdata: &Path,
     run_dir: &Path,
-) -> anyhow::Result<Result<Postmaster, String>> {
+) -> anyhow::Result<Result<Postmaster, EarlyExitError>> {
     let log_events = Arc::new(LogEvents::default());
     let mode = RunMode::Bootstrap;
     let mut postmaster = Postmaster::start(
@@ -168,10 +172,10 @@ async fn start_and_wait(
             };
             let _ = tokio::time::timeout(FATAL_MESSAGE_TIMEOUT, fatal_logged).await;
             let status = status.map_or_else(String::new, |status| format!(" ({status})"));
-            let reason = log_events.last_fatal();
-            return Ok(Err(
-                reason.unwrap_or_else(|| format!("PostgreSQL ended{status}"))
-            ));
+            let message = log_events
+                .last_fatal()
+                .unwrap_or_else(|| format!("PostgreSQL ended{status}"));
+            return Ok(Err(EarlyExitError { message }));
         }
         if postmaster::accepts_writes(pgdata, pid) {
             return Ok(Ok(postmaster));
@@ -263,22 +267,20 @@ fn render_config(
 impl RecoveredPostgres {
     /// Shuts the server down cleanly and restores `postgresql.auto.conf`, which leaves a complete
     /// data directory.
-    pub async fn stop(&mut self) -> Result<(), String> {
+    pub async fn stop(&mut self) -> anyhow::Result<()> {
         self.postmaster.stop(ShutdownMode::Fast);
         let exit = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.postmaster.wait_for_exit()).await;
         match exit {
             Ok(Some(status)) if status.success() => {}
             Ok(status) => {
                 let status = status.map_or_else(String::new, |status| status.to_string());
-                return Err(format!(
-                    "the restored PostgreSQL server did not shut down cleanly: {status}"
-                ));
+                bail!("the restored PostgreSQL server did not shut down cleanly: {status}");
             }
             Err(_) => {
-                return Err(format!(
+                bail!(
                     "timed out after {}s waiting for the restored PostgreSQL server to shut down",
                     SHUTDOWN_TIMEOUT.as_secs()
-                ));
+                );
             }
         }
         files::replace(
@@ -286,6 +288,6 @@ impl RecoveredPostgres {
             &self.saved_auto_conf,
             0o600,
         )
-        .map_err(|e| format!("failed to write {AUTO_CONF_FILE}: {e}"))
+        .with_context(|| format!("failed to write {AUTO_CONF_FILE}"))
     }
 }

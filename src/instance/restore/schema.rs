@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::{Context as _, anyhow};
 use postgres_protocol::escape::escape_identifier;
 use tokio_postgres::Client;
 
@@ -60,7 +61,7 @@ pub fn split_name(name: &str) -> (String, String) {
 
 /// Returns the quoted, schema-qualified name for use in SQL.
 #[must_use]
-pub fn quote_name((schema, table): &(String, String)) -> String {
+pub fn quote_name(schema: &str, table: &str) -> String {
     format!("{}.{}", escape_identifier(schema), escape_identifier(table))
 }
 
@@ -234,7 +235,7 @@ pub fn find_rename_candidates(
                 let has_columns = required_columns().all(|column| table.columns.contains(column));
                 let excluded = ruled_tables.contains(name) || unrelated_tables.contains(name);
                 let is_system = SYSTEM_SCHEMAS.contains(&name.0.as_str());
-                let candidate_name = format_name(name);
+                let candidate_name = table_name::join(DEFAULT_SCHEMA, &name.0, &name.1);
                 (has_rows && has_columns && !excluded && !is_system).then(|| RenameCandidate {
                     missing: rule.table.clone(),
                     rule: (!rule.columns.is_empty()).then(|| TableErasure {
@@ -305,13 +306,8 @@ fn column_rename_candidates(
         .collect()
 }
 
-/// Formats a table name as rules write it.
-fn format_name((schema, table): &(String, String)) -> String {
-    table_name::join(DEFAULT_SCHEMA, schema, table)
-}
-
 /// Reads all relations and their columns from the catalog.
-pub async fn read_tables(client: &Client) -> Result<RestoredTables, String> {
+pub async fn read_tables(client: &Client) -> anyhow::Result<RestoredTables> {
     let sql = "SELECT n.nspname::text, c.relname::text, c.relkind::text, \
          ARRAY(SELECT a.attname::text FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped), \
          c.relispartition, \
@@ -319,13 +315,11 @@ pub async fn read_tables(client: &Client) -> Result<RestoredTables, String> {
            WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped AND (t.typcategory = 'S' OR t.typname = 'uuid' OR EXISTS (\
              SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique AND i.indnkeyatts = 1 AND i.indkey[0] = a.attnum))) \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'm', 'v', 'f')";
-    let rows = client.query(sql, &[]).await;
-    let rows = rows.map_err(|e| {
-        format!(
-            "failed to list the tables of the restored database: {}",
-            redact_error(&e)
-        )
-    })?;
+    let rows = client
+        .query(sql, &[])
+        .await
+        .map_err(|e| redact_error(&e))
+        .context("failed to list the tables of the restored database")?;
     let tables = rows.iter().map(|row| {
         let name = (row.try_get(0)?, row.try_get(1)?);
         let columns: Vec<String> = row.try_get(3)?;
@@ -339,7 +333,7 @@ pub async fn read_tables(client: &Client) -> Result<RestoredTables, String> {
         Ok((name, table))
     });
     let tables: Result<_, tokio_postgres::Error> = tables.collect();
-    tables.map_err(|_| "failed to decode the table list of the restored database".to_owned())
+    tables.map_err(|_| anyhow!("failed to decode the table list of the restored database"))
 }
 
 #[cfg(test)]

@@ -9,15 +9,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::{Context as _, anyhow, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
 use jiff::{SignedDuration, Timestamp};
 
 use super::open_lineage;
 use domicile_backup::base_backup::{self, BaseBackup, RecoveryTarget};
 use domicile_backup::bucket::BackupBucket;
-use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata, Lsn, key_suffix};
+use domicile_backup::layout::{self, LINEAGE_FILE, LineageMetadata, key_suffix};
 use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::wal_index::WalIndex;
+use domicile_failover::Lsn;
 use domicile_shared::encryption::Keyring;
 
 const MAX_METADATA_BYTES: usize = 64 << 10;
@@ -25,6 +27,7 @@ const MAX_METADATA_BYTES: usize = 64 << 10;
 pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 /// Number of metadata objects fetched concurrently.
 const FETCH_CONCURRENCY: usize = 8;
+const READ_FAILED: &str = "failed to read the backups";
 
 /// The lineage and base backup that a restore starts from.
 pub struct SelectedBackup {
@@ -87,8 +90,7 @@ pub async fn select_backup(
     keys: &Keyring,
     target: RecoveryTarget,
     system_identifier: Option<&str>,
-) -> Result<SelectedBackup, String> {
-    let read_error = |e| format!("failed to read the backups: {e}");
+) -> anyhow::Result<SelectedBackup> {
     let key_ids: BTreeSet<String> = keys
         .public_keys()
         .map(|key| key_suffix(&key).to_owned())
@@ -99,7 +101,7 @@ pub async fn select_backup(
     let mut undecryptable = 0;
     let store_bucket = open_lineage(mounted, "")?;
     let mut lineages = Vec::new();
-    for dir in store_bucket.list_dirs("").await.map_err(read_error)? {
+    for dir in store_bucket.list_dirs("").await.context(READ_FAILED)? {
         if layout::parse_lineage_term(&dir, None).is_none() {
             continue;
         }
@@ -107,16 +109,16 @@ pub async fn select_backup(
         let Some(metadata) = bucket
             .get(LINEAGE_FILE, MAX_METADATA_BYTES)
             .await
-            .map_err(read_error)?
+            .context(READ_FAILED)?
         else {
             continue;
         };
         let metadata: LineageMetadata = serde_json::from_slice(&metadata)
-            .map_err(|e| format!("failed to parse {dir}{LINEAGE_FILE}: {e}"))?;
+            .with_context(|| format!("failed to parse {dir}{LINEAGE_FILE}"))?;
         if system_identifier.is_some_and(|identifier| identifier != metadata.system_identifier) {
             continue;
         }
-        let wal = bucket.list("wal/", "").await.map_err(read_error)?;
+        let wal = bucket.list("wal/", "").await.context(READ_FAILED)?;
         let wal = WalIndex::new(&wal, metadata.segment_bytes);
         let mut backups = list_completed_backups(&bucket).await?;
         backups.retain(|backup| has_required_wal(backup, &wal));
@@ -133,11 +135,14 @@ pub async fn select_backup(
     if target == RecoveryTarget::Latest
         && let Some(message) = describe_ambiguity(&lineages)
     {
-        return Err(message);
+        bail!(message);
     }
     let Some((index, backup)) = choose_lineage(&lineages, target) else {
-        let earliest = lineages.iter().flat_map(|lineage| &lineage.backups);
-        let earliest = earliest.map(|backup| backup.finished_at).min();
+        let earliest = lineages
+            .iter()
+            .flat_map(|lineage| &lineage.backups)
+            .map(|backup| backup.finished_at)
+            .min();
         let reason = match earliest {
             None if undecryptable > 0 => "no base backup can be decrypted".to_owned(),
             None => format!(
@@ -149,8 +154,8 @@ pub async fn select_backup(
             ),
         };
         return Err(match undecryptable {
-            0 => reason,
-            _ => format!(
+            0 => anyhow!(reason),
+            _ => anyhow!(
                 "{reason}. {undecryptable} base backup(s) in {} are encrypted with keys that were not provided; restore with all keys of the \
                  source store's Secret STORE-backup-keys",
                 mounted.destination.folder
@@ -239,16 +244,15 @@ fn next_lineage_start(
 }
 
 /// Returns the completed base backups of a lineage.
-pub async fn list_completed_backups(bucket: &BackupBucket) -> Result<Vec<BaseBackup>, String> {
-    let objects = bucket.list("base/", "").await;
-    let objects = objects.map_err(|e| format!("failed to read the backups: {e}"))?;
+pub async fn list_completed_backups(bucket: &BackupBucket) -> anyhow::Result<Vec<BaseBackup>> {
+    let objects = bucket.list("base/", "").await.context(READ_FAILED)?;
     let marker_names = objects
         .into_iter()
         .map(|object| object.name)
         .filter(|name| name.ends_with(&format!("/{}", layout::BACKUP_METADATA_FILE)));
     let fetches = futures::stream::iter(marker_names).map(|name| async move {
         let bytes = super::download::fetch(bucket, &name, MAX_METADATA_BYTES).await?;
-        serde_json::from_slice(&bytes).map_err(|e| format!("failed to parse {name}: {e}"))
+        serde_json::from_slice(&bytes).with_context(|| format!("failed to parse {name}"))
     });
     fetches.buffered(FETCH_CONCURRENCY).try_collect().await
 }

@@ -16,8 +16,9 @@ const ENABLED_SUBSCRIPTIONS_SQL: &str = "SELECT d.datname::text, s.subname::text
     WHERE s.subenabled ORDER BY 1, 2";
 
 /// Disables all subscriptions in all databases.
-pub async fn disable_all(server: &RecoveredPostgres) -> Result<(), String> {
-    let disable_error = |e| format!("failed to disable logical replication subscriptions: {e:#}");
+pub async fn disable_all(server: &RecoveredPostgres) -> anyhow::Result<()> {
+    let disable_error =
+        |e: anyhow::Error| e.context("failed to disable logical replication subscriptions");
     let connect = |database: String| async move {
         LocalConnection::connect(&server.run_dir, POSTGRES_PORT, &database, "", SQL_TIMEOUT).await
     };
@@ -36,8 +37,11 @@ pub async fn disable_all(server: &RecoveredPostgres) -> Result<(), String> {
         let (database, name): (String, String) = (text(0)?, text(1)?);
         let connection = connect(database.clone()).await.map_err(disable_error)?;
         let sql = format!("ALTER SUBSCRIPTION {} DISABLE", escape_identifier(&name));
-        let result = connection.client.batch_execute(&sql).await;
-        result.map_err(|e| disable_error(redact_error(&e)))?;
+        connection
+            .client
+            .batch_execute(&sql)
+            .await
+            .map_err(|e| disable_error(redact_error(&e)))?;
         info!(
             database,
             name,

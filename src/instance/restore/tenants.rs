@@ -1,7 +1,7 @@
 //! Resolves schema patterns against a restored backup.
 //!
-//! The erasure journal stores rules with their patterns. They are expanded for the backup's tenants, which may include some that were
-//! dropped before the erasure.
+//! The erasure journal stores rules with their patterns. They are expanded for the backup's
+//! tenants, which may include some that were dropped before the erasure.
 
 use super::schema::RestoredTables;
 use domicile_api::schema_pattern::{SchemaPattern, qualify};

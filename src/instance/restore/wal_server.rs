@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use anyhow::{Context as _, anyhow, bail};
 use nix::sys::stat::Mode;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::unix::pipe;
@@ -106,7 +107,7 @@ impl WalServer {
     }
 }
 
-type FetchTask = AbortOnDropHandle<Result<Vec<u8>, String>>;
+type FetchTask = AbortOnDropHandle<anyhow::Result<Vec<u8>>>;
 
 struct ServerTask {
     source: WalSource,
@@ -127,7 +128,8 @@ impl ServerTask {
             let code = match self.restore_file(file, path).await {
                 Ok(true) => EXIT_RESTORED,
                 Ok(false) => EXIT_NOT_FOUND,
-                Err(reason) => {
+                Err(error) => {
+                    let reason = format!("{error:#}");
                     warn!(error = %reason, "failed to restore a WAL file from the archive during recovery");
                     let last_error = self.last_error.lock();
                     *last_error.unwrap_or_else(PoisonError::into_inner) = Some(reason);
@@ -145,7 +147,7 @@ impl ServerTask {
     }
 
     /// Writes the WAL file `file` to `path`. Returns false if the archive does not have it.
-    async fn restore_file(&mut self, file: &str, path: &str) -> Result<bool, String> {
+    async fn restore_file(&mut self, file: &str, path: &str) -> anyhow::Result<bool> {
         let Some(object) = self.source.wal.find(file).cloned() else {
             return Ok(false);
         };
@@ -155,10 +157,11 @@ impl ServerTask {
         if let Some((_, number)) = position {
             self.prefetch_after(number);
         }
-        let plaintext = task.await.map_err(|e| e.to_string())??;
+        let plaintext = task.await??;
         let path = self.pgdata.join(path);
-        let written = tokio::fs::write(&path, plaintext).await;
-        written.map_err(|e| format!("failed to write {}: {e}", path.display()))?;
+        tokio::fs::write(&path, plaintext)
+            .await
+            .with_context(|| format!("failed to write {}", path.display()))?;
         Ok(true)
     }
 
@@ -169,15 +172,15 @@ impl ServerTask {
         // Files other than segments are timeline histories, which have no fixed size.
         let expected_size = parse_segment_name(file, segment_bytes).map(|_| segment_bytes);
         let download = async move {
-            let _permit = permits.acquire_owned().await.map_err(|e| e.to_string())?;
+            let _permit = permits.acquire_owned().await?;
             let max_bytes = usize::try_from(segment_bytes).unwrap_or(usize::MAX);
             // Incompressible data grows slightly.
             let max_encrypted_bytes = max_bytes.saturating_mul(2);
             let (object, ciphertext) =
                 match fetch_optional(&bucket, &object.name(), max_encrypted_bytes).await? {
                     Some(ciphertext) => (object, ciphertext),
-                    // The source store is still running, and has replaced this partial segment with a
-                    // longer one.
+                    // The source store is still running, and has replaced this partial segment with
+                    // a longer one.
                     None => {
                         let replacement =
                             find_current_object(&bucket, &object, segment_bytes).await?;
@@ -187,8 +190,7 @@ impl ServerTask {
                     }
                 };
             let decode = move || decode_wal_file(&keys, &ciphertext, &object, expected_size);
-            let decoded = tokio::task::spawn_blocking(decode).await;
-            decoded.map_err(|e| e.to_string())?
+            tokio::task::spawn_blocking(decode).await?
         };
         AbortOnDropHandle::new(tokio::spawn(download))
     }
@@ -222,9 +224,11 @@ async fn find_current_object(
     bucket: &BackupBucket,
     replaced: &WalObject,
     segment_bytes: u64,
-) -> Result<WalObject, String> {
-    let objects = bucket.list("wal/", "").await;
-    let objects = objects.map_err(|e| format!("failed to list the WAL archive: {e}"))?;
+) -> anyhow::Result<WalObject> {
+    let objects = bucket
+        .list("wal/", "")
+        .await
+        .context("failed to list the WAL archive")?;
     let found = WalIndex::new(&objects, segment_bytes)
         .find(&replaced.file)
         .cloned();
@@ -238,16 +242,14 @@ fn decode_wal_file(
     ciphertext: &[u8],
     object: &WalObject,
     segment_bytes: Option<u64>,
-) -> Result<Vec<u8>, String> {
+) -> anyhow::Result<Vec<u8>> {
     let name = object.name();
     let max_bytes = usize::try_from(segment_bytes.unwrap_or(1 << 20)).unwrap_or(usize::MAX);
     let mut plaintext = decrypt_and_decompress(keys, ciphertext, max_bytes)
-        .map_err(|reason| format!("archived WAL file {name} {reason}"))?;
+        .map_err(|reason| anyhow!("archived WAL file {name} {reason}"))?;
     if segment_bytes.is_some() && plaintext.len() != max_bytes {
         if object.partial_len.is_none() {
-            return Err(format!(
-                "archived WAL file {name} is shorter than a WAL segment"
-            ));
+            bail!("archived WAL file {name} is shorter than a WAL segment");
         }
         plaintext.resize(max_bytes, 0);
     }
