@@ -4,6 +4,7 @@
 //! - `lineage`: selects the backup lineage that this WAL continues, or starts a new one
 //! - `durable_lsn`: the LSN up to which WAL survives any failover
 //! - `wal_uploader`: uploads WAL from the primary
+//! - `slot`: the replication slot that retains unarchived WAL
 //! - `standby`: retains unarchived WAL on a standby, which may have to upload it after a promotion
 //! - `base_backup`, `erasure_journal`: upload base backups and the erasure journal
 //! - `memory`: limits the archiver's share of the container's memory
@@ -24,6 +25,8 @@ mod wal_uploader;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use anyhow::{Context as _, anyhow};
+use futures::FutureExt as _;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
@@ -33,6 +36,9 @@ use self::standby::ArchiveTracker;
 use self::wal_uploader::WalUploader;
 use crate::postgres::session::Session;
 use domicile_backup::mounted_secret::BackupSecret;
+use domicile_failover::Lsn;
+use domicile_shared::backoff::Backoff;
+use domicile_shared::lsn::parse_lsn;
 
 pub use self::slot::ARCHIVE_SLOT_NAME;
 
@@ -58,11 +64,10 @@ pub struct ArchiveArgs {
 
 /// Loop interval while there are no errors.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// Delay after the first failure. It doubles with each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// Delay after the first failed base backup. It doubles with each further failure.
-const BASE_BACKUP_INITIAL_BACKOFF: Duration = Duration::from_secs(60);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+/// The delays are long because each attempt uploads everything again, and some failures are
+/// permanent, such as a corrupt page.
+const BASE_BACKUP_BACKOFF: Backoff = Backoff::new(Duration::from_mins(1), Duration::from_mins(256));
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the archiver until backups are disabled. Errors are reported to the manager and retried,
@@ -75,14 +80,16 @@ pub async fn run(args: ArchiveArgs) -> anyhow::Result<()> {
         assignment: None,
         base_backup: None,
         state: ArchiverStatus::default(),
-        failures: 0,
+        backoff: RETRY_BACKOFF,
     };
     loop {
         let destination = match BackupSecret::read(&archiver.args.backup) {
             Ok(Some(destination)) => destination,
             Ok(None) => return Ok(()),
             Err(error) => {
-                archiver.record_failure_and_back_off(&error).await;
+                archiver
+                    .record_failure_and_back_off(&error.to_string())
+                    .await;
                 continue;
             }
         };
@@ -110,7 +117,7 @@ struct Archiver {
     assignment: Option<Assignment>,
     base_backup: Option<BaseBackupJob>,
     state: ArchiverStatus,
-    failures: u32,
+    backoff: Backoff,
 }
 
 /// The archiver's current work, and the conditions under which it began. The work restarts when any
@@ -130,9 +137,9 @@ enum RoleWorker {
 /// A running or finished base backup.
 struct BaseBackupJob {
     id: String,
-    task: Option<AbortOnDropHandle<Result<(), String>>>,
+    task: Option<AbortOnDropHandle<anyhow::Result<()>>>,
     retry_at: Option<Instant>,
-    failures: u32,
+    backoff: Backoff,
 }
 
 impl Archiver {
@@ -180,10 +187,15 @@ impl Archiver {
             RoleWorker::Primary(uploaders) => {
                 let (uploader, journal) = &mut **uploaders;
                 uploader.upload_pending(session, &mut self.state).await?;
-                let socket = (self.args.run_dir.as_path(), self.args.port);
                 let oldest_day = destination.destination.oldest_day.as_deref();
                 journal
-                    .upload_pending(uploader.bucket(), socket, &directive.database, oldest_day)
+                    .upload_pending(
+                        uploader.bucket(),
+                        &self.args.run_dir,
+                        self.args.port,
+                        &directive.database,
+                        oldest_day,
+                    )
                     .await?;
             }
             RoleWorker::Standby(tracker) => {
@@ -207,7 +219,7 @@ impl Archiver {
                 id: id.clone(),
                 task: None,
                 retry_at: None,
-                failures: 0,
+                backoff: BASE_BACKUP_BACKOFF,
             });
             self.state.base = Some(BaseBackupStatus::Running { id: id.clone() });
         }
@@ -215,11 +227,9 @@ impl Archiver {
             return;
         };
         if let Some(task) = job.task.take_if(|task| task.is_finished()) {
-            use futures::FutureExt as _;
-            let joined = task.now_or_never();
-            let result = match joined {
+            let result = match task.now_or_never() {
                 Some(Ok(result)) => result,
-                Some(Err(e)) => Err(format!("the base backup task exited unexpectedly: {e}")),
+                Some(Err(e)) => Err(anyhow!("the base backup task exited unexpectedly: {e}")),
                 None => return,
             };
             self.state.base = Some(match result {
@@ -228,13 +238,9 @@ impl Archiver {
                     BaseBackupStatus::Done { id: id.clone() }
                 }
                 Err(error) => {
+                    let error = format!("{error:#}");
                     warn!(backup = job.id, error = %error, "base backup failed");
-                    // Each attempt uploads everything again, and some failures are permanent, such
-                    // as a corrupt page.
-                    let backoff =
-                        BASE_BACKUP_INITIAL_BACKOFF.saturating_mul(1 << job.failures.min(8));
-                    job.failures = job.failures.saturating_add(1);
-                    job.retry_at = Some(Instant::now() + backoff);
+                    job.retry_at = Some(Instant::now() + job.backoff.next_delay());
                     let id = id.clone();
                     BaseBackupStatus::Failed { id, error }
                 }
@@ -251,23 +257,20 @@ impl Archiver {
     }
 
     fn record_success(&mut self) {
-        self.failures = 0;
+        self.backoff.reset();
         self.state.error = None;
     }
 
     async fn record_failure_and_back_off(&mut self, error: &str) {
-        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(8));
-        let backoff = backoff.min(MAX_BACKOFF);
         if self.state.error.as_deref() != Some(error) {
             warn!(error = %error, "WAL archiving failed");
         }
-        self.failures = self.failures.saturating_add(1);
         self.state.error = Some(error.to_owned());
         // The failed step may be half done, so the next attempt starts from scratch.
         self.assignment = None;
         self.session = None;
         self.write_status();
-        tokio::time::sleep(backoff).await;
+        self.backoff.wait().await;
     }
 
     fn write_status(&self) {
@@ -277,10 +280,9 @@ impl Archiver {
     }
 }
 
-/// Parses an LSN in PostgreSQL's text format.
-fn parse_lsn(text: &str) -> anyhow::Result<u64> {
-    crate::postgres::wal::parse_lsn(text)
-        .ok_or_else(|| anyhow::anyhow!("PostgreSQL did not report a valid LSN"))
+/// Parses an LSN that PostgreSQL or one of its tools has reported.
+fn parse_reported_lsn(text: &str) -> anyhow::Result<Lsn> {
+    parse_lsn(text).context("PostgreSQL did not report a valid LSN")
 }
 
 fn wal_dir(data: &Path) -> PathBuf {

@@ -24,15 +24,14 @@ use crate::postgres::session::{LocalConnection, Session};
 use crate::workflows::PostgresSocket;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{DeclaredRole, declared_fingerprint};
+use domicile_shared::backoff::Backoff;
 use domicile_shared::tls::RolePasswords;
 
 /// Interval between runs while the spec is unchanged.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval while an object cannot be created, since a user may have fixed the cause.
 const RESYNC_INTERVAL_WITH_ERRORS: Duration = Duration::from_secs(30);
-/// Delay after the first failed run. It doubles with each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Number of consecutive failures after which the error is reported. A single failure may be caused
 /// by a failover.
 const REPORT_AFTER_FAILURES: u32 = 3;
@@ -192,9 +191,8 @@ impl DeclaredReconciler {
             Err(e) => {
                 let message =
                     format!("failed to apply the declared roles, databases and extensions: {e:#}");
-                let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(8));
-                self.not_before = Some(now + backoff.min(MAX_BACKOFF));
                 self.failures = self.failures.saturating_add(1);
+                self.not_before = Some(now + RETRY_BACKOFF.delay_after(self.failures));
                 if self.failures == REPORT_AFTER_FAILURES {
                     warn!("{message}");
                 }

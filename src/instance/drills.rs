@@ -35,7 +35,7 @@ use domicile_api::names::drills::{CONNECTIONS, GROUP_ROLE, is_run};
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::RightsAccess;
 
-const RETRY_BACKOFF: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout is long because a checkpoint is slow on a large, busy server. It is set on the
 /// server so that an abandoned statement ends there too.
@@ -152,7 +152,8 @@ impl DrillReconciler {
     /// Collects the result of a finished task, or starts a task if changes are pending.
     pub fn tick(
         &mut self,
-        (desired, shadows): (&[String], &[RightsAccess]),
+        desired: &[String],
+        shadows: &[RightsAccess],
         existing: &[DrillDatabase],
         socket: &PostgresSocket,
         now: Instant,
@@ -184,7 +185,7 @@ impl DrillReconciler {
         {
             warn!("{message}");
         }
-        self.not_before = error.is_some().then(|| now + RETRY_BACKOFF);
+        self.not_before = error.is_some().then(|| now + RETRY_DELAY);
         self.error = error;
     }
 }

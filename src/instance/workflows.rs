@@ -31,7 +31,10 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::names::rights::{GROUP_ROLE, Role, database, role};
 use domicile_api::privacy_data_store::{RightsAccess, RightsTrouble};
 use domicile_ledger::{MigrationOutcome, migrate, roles};
+use domicile_shared::backoff::Backoff;
 
+/// The schema for Domicile's objects in the application's database.
+const DOMICILE_SCHEMA: &str = "domicile";
 /// Interval between reconciliations if nothing has changed. A table that was dropped and recreated
 /// has lost its grants.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
@@ -40,9 +43,7 @@ const INCOMPLETE_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval while a workflow has a schema pattern. Its erasures fail until a new tenant's
 /// tables are granted.
 const TENANT_POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The delay after the first failure. It doubles with each further failure.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(2);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Number of consecutive failures after which the error is reported to the workflows. A single
 /// failure may be due to a failover.
 const REPORT_AFTER_FAILURES: u32 = 3;
@@ -221,11 +222,8 @@ impl WorkflowProvisioner {
                         .collect();
                 }
                 self.warnings = vec![messages];
-                let backoff = INITIAL_BACKOFF
-                    .saturating_mul(1 << self.failures.min(8))
-                    .min(MAX_BACKOFF);
                 self.failures = self.failures.saturating_add(1);
-                self.not_before = Some(now + backoff);
+                self.not_before = Some(now + RETRY_BACKOFF.delay_after(self.failures));
             }
         }
     }

@@ -17,7 +17,7 @@ use rustix::process::{Pid, setpriority_process};
 use tokio::io::AsyncReadExt as _;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{ArchiveArgs, STATEMENT_TIMEOUT, lineage, memory, parse_lsn};
+use super::{ArchiveArgs, STATEMENT_TIMEOUT, lineage, memory, parse_reported_lsn};
 use crate::postgres::session::Session;
 use crate::postgres::{binaries, postmaster};
 use domicile_api::names;
@@ -29,6 +29,7 @@ use domicile_backup::layout::{
 use domicile_backup::mounted_secret::BackupSecret;
 use domicile_backup::wal_summary::WalSummary;
 use domicile_backup::{codec, retention};
+use domicile_shared::backoff::Backoff;
 use domicile_shared::encryption::encrypting_writer;
 use domicile_shared::files;
 
@@ -44,9 +45,8 @@ const PIPE_BUFFER_BYTES: i32 = 1 << 20;
 const LABEL_PREFIX_BYTES: usize = 4096;
 /// How long to wait for the WAL that a backup needs to be archived.
 const WAL_ARCHIVE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// First interval between checks for that WAL. It doubles after each check.
-const INITIAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
-const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Intervals between checks for that WAL.
+const WAL_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 
 /// Start of the backup's `postgresql.conf`. Domicile ignores that file; it applies when a user
 /// starts PostgreSQL on an unpacked backup manually.
@@ -57,15 +57,13 @@ const MANUAL_RESTORE_CONF: &str = "# This backup contains data subjects who were
 const RECOVERY_MINIMUMS_SQL: &str = "SELECT name || ' = ' || setting || E'\\n' FROM pg_settings WHERE name IN ('max_connections', \
     'max_worker_processes', 'max_wal_senders', 'max_prepared_transactions', 'max_locks_per_transaction') ORDER BY 1";
 
-/// Takes the base backup `id`. Returns an error message on failure.
+/// Takes the base backup `id`. The arguments are owned because it runs as a task.
 pub async fn take_base_backup(
     args: ArchiveArgs,
     destination: BackupSecret,
     id: String,
-) -> Result<(), String> {
-    Box::pin(try_take_base_backup(&args, &destination, &id))
-        .await
-        .map_err(|e| format!("{e:#}"))
+) -> anyhow::Result<()> {
+    Box::pin(try_take_base_backup(&args, &destination, &id)).await
 }
 
 async fn try_take_base_backup(
@@ -200,7 +198,7 @@ async fn upload_backup(
         anyhow::anyhow!("the output of pg_basebackup does not contain the start WAL location")
     })?;
     Ok(UploadSummary {
-        start_lsn: parse_lsn(&start)?,
+        start_lsn: parse_reported_lsn(&start)?,
         chunks: count,
         bytes,
         uncompressed_bytes,
@@ -236,8 +234,7 @@ fn compress_and_encrypt(
     // Best effort: a larger pipe means fewer context switches.
     let _ = fcntl(&stdout, FcntlArg::F_SETPIPE_SZ(PIPE_BUFFER_BYTES));
     let mut stdout = std::fs::File::from(stdout);
-    let encryptor =
-        encrypting_writer(recipient, ChunkWriter::new(chunks_tx)).map_err(anyhow::Error::msg)?;
+    let encryptor = encrypting_writer(recipient, ChunkWriter::new(chunks_tx))?;
     let mut compressor = zstd::stream::write::Encoder::new(encryptor, codec::COMPRESSION_LEVEL)?;
     let (mut total_bytes, mut prefix) = (0, Vec::with_capacity(LABEL_PREFIX_BYTES));
     let mut buffer = vec![0; 256 << 10];
@@ -323,29 +320,28 @@ async fn wait_for_archived_wal(
     end: u64,
     segment_bytes: u64,
 ) -> anyhow::Result<()> {
-    let (mut extent, mut last_key) = (WalSummary::new(segment_bytes), String::new());
+    let (mut summary, mut last_key) = (WalSummary::new(segment_bytes), String::new());
     let archived = async {
-        let mut interval = INITIAL_POLL_INTERVAL;
+        let mut backoff = WAL_POLL_BACKOFF;
         loop {
             // List only new objects, because a lineage can have many thousands.
             let after = last_key.clone();
             let mut pages = bucket.list_pages("wal/", &after);
             while let Some(page) = pages.next_page().await? {
                 for object in page {
-                    extent.add(&object);
+                    summary.add(&object);
                     last_key = object.name;
                 }
             }
-            let reached_end = extent.end().is_some_and(|(at, _)| at >= end);
-            match extent.first_gap(start) {
+            let reached_end = summary.end().is_some_and(|(at, _)| at >= end);
+            match summary.first_gap(start) {
                 None if reached_end => return anyhow::Ok(()),
                 None => {}
                 // Segments are uploaded concurrently and can arrive out of order, so list from the
                 // start again.
-                Some(_) => (extent, last_key) = (WalSummary::new(segment_bytes), String::new()),
+                Some(_) => (summary, last_key) = (WalSummary::new(segment_bytes), String::new()),
             }
-            tokio::time::sleep(interval).await;
-            interval = (interval * 2).min(MAX_POLL_INTERVAL);
+            backoff.wait().await;
         }
     };
     tokio::time::timeout(WAL_ARCHIVE_TIMEOUT, archived)

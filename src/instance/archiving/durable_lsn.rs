@@ -4,7 +4,7 @@
 //! only up to that LSN keeps the archive from forking, even if a partitioned primary continues to
 //! write.
 
-use super::parse_lsn;
+use super::parse_reported_lsn;
 use crate::postgres::session::Session;
 
 const FLUSH_POSITIONS_SQL: &str = "SELECT pg_current_wal_flush_lsn()::text, current_setting('synchronous_standby_names'), \
@@ -15,10 +15,10 @@ const FLUSH_POSITIONS_SQL: &str = "SELECT pg_current_wal_flush_lsn()::text, curr
 /// connected.
 pub async fn query(session: &Session) -> anyhow::Result<Option<u64>> {
     let row = session.query_one(FLUSH_POSITIONS_SQL).await?;
-    let primary_lsn = parse_lsn(row.try_get(0)?)?;
+    let primary_lsn = parse_reported_lsn(row.try_get(0)?)?;
     let standby_names: String = row.try_get(1)?;
     let flushed: Vec<String> = row.try_get(2)?;
-    let flushed = flushed.iter().map(|lsn| parse_lsn(lsn));
+    let flushed = flushed.iter().map(|lsn| parse_reported_lsn(lsn));
     let flushed: Vec<u64> = flushed.collect::<Result<_, _>>()?;
     Ok(quorum_flush_lsn(primary_lsn, &standby_names, &flushed))
 }

@@ -96,7 +96,8 @@ impl JournalUploader {
     pub async fn upload_pending(
         &mut self,
         bucket: &BackupBucket,
-        (run_dir, port): (&Path, u16),
+        run_dir: &Path,
+        port: u16,
         database: &str,
         oldest_day: Option<&str>,
     ) -> anyhow::Result<()> {

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use tracing::info;
 
 use super::control::ArchiverDirective;
-use super::{parse_lsn, wal_dir};
+use super::{parse_reported_lsn, wal_dir};
 use crate::postgres::session::Session;
 use crate::postgres::wal::{self, TimelineHistory};
 use crate::restore::provenance;
@@ -236,7 +236,7 @@ async fn list_archived_wal(
 pub async fn query_wal_end(session: &Session) -> anyhow::Result<u64> {
     let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN greatest(coalesce(pg_last_wal_receive_lsn(), '0/0'), \
         coalesce(pg_last_wal_replay_lsn(), '0/0')) ELSE pg_current_wal_flush_lsn() END::text";
-    parse_lsn(session.query_one(sql).await?.try_get(0)?)
+    parse_reported_lsn(session.query_one(sql).await?.try_get(0)?)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! so an unreachable bucket cannot fill the volume.
 
 use crate::postgres::session::Session;
-use crate::postgres::wal::format_lsn;
+use domicile_shared::lsn::format_lsn;
 
 pub const ARCHIVE_SLOT_NAME: &str = domicile_api::names::ARCHIVE_SLOT;
 

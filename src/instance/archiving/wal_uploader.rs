@@ -23,6 +23,7 @@ use domicile_backup::mounted_secret::BackupSecret;
 #[cfg(doc)]
 use domicile_backup::wal_index::WalIndex;
 use domicile_backup::{codec, retention};
+use domicile_shared::lsn::format_lsn;
 
 /// Number of segments that are uploaded concurrently.
 const UPLOAD_CONCURRENCY: usize = 4;
@@ -66,13 +67,13 @@ impl WalUploader {
         let resume_lsn = end.map_or(oldest, |end| end / segment_bytes * segment_bytes);
         if resume_lsn < oldest {
             warn!(
-                from = wal::format_lsn(resume_lsn),
-                to = wal::format_lsn(oldest),
+                from = format_lsn(resume_lsn),
+                to = format_lsn(oldest),
                 "WAL was removed before it was archived; the archive has a gap and a new base backup is required"
             );
         }
         info!(
-            from = wal::format_lsn(resume_lsn.max(oldest)),
+            from = format_lsn(resume_lsn.max(oldest)),
             "starting WAL archiving"
         );
         Ok(Self {
@@ -238,8 +239,7 @@ impl WalUploader {
         let recipient = recipient.to_owned();
         let packed =
             tokio::task::spawn_blocking(move || codec::compress_and_encrypt(&recipient, &content))
-                .await?;
-        let packed = packed.map_err(anyhow::Error::msg)?;
+                .await??;
         let object = WalObject {
             term: self.term,
             file,

@@ -90,7 +90,8 @@ pub(super) async fn reconcile(
         ..
     }: &DeclaredObjects,
 ) -> anyhow::Result<RoleReport> {
-    // Every error message must start with "role ": support reports omit such log lines, because a role name can identify a person.
+    // Every error message must start with "role ": support reports omit such log lines, because a
+    // role name can identify a person.
     let mut report = RoleReport::default();
     let mut observed = query_roles(session, desired).await?;
     for role in desired.iter().filter(|r| !observed.contains_key(&r.name)) {

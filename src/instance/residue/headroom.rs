@@ -27,7 +27,8 @@ impl Headroom {
     /// lag in bytes.
     #[must_use]
     pub fn new<'a>(
-        (free_bytes, volume_bytes): (u64, u64),
+        free_bytes: u64,
+        volume_bytes: u64,
         others: impl IntoIterator<Item = &'a String>,
         streaming: &[(&str, i64)],
     ) -> Self {
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn rewrite_needs_three_times_table_size_free() {
-        let with_free = |megabytes| Headroom::new((megabytes * MEGABYTE, GIB), [], &[]);
+        let with_free = |megabytes| Headroom::new(megabytes * MEGABYTE, GIB, [], &[]);
         let rewrite = job(CleanupStage::Vacuum, 10, true);
         assert_eq!(with_free(94).find_blocker(&rewrite, 0), None);
         let blocker = with_free(93).find_blocker(&rewrite, 0).unwrap();
@@ -142,7 +143,7 @@ mod tests {
     #[test]
     fn blocks_rewrite_while_standby_is_unavailable_or_lagging() {
         let others = ["s-2".to_owned(), "s-3".to_owned()];
-        let headroom = |streaming: &[(&str, i64)]| Headroom::new((GIB, GIB), &others, streaming);
+        let headroom = |streaming: &[(&str, i64)]| Headroom::new(GIB, GIB, &others, streaming);
         let rewrite = job(CleanupStage::Vacuum, 10, true);
         let blocker = |streaming: &[(&str, i64)]| headroom(streaming).find_blocker(&rewrite, 0);
         assert_eq!(blocker(&[("s-2", 0), ("s-3", MAX_LAG_BYTES)]), None);

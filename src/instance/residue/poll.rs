@@ -131,8 +131,9 @@ async fn reset_statements_if_needed(
     Ok(())
 }
 
-/// Enables function call statistics for worker roles that an older version created without them. Open sessions keep their old
-/// setting, so they are terminated once all of them are idle, and the worker reconnects. Returns true if counting starts only now.
+/// Enables function call statistics for worker roles that an older version created without them.
+/// Open sessions keep their old setting, so they are terminated once all of them are idle, and the
+/// worker reconnects. Returns true if counting starts only now.
 async fn ensure_erasure_counting(client: &Client, desired: &DesiredAccess) -> anyhow::Result<bool> {
     let workers: Vec<String> = desired
         .workflows

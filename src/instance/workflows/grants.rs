@@ -16,14 +16,12 @@ use super::privileges::{
     grant_changes_sql, needs_rls_bypass, split_name,
 };
 use super::related_tables::add_read_privileges;
-use super::{DesiredAccess, tenants, workflow_problem};
+use super::{DOMICILE_SCHEMA, DesiredAccess, tenants, workflow_problem};
 use crate::postgres::session::redact_error;
 use domicile_api::names::REPLICATION_ROLE;
 use domicile_api::names::rights::{Role, role};
 use domicile_api::privacy_data_store::RightsTrouble;
 
-/// The schema for Domicile's objects in the application's database.
-pub(super) const DOMICILE_SCHEMA: &str = "domicile";
 /// The function that reports how many standbys have replayed an LSN.
 const REPLAYED_FUNCTION: &str = "domicile.replayed(pg_lsn)";
 /// Creates the erasure journal. `object` is the number of the bucket object that contains the row,

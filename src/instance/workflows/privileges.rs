@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postgres_protocol::escape::escape_identifier;
 
-use super::grants::DOMICILE_SCHEMA;
+use super::DOMICILE_SCHEMA;
 use domicile_api::privacy_data_store::TableAccess;
 use domicile_api::table_name::split_or;
 

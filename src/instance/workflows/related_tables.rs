@@ -11,8 +11,9 @@ use tokio_postgres::Transaction;
 use super::privileges::Grant;
 use crate::postgres::session::redact_error;
 
-/// `$1`, `$2`: schemas and names of the tables from which rows are deleted. `$3`, `$4`: those of `referencedBy` rules. A foreign
-/// key of a partition counts as its root table's, which is the table that workers query.
+/// `$1`, `$2`: schemas and names of the tables from which rows are deleted. `$3`, `$4`: those of
+/// `referencedBy` rules. A foreign key of a partition counts as its root table's, which is the
+/// table that workers query.
 const RELATED_TABLES_SQL: &str = "WITH RECURSIVE foreign_key AS ( \
        SELECT k.conrelid, k.conkey, k.confrelid AS parent, k.confdeltype = 'c' AS cascades, \
          coalesce(pg_partition_root(k.conrelid)::oid, k.conrelid) AS child \

@@ -1,4 +1,5 @@
-//! Resolves schema patterns in the tables of a workflow, for grants and for cleaning up after erasures.
+//! Resolves schema patterns in the tables of a workflow, for grants and for cleaning up after
+//! erasures.
 
 use tokio_postgres::GenericClient;
 
