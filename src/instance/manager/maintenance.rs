@@ -457,9 +457,13 @@ impl Manager {
                 drills::shadow_workflow::desired_shadows(store),
             );
             let socket = self.postgres_socket();
-            let reconciler = &mut self.maintenance.drills;
-            let desired = (&*desired, &*shadow_workflows);
-            reconciler.tick(desired, &server_status.drills, &socket, Instant::now());
+            self.maintenance.drills.tick(
+                &desired,
+                &shadow_workflows,
+                &server_status.drills,
+                &socket,
+                Instant::now(),
+            );
         }
     }
 
@@ -479,7 +483,13 @@ impl Manager {
         let streaming: Vec<(&str, i64)> = replicas
             .map(|r| (agent::voter_ids::instance_of(&r.name), r.lag_bytes))
             .collect();
-        residue::Headroom::new(self.disk.space, &self.other_instances(), &streaming)
+        let (free_bytes, volume_bytes) = self.disk.space;
+        residue::Headroom::new(
+            free_bytes,
+            volume_bytes,
+            &self.other_instances(),
+            &streaming,
+        )
     }
 
     /// Periodically checks whether all instances are available. The result affects
