@@ -3,7 +3,7 @@
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "the tests read the clock to report durations and enforce time budgets"
+    reason = "the tests read the clock to report durations and for optional time limits"
 )]
 
 mod agent;
@@ -20,6 +20,7 @@ mod oracle;
 mod postgres;
 mod replication;
 mod rng;
+mod run_limit;
 mod scripted;
 mod simulation;
 mod switchover;

@@ -11,7 +11,8 @@ use super::events::SimEvent;
 use super::fault_plan::{FaultKind, FaultPlan};
 use super::postgres::{SimId, Wal};
 use super::rng::Rng;
-use super::simulation::{desired_configuration, env_number, run_faults_and_recover};
+use super::run_limit::env_number;
+use super::simulation::{desired_configuration, run_faults_and_recover};
 use super::world::{WITNESS_SLOT, World};
 use crate::mutations::Mutation;
 use crate::{

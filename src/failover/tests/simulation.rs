@@ -2,18 +2,24 @@
 //! become healthy again.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use super::events::SimEvent;
 use super::fault_plan::FaultPlan;
 use super::postgres::SimId;
 use super::rng::Rng;
+use super::run_limit::{RunLimit, env_number};
 use super::world::World;
 use crate::mutations::Mutation;
 use crate::{DesiredConfiguration, Durability, Timing};
 
 /// The virtual time, in milliseconds, within which the store must be healthy after the repair.
 const RECOVERY_TIMEOUT: u64 = 40_000;
+const DEFAULT_SCHEDULES: u64 = 1_000;
+/// A run stops early once more schedules than this have failed.
+const MAX_FAILED_SCHEDULES: usize = 20;
 
 #[derive(Debug)]
 struct ScheduleReport {
@@ -164,13 +170,38 @@ pub fn run_until_healthy(world: &mut World, phase: &str) -> Option<String> {
     ))
 }
 
-pub fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
+/// The combined results of a series of schedules.
+#[derive(Default)]
+struct ScheduleTotals {
+    schedules: u64,
+    steps: u64,
+    terms: usize,
+    commits: usize,
+    longest_recovery: u64,
+    expected_outages: u64,
+    failed_seeds: Vec<u64>,
+}
+
+impl ScheduleTotals {
+    fn add(&mut self, seed: u64, report: &ScheduleReport) {
+        self.schedules += 1;
+        self.steps += report.steps;
+        self.terms += report.terms;
+        self.commits += report.commits;
+        if report.recovery_time < RECOVERY_TIMEOUT {
+            self.longest_recovery = self.longest_recovery.max(report.recovery_time);
+        } else if report.failure.is_none() {
+            self.expected_outages += 1;
+        }
+        if let Some(failure) = &report.failure {
+            println!("seed {seed}: {failure}");
+            self.failed_seeds.push(seed);
+        }
+    }
 }
 
 /// `DOMICILE_SEED=n` runs one schedule and prints its trace. `DOMICILE_SCHEDULES=n` runs `n`
-/// schedules, starting at the seed `DOMICILE_FROM`. By default, schedules run until the time budget
-/// is spent.
+/// schedules and `DOMICILE_SECONDS=n` runs for `n` seconds, starting at the seed `DOMICILE_FROM`.
 #[test]
 fn random_schedules_preserve_invariants() {
     if let Some(seed) = env_number("DOMICILE_SEED") {
@@ -190,53 +221,46 @@ fn random_schedules_preserve_invariants() {
         return;
     }
     let from = env_number("DOMICILE_FROM").unwrap_or(0);
-    let count = env_number("DOMICILE_SCHEDULES");
-    let budget = Duration::from_secs(env_number("DOMICILE_SECONDS").unwrap_or(60));
+    let limit = env_number("DOMICILE_SCHEDULES").map_or_else(
+        || RunLimit::from_env("DOMICILE_SECONDS", RunLimit::Count(DEFAULT_SCHEDULES)),
+        RunLimit::Count,
+    );
     let started_at = Instant::now();
-    let next_seed = std::sync::atomic::AtomicU64::new(from);
-    let totals = std::sync::Mutex::new((0u64, 0u64, 0usize, 0usize, 0u64, Vec::new(), 0u64));
+    let next_index = AtomicU64::new(0);
+    let totals = Mutex::new(ScheduleTotals::default());
     std::thread::scope(|scope| {
         for _ in 0..env_number("DOMICILE_THREADS").unwrap_or(2) {
             scope.spawn(|| {
                 loop {
-                    let seed = next_seed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                    let finished =
-                        count.map_or(started_at.elapsed() > budget, |c| seed >= from + c);
-                    if finished || totals.lock().unwrap().5.len() > 20 {
+                    let index = next_index.fetch_add(1, Ordering::Relaxed);
+                    let failures = totals.lock().unwrap().failed_seeds.len();
+                    if limit.is_reached(index, started_at) || failures > MAX_FAILED_SCHEDULES {
                         return;
                     }
+                    let seed = from + index;
                     let report = run_schedule(seed, false, None);
-                    let mut t = totals.lock().unwrap();
-                    t.0 += 1;
-                    t.1 += report.steps;
-                    t.2 += report.terms;
-                    t.3 += report.commits;
-                    if report.recovery_time < RECOVERY_TIMEOUT {
-                        t.4 = t.4.max(report.recovery_time);
-                    } else if report.failure.is_none() {
-                        t.6 += 1;
-                    }
-                    if let Some(failure) = report.failure {
-                        println!("seed {seed}: {failure}");
-                        t.5.push(seed);
-                    }
+                    totals.lock().unwrap().add(seed, &report);
                 }
             });
         }
     });
-    let t = totals.into_inner().unwrap();
+    let totals = totals.into_inner().unwrap();
     println!(
         "{} schedules, {} steps, {} terms, {} commits, longest repair {} ms, {} expected outages, {:.1} s; failed: {:?}",
-        t.0,
-        t.1,
-        t.2,
-        t.3,
-        t.4,
-        t.6,
+        totals.schedules,
+        totals.steps,
+        totals.terms,
+        totals.commits,
+        totals.longest_recovery,
+        totals.expected_outages,
         started_at.elapsed().as_secs_f64(),
-        t.5
+        totals.failed_seeds
     );
-    assert!(t.5.is_empty(), "replay with DOMICILE_SEED={}", t.5[0]);
+    assert!(
+        totals.failed_seeds.is_empty(),
+        "replay with DOMICILE_SEED={}",
+        totals.failed_seeds[0]
+    );
 }
 
 /// Regions are 40 to 80 ms apart, and a detach spans several retry intervals.

@@ -9,11 +9,22 @@ use super::scenario::Scenario;
 use super::state::{Action, Budget, LATER_PRIMARY_COMMITS, Violation};
 use crate::mutations::Mutation;
 use crate::tests::rng::Rng;
+use crate::tests::run_limit::{RunLimit, env_number};
 use crate::{DesiredConfiguration, Durability};
 
 /// The scenarios that are small enough to be searched exhaustively on any machine.
 const EXHAUSTIVE_SCENARIOS: [&str; 2] =
     ["3 voters, an election", "2 + witness, an election, a crash"];
+/// The number of states, including revisited ones, after which the search of any other scenario
+/// stops by default.
+const DEFAULT_STATES: u64 = 20_000;
+/// The time limit for each scenario with `DOMICILE_MODEL_LARGE`.
+const LARGE_MODEL_TIME: Duration = Duration::from_secs(600);
+/// The number of random walks per scenario.
+const DEFAULT_WALKS: u64 = 300;
+/// The number of walks that search for a mutation. Only the first is needed while the known seed
+/// exposes the mutation.
+const MAX_MUTATION_WALKS: u64 = 200_000;
 
 fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
     let budget = Budget {
@@ -128,38 +139,31 @@ fn scenarios(large: bool) -> Vec<(&'static str, Scenario)> {
     ]
 }
 
-fn env_number_or(name: &str, default: u64) -> u64 {
-    std::env::var(name)
-        .ok()
-        .and_then(|s| s.parse().ok())
-        .unwrap_or(default)
-}
-
+/// `DOMICILE_MODEL_SECONDS=n` searches each scenario for up to `n` seconds.
 #[test]
 fn every_order_of_events_preserves_invariants() {
     let large = std::env::var("DOMICILE_MODEL_LARGE").is_ok();
-    let limit = Duration::from_secs(env_number_or(
-        "DOMICILE_MODEL_SECONDS",
-        if large { 600 } else { 5 },
-    ));
+    let default_limit = if large {
+        RunLimit::Time(LARGE_MODEL_TIME)
+    } else {
+        RunLimit::Count(DEFAULT_STATES)
+    };
+    let limit = RunLimit::from_env("DOMICILE_MODEL_SECONDS", default_limit);
     for (name, scenario) in scenarios(large) {
-        let limit = if !large && EXHAUSTIVE_SCENARIOS.contains(&name) {
-            Duration::from_secs(3600)
-        } else {
-            limit
-        };
+        let limit = (large || !EXHAUSTIVE_SCENARIOS.contains(&name)).then_some(limit);
         let started_at = Instant::now();
-        let checker = scenario
-            .checker()
-            .threads(2)
-            .timeout(limit)
-            .spawn_bfs()
-            .join();
+        let builder = match limit {
+            None => scenario.checker().threads(2),
+            // A single thread visits the same states in every run.
+            Some(RunLimit::Count(states)) => scenario.checker().target_state_count(states as usize),
+            Some(RunLimit::Time(timeout)) => scenario.checker().threads(2).timeout(timeout),
+        };
+        let checker = builder.spawn_bfs().join();
         let later_primary_committed = checker.discovery(LATER_PRIMARY_COMMITS).is_some();
-        let exhaustive = started_at.elapsed() < limit;
+        let states = checker.state_count() as u64;
+        let exhaustive = limit.is_none_or(|limit| !limit.is_reached(states, started_at));
         println!(
-            "{name}: {} states, {} unique, depth {}, {:.1} s{}{}",
-            checker.state_count(),
+            "{name}: {states} states, {} unique, depth {}, {:.1} s{}{}",
             checker.unique_state_count(),
             checker.max_depth(),
             started_at.elapsed().as_secs_f64(),
@@ -196,10 +200,11 @@ struct WalkStats {
     failure: Option<(u64, Violation)>,
 }
 
-/// Runs random walks until `deadline`. They reach deeper states than the exhaustive search can.
-fn run_walks(scenario: &Scenario, first_seed: u64, deadline: Instant) -> WalkStats {
+/// Runs random walks with consecutive seeds. They reach deeper states than the exhaustive search.
+fn run_walks(scenario: &Scenario, first_seed: u64, limit: RunLimit) -> WalkStats {
+    let started_at = Instant::now();
     let mut stats = WalkStats::default();
-    while Instant::now() < deadline {
+    while !limit.is_reached(stats.walks, started_at) {
         let seed = first_seed + stats.walks;
         stats.walks += 1;
         let mut rng = Rng::new(seed);
@@ -250,14 +255,15 @@ fn with_walk_budget(scenario: Scenario, mutation: Option<Mutation>) -> Scenario 
     }
 }
 
+/// `DOMICILE_WALK_SECONDS=n` walks each scenario for `n` seconds.
 #[test]
 fn random_walks_preserve_invariants() {
-    let limit = Duration::from_secs(env_number_or("DOMICILE_WALK_SECONDS", 3));
+    let limit = RunLimit::from_env("DOMICILE_WALK_SECONDS", RunLimit::Count(DEFAULT_WALKS));
     // A later primary rarely commits with two instances: no time passes, so a candidate that is not
     // elected never retries.
     let mut later_primary_commits = 0;
     for (name, scenario) in scenarios(false) {
-        let stats = run_walks(&with_walk_budget(scenario, None), 0, Instant::now() + limit);
+        let stats = run_walks(&with_walk_budget(scenario, None), 0, limit);
         println!(
             "{name}: {} walks, {} steps, {} with commits of a later primary",
             stats.walks, stats.steps, stats.later_primary_commits
@@ -271,7 +277,7 @@ fn random_walks_preserve_invariants() {
 /// Random walks find the mutations that the simulation is unlikely to expose.
 #[test]
 fn random_walks_detect_mutations() {
-    let limit = Duration::from_secs(env_number_or("DOMICILE_WALK_SECONDS", 240));
+    let limit = RunLimit::from_env("DOMICILE_WALK_SECONDS", RunLimit::Count(MAX_MUTATION_WALKS));
     let mut missed = Vec::new();
     // Each mutation has the scenario that exposes it fastest, and a seed that is known to do so. If
     // a protocol change invalidates that seed, the search continues with the following ones.
@@ -288,7 +294,7 @@ fn random_walks_detect_mutations() {
         {
             continue;
         }
-        let first_seed = env_number_or("DOMICILE_FROM", known_seed);
+        let first_seed = env_number("DOMICILE_FROM").unwrap_or(known_seed);
         let started_at = Instant::now();
         let found =
             scenarios(false)
@@ -296,7 +302,7 @@ fn random_walks_detect_mutations() {
                 .nth(scenario_index)
                 .and_then(|(name, scenario)| {
                     let scenario = with_walk_budget(scenario, Some(mutation));
-                    let stats = run_walks(&scenario, first_seed, Instant::now() + limit);
+                    let stats = run_walks(&scenario, first_seed, limit);
                     stats.failure.map(|(seed, failure)| {
                         format!("{name}: {failure:?}, walk {seed}, step {}", stats.steps)
                     })
