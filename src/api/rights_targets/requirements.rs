@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::system::sorted_unique;
 use super::{CollectionErasure, IndexErasure, System, TableErasure};
 use crate::table_name::split_or;
 
@@ -77,7 +78,7 @@ impl IdentifierRequirements {
                 table: String::new(),
                 columns: BTreeMap::new(),
                 compare: Vec::new(),
-                clear_columns: super::sorted_unique(rule.clear_columns.clone()),
+                clear_columns: sorted_unique(rule.clear_columns.clone()),
                 ..rule.clone()
             };
             let key = (split_or(default_schema, &rule.table), normalized);
@@ -152,7 +153,7 @@ impl<Store> System<Store> {
                 IdentifierRequirements::from_keyed_rules(erase.iter().map(|rule| {
                     let key = CollectionErasure {
                         fields: BTreeMap::new(),
-                        clear_fields: super::sorted_unique(rule.clear_fields.clone()),
+                        clear_fields: sorted_unique(rule.clear_fields.clone()),
                         ..rule.clone()
                     };
                     (key, &rule.collection, &rule.fields)

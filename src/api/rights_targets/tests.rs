@@ -1,5 +1,7 @@
 //! Tests the worker configuration of each target type and the identifiers that its rules need.
 
+use serde_json::json;
+
 use super::*;
 
 /// A [`System`] for targets that are not stores.

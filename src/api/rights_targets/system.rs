@@ -1,0 +1,236 @@
+//! The worker configuration of each target type, and the identifiers that its rules use.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{CollectionErasure, IndexErasure, SaslMechanism, TableErasure, Topic};
+
+/// Worker configuration for a target, as written to `workflow.json`. It contains no secrets.
+/// `Store` is the type that locates a store's database.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all_fields = "camelCase")]
+pub enum System<Store> {
+    /// A PostgreSQL database.
+    #[serde(rename = "PostgreSQL")]
+    PostgreSql {
+        /// The store to connect to with the worker's certificate. If `None`, the worker uses the
+        /// URL in the target's credentials.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        store: Option<Store>,
+        /// Rules that select a data subject's rows.
+        erase: Vec<TableErasure>,
+    },
+    /// A MySQL or MariaDB database, reached at the URL in the target's credentials.
+    #[serde(rename = "MySQL")]
+    MySql {
+        /// Rules that select a data subject's rows.
+        erase: Vec<TableErasure>,
+    },
+    /// A MongoDB database, reached at the URL in the target's credentials.
+    #[serde(rename = "MongoDB")]
+    MongoDb {
+        /// Rules that select a data subject's documents.
+        erase: Vec<CollectionErasure>,
+    },
+    /// An OpenSearch or Elasticsearch cluster, reached at the URL in the target's credentials.
+    OpenSearch {
+        /// Rules that select a data subject's documents.
+        erase: Vec<IndexErasure>,
+    },
+    /// A Redis or Valkey server, reached at the URL in the target's credentials.
+    Redis {
+        /// Key patterns with identifier placeholders.
+        keys: Vec<String>,
+    },
+    /// A NATS JetStream stream, reached at the URL in the target's credentials.
+    #[serde(rename = "NATS")]
+    Nats {
+        /// Name of the stream.
+        stream: String,
+        /// NATS subject patterns with identifier placeholders.
+        subjects: Vec<String>,
+        /// All streams that are targets of the workflow. A stream that copies this one is not an
+        /// omission if it is listed here.
+        #[serde(default)]
+        listed: Vec<String>,
+    },
+    /// Kafka topics, accessed with the SASL user and the CA in the target's credentials.
+    Kafka(KafkaCluster),
+    /// An S3-compatible bucket, accessed with the access key in the target's credentials.
+    S3(ObjectStore),
+    /// A service that performs the erasure itself. Calls are signed with the key in the target's
+    /// credentials.
+    Webhook(Service),
+}
+
+impl<Store> System<Store> {
+    /// Returns the name of the target type, as used in metrics.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::PostgreSql { .. } => "PostgreSQL",
+            Self::MySql { .. } => "MySQL",
+            Self::MongoDb { .. } => "MongoDB",
+            Self::OpenSearch { .. } => "OpenSearch",
+            Self::Redis { .. } => "Redis",
+            Self::Nats { .. } => "NATS",
+            Self::Kafka(_) => "Kafka",
+            Self::S3(_) => "S3",
+            Self::Webhook(_) => "Webhook",
+        }
+    }
+
+    /// Returns the names of the identifiers that each rule needs, as one sorted, deduplicated list
+    /// per rule (such as a table or a key pattern).
+    #[must_use]
+    pub fn needs(&self) -> Vec<Vec<String>> {
+        let needs: Vec<Vec<String>> = match self {
+            Self::PostgreSql { erase, .. } | Self::MySql { erase } => {
+                let rules = erase.iter();
+                rules
+                    .map(|r| r.columns.values().cloned().collect())
+                    .collect()
+            }
+            Self::MongoDb { erase } => {
+                let rules = erase.iter();
+                rules
+                    .map(|r| r.fields.values().cloned().collect())
+                    .collect()
+            }
+            Self::OpenSearch { erase } => {
+                let rules = erase.iter();
+                rules
+                    .map(|r| r.fields.values().cloned().collect())
+                    .collect()
+            }
+            Self::Redis { keys } => placeholders(keys),
+            Self::Nats { subjects, .. } => placeholders(subjects),
+            // Topics that are erased by retention have no key, so they need no identifier.
+            Self::Kafka(cluster) => {
+                placeholders(cluster.topics.iter().filter_map(|t| t.key.as_ref()))
+            }
+            Self::S3(store) => placeholders(store.prefixes.iter().chain(&store.objects)),
+            // The service receives all values of each identifier at once, so it needs no
+            // combinations.
+            Self::Webhook(service) => service
+                .identifiers
+                .iter()
+                .map(|i| vec![i.clone()])
+                .collect(),
+        };
+        needs.into_iter().map(sorted_unique).collect()
+    }
+
+    /// Returns all identifiers that the rules use, sorted and deduplicated. [`Self::requirements`]
+    /// decides which of them a request must carry.
+    #[must_use]
+    pub fn required(&self) -> Vec<String> {
+        sorted_unique(self.needs().into_iter().flatten().collect())
+    }
+
+    /// Returns the rules and the identity of the system as JSON. If this value changes, an earlier
+    /// erasure no longer counts as the same erasure. `store_identity` returns the identity of a
+    /// store.
+    #[must_use]
+    pub fn rules(&self, store_identity: impl Fn(&Store) -> Value) -> Value {
+        match self {
+            Self::PostgreSql { store, erase } => json!([store.as_ref().map(store_identity), erase]),
+            Self::MySql { erase } => json!(erase),
+            Self::MongoDb { erase } => json!(erase),
+            Self::OpenSearch { erase } => json!(erase),
+            // Only the URL in the Secret identifies the server, so a change of server is not
+            // detected here.
+            Self::Redis { keys } => json!(keys),
+            Self::Nats {
+                stream, subjects, ..
+            } => json!([stream, subjects]),
+            Self::Kafka(kafka) => json!([kafka.brokers, kafka.topics]),
+            Self::S3(s3) => json!([s3.endpoint, s3.bucket, s3.prefixes, s3.objects]),
+            Self::Webhook(service) => {
+                json!([service.erase_url, service.probe_url, service.identifiers])
+            }
+        }
+    }
+}
+
+pub(super) fn sorted_unique(mut names: Vec<String>) -> Vec<String> {
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+/// Returns the placeholder names of each template, in order. A doubled brace is a literal brace.
+fn placeholders<'t>(templates: impl IntoIterator<Item = &'t String>) -> Vec<Vec<String>> {
+    let mut names_per_template = Vec::new();
+    for template in templates {
+        let (mut names, mut rest) = (Vec::new(), template.as_str());
+        while let Some((_, tail)) = rest.split_once('{') {
+            rest = match (tail.strip_prefix('{'), tail.split_once('}')) {
+                (Some(tail), _) => tail,
+                (None, Some((name, tail))) => {
+                    names.push(name.to_owned());
+                    tail
+                }
+                (None, None) => break,
+            };
+        }
+        names_per_template.push(names);
+    }
+    names_per_template
+}
+
+/// Worker configuration for a Kafka target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KafkaCluster {
+    /// Bootstrap brokers, each as `HOST:PORT`.
+    pub brokers: Vec<String>,
+    /// Whether connections use TLS. If so, the target's credentials include the brokers' CA.
+    #[serde(default)]
+    pub tls: bool,
+    /// SASL mechanism. If `None`, workers connect without authentication.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mechanism: Option<SaslMechanism>,
+    /// Topics that hold personal data, each with its erasure method.
+    pub topics: Vec<Topic>,
+}
+
+/// Worker configuration for an S3 target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ObjectStore {
+    /// Name of the bucket.
+    pub bucket: String,
+    /// Endpoint URL of the object store. Defaults to Amazon S3 in `signing_region`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// Region name that the object store expects in request signatures.
+    pub signing_region: String,
+    /// Key prefix patterns with identifier placeholders.
+    #[serde(default)]
+    pub prefixes: Vec<String>,
+    /// Full object key patterns with identifier placeholders.
+    #[serde(default)]
+    pub objects: Vec<String>,
+    /// All buckets that are targets of the workflow. A replication destination of this bucket is
+    /// not an omission if it is listed here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub listed: Vec<String>,
+}
+
+/// Worker configuration for a webhook target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Service {
+    /// URL that receives erasure requests.
+    pub erase_url: String,
+    /// URL that confirms that a data subject's data is gone.
+    pub probe_url: String,
+    /// URL that returns a data subject's data. `None` if the service does not support exports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export_url: Option<String>,
+    /// Names of the identifiers that are sent to the service.
+    pub identifiers: Vec<String>,
+    /// Timeout for each call, in seconds.
+    pub timeout_seconds: i32,
+}
