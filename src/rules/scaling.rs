@@ -26,6 +26,7 @@
 mod autoscaler;
 mod backlog;
 mod estimates;
+mod pool_state;
 mod reason;
 mod sample_filter;
 mod startup_time;
@@ -33,10 +34,10 @@ mod workers_by_region;
 mod workers_needed;
 
 pub use autoscaler::{
-    Autoscaler, DeadlineForecast, DesiredWorkers, MissedDeadline, PoolState, ScalingDecision,
-    ScalingSettings,
+    Autoscaler, DeadlineForecast, DesiredWorkers, MissedDeadline, ScalingDecision, ScalingSettings,
 };
 pub use backlog::{BacklogError, BacklogSample, DueSteps, StepDuration, TargetQueue};
+pub use pool_state::PoolState;
 pub use reason::{ScalingDriver, ScalingReason};
 pub use startup_time::StartupTimeEstimator;
 pub use workers_needed::{LateSteps, WorkerCapacity, WorkersNeeded, late_steps, workers_needed};

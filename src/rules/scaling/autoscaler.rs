@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::scaling::LedgerTime;
 use crate::scaling::backlog::{BacklogError, BacklogSample, TargetQueue};
 use crate::scaling::estimates::Estimates;
+use crate::scaling::pool_state::PoolState;
 use crate::scaling::reason::{ScalingDriver, ScalingReason};
 use crate::scaling::sample_filter::SampleFilter;
 use crate::scaling::workers_by_region::workers_by_region;
@@ -32,20 +33,6 @@ const RAMP_STEP_SECS: f64 = 5.0;
 const FALLBACK_WORKER_DELAY_SECS: f64 = 60.0;
 /// A pool is not resized by this fraction of its size (1/8) or less.
 const TOLERANCE_DIVISOR: u32 = 8;
-
-/// The current state and the size limits of a region's worker pool.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PoolState {
-    pub region: String,
-    pub min: u32,
-    pub max: u32,
-    /// The currently requested number of workers.
-    pub workers: u32,
-    /// The number of ready workers.
-    pub ready: u32,
-    /// The number of workers with steps in progress.
-    pub busy: u32,
-}
 
 /// The autoscaler's inputs other than the backlog and the pools.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::scaling::autoscaler::PoolState;
 use crate::scaling::backlog::{BacklogSample, StepDuration, TargetQueue};
+use crate::scaling::pool_state::PoolState;
 use crate::scaling::workers_needed::{
     DEFAULT_STEP_DURATION, WorkerCapacity, arrival_load, count_as_f64,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::scaling::autoscaler::PoolState;
+use crate::scaling::pool_state::PoolState;
 
 /// Returns the number of workers per region, given each target's permitted regions and need.
 ///
