@@ -16,8 +16,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::residency::attestation::signing::hex;
-
 /// The DSSE `payloadType` of a [`Checkpoint`].
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.record.v1+json";
 /// The previous hash of the first entry.
@@ -32,13 +30,13 @@ const MAX_LOST_CHECKPOINTS: usize = 20;
 /// sha256sum`. Must match the ledger's `functions/record.sql`.
 #[must_use]
 pub fn entry_hash(previous_hash: &str, at: &str, digest: &str) -> String {
-    hex(&Sha256::digest(format!("{previous_hash} {at} {digest}")))
+    hex::encode(Sha256::digest(format!("{previous_hash} {at} {digest}")))
 }
 
 /// Returns the hex SHA-256 of an entry's text.
 #[must_use]
 pub fn text_digest(text: &str) -> String {
-    hex(&Sha256::digest(text))
+    hex::encode(Sha256::digest(text))
 }
 
 /// The signed statement about the newest entry of an audit log.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use domicile_api::PrivacyDataStore;
-use domicile_api::privacy_data_store::{Durability as Wished, InstanceRole, InstanceStatus};
+use domicile_api::privacy_data_store::{self, InstanceRole, InstanceStatus};
 use domicile_failover::{Configuration, Durability, SyncQuorum};
 
 /// A voter ID, in the form `INSTANCE/VOLUME`.
@@ -58,8 +58,8 @@ pub fn quorum_configuration(store: &PrivacyDataStore) -> Option<Configuration<Vo
             acks: usize::try_from(config.acks).unwrap_or(0),
         },
         durability: match store.spec.durability {
-            Wished::Required => Durability::Required,
-            Wished::Preferred => Durability::Preferred,
+            privacy_data_store::Durability::Required => Durability::Required,
+            privacy_data_store::Durability::Preferred => Durability::Preferred,
         },
         may_be_primary: set(&config.may_be_primary),
     })

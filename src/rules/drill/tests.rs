@@ -51,7 +51,7 @@ fn store_json() -> Value {
                 condition("Available", "True", "AsSpecified", "consumers-1 accepts writes"),
                 condition("Resident", "True", "AsSpecified", "every copy is where ResidencyPolicy california-records permits"),
                 condition("Durable", "True", "AsSpecified", "a commit is acknowledged only once enough standbys have flushed it"),
-                condition("Certified", "True", "AsSpecified", "authority 1f2e signs, and ends on 2036-11-01"),
+                condition("Certified", "True", "AsSpecified", "the active CA 1f2e expires on 2036-11-01"),
             ],
             "instances": [
                 instance(1, "us-west", "Primary"), instance(2, "us-west", "Standby"), instance(3, "us-east", "Standby"),

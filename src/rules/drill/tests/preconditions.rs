@@ -55,8 +55,13 @@ fn reports_each_unmet_precondition() {
         ),
         (
             "/status/conditions/4",
-            condition("Resident", "Unknown", "Unknown", "node-3 carries no stamp"),
-            "condition Resident of store consumers is not True: node-3 carries no stamp",
+            condition(
+                "Resident",
+                "Unknown",
+                "Unknown",
+                "node-3 has no verified region label",
+            ),
+            "condition Resident of store consumers is not True: node-3 has no verified region label",
         ),
         (
             "/status/conditions/5",
@@ -74,9 +79,9 @@ fn reports_each_unmet_precondition() {
                 "Certified",
                 "True",
                 "Rotating",
-                "authority 77aa signs; a former one is still trusted by consumers-3",
+                "CA 77aa is active; consumers-3 still trusts the previous CA",
             ),
-            "a CA rotation is in progress: authority 77aa signs; a former one is still trusted by consumers-3",
+            "a CA rotation is in progress: CA 77aa is active; consumers-3 still trusts the previous CA",
         ),
         (
             "/metadata/generation",

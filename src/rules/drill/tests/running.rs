@@ -310,9 +310,9 @@ fn waits_for_duration_of_freeze() {
         120
     )));
     // The fault also targets the other instance in the region.
-    let mut lost = with_instance_status(store_after_failover(), 0, false, "stands still");
+    let mut lost = with_instance_status(store_after_failover(), 0, false, "suspended");
     lost.status.as_mut().unwrap().instances[2].region = Some("us-west".to_owned());
-    let lost = with_instance_status(lost, 2, false, "stands still");
+    let lost = with_instance_status(lost, 2, false, "suspended");
     assert_eq!(
         abort_reason(&run_after_kill(&drill, &lost, &progress, 719)),
         None
@@ -320,7 +320,7 @@ fn waits_for_duration_of_freeze() {
     assert_eq!(
         abort_reason(&run_after_kill(&drill, &lost, &progress, 720)),
         Some(RunEnd::NotSurvived(
-            "instance consumers-1 has not recovered 12 minutes after the fault: stands still"
+            "instance consumers-1 has not recovered 12 minutes after the fault: suspended"
                 .to_owned()
         ))
     );

@@ -145,7 +145,7 @@ fn run_without_fault_reports_only_its_cause() {
         "consumers isn't Ready".to_owned(),
         "consumers-3 makes a base backup".to_owned(),
     ];
-    let no_candidate = "nobody may be primary outside us-west".to_owned();
+    let no_candidate = "no standby outside us-west may be promoted".to_owned();
     for (end, expected) in [
         (
             RunEnd::NeverStarted(blockers.clone()),

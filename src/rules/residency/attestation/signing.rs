@@ -60,7 +60,7 @@ impl PublicKey {
     /// -pubin -in KEY.pem -outform DER | sha256sum`.
     #[must_use]
     pub fn id(&self) -> String {
-        hex(&Sha256::digest(self.der()))
+        hex::encode(Sha256::digest(self.der()))
     }
 
     fn der(&self) -> Vec<u8> {
@@ -138,7 +138,7 @@ impl SigningKey {
     #[cfg(test)]
     #[allow(
         clippy::unwrap_used,
-        reason = "a test that can't go on should say so and stop"
+        reason = "a test should panic if its key is invalid"
     )]
     pub(crate) fn from_seed(seed: u8) -> Self {
         let mut der = vec![
@@ -239,13 +239,15 @@ impl Envelope {
     /// entry refers to this one by this hash.
     pub fn hash(&self) -> Result<String, SigningError> {
         let bytes = pae(PAYLOAD_TYPE, &self.decode_payload(PAYLOAD_TYPE)?);
-        Ok(hex(&Sha256::digest(bytes)))
+        Ok(hex::encode(Sha256::digest(bytes)))
     }
 
     /// Returns the hex SHA-256 of the payload alone. Equivalent to
     /// `jq -r .payload | base64 -d | sha256sum`.
     pub fn payload_digest(&self, payload_type: &str) -> Result<String, SigningError> {
-        Ok(hex(&Sha256::digest(self.decode_payload(payload_type)?)))
+        Ok(hex::encode(Sha256::digest(
+            self.decode_payload(payload_type)?,
+        )))
     }
 
     /// Parses the attestation without verifying the signature.
@@ -304,16 +306,10 @@ fn pae(payload_type: &str, body: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Encodes bytes as lowercase hexadecimal.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
-}
-
 /// Returns the hex SHA-256 of a value's JSON.
 #[must_use]
 pub fn json_digest(value: &impl Serialize) -> String {
-    hex(&Sha256::digest(
+    hex::encode(Sha256::digest(
         serde_json::to_vec(value).unwrap_or_default(),
     ))
 }
@@ -342,7 +338,7 @@ mod tests {
     fn parses_keys_in_openssl_format() {
         let public = SigningKey::from_pem(PRIVATE_KEY_PEM).unwrap().public_key();
         assert_eq!(
-            hex(&public.0),
+            hex::encode(public.0),
             "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
         );
         assert_eq!(PublicKey::from_pem(&public.to_pem()).unwrap(), public);

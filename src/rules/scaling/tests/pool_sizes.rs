@@ -162,7 +162,7 @@ fn separates_overdue_from_projected_late_steps() {
 #[test]
 fn empty_pool_gets_one_worker_while_backlog_is_unknown() {
     let mut autoscaler = Autoscaler::default();
-    let unavailable = || Err(BacklogError::Unavailable("it is away"));
+    let unavailable = || Err(BacklogError::Unavailable("no primary is reachable"));
     let sizes: Vec<u32> = (0..20)
         .map(|n| {
             let now = f64::from(n) * 5.0;
