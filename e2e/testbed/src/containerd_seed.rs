@@ -6,12 +6,12 @@
 //! seed is cached under a hash of its inputs and is immutable.
 
 use crate::cgroups;
+use crate::containerd::{containerd_config, wait_for_containerd};
 use crate::daemon::{self, Daemon};
 use crate::images::Archives;
 use crate::layout::{Layout, cache_dir, write_atomically};
-use crate::node::{containerd_config, wait_for_containerd};
 use crate::run::{run, succeeds, wait_until};
-use crate::tools::{build_lock, hex};
+use crate::tools::build_lock;
 use anyhow::{Context, Result, ensure};
 use sha2::{Digest, Sha256};
 use std::fs;
@@ -31,7 +31,7 @@ pub async fn ensure(layout: &Layout, archives: &Archives) -> Result<PathBuf> {
     }
     let seed_dir = cache_dir()?
         .join("img")
-        .join(format!("seed-{}", &hex(&hash.finalize())[..12]));
+        .join(format!("seed-{}", &hex::encode(hash.finalize())[..12]));
     if seed_dir.is_dir() {
         return Ok(seed_dir);
     }

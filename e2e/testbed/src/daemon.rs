@@ -5,13 +5,13 @@
 
 use crate::cgroups;
 use crate::layout::{Layout, write_atomically};
-use crate::run::PermanentError;
+use crate::run::{PermanentError, last_lines};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -241,21 +241,6 @@ pub fn check_running(layout: &Layout, name: &str) -> Result<()> {
 #[must_use]
 pub fn log_tail(layout: &Layout, name: &str) -> String {
     last_lines(&log_path(layout, name), 12)
-}
-
-/// Formats the last `count` lines of a file under a heading with its path.
-#[must_use]
-pub fn last_lines(path: &Path, count: usize) -> String {
-    let text = fs::read(path)
-        .map(|b| String::from_utf8_lossy(&b).into_owned())
-        .unwrap_or_default();
-    let lines: Vec<_> = text.lines().rev().take(count).collect();
-    let quoted = lines
-        .into_iter()
-        .rev()
-        .map(|l| format!("  | {l}\n"))
-        .collect::<String>();
-    format!("last lines of {}:\n{quoted}", path.display())
 }
 
 #[cfg(test)]

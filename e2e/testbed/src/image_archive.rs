@@ -5,7 +5,6 @@
 //! gives the same bytes.
 
 use crate::layout::temporary_path;
-use crate::tools::hex;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -168,7 +167,7 @@ fn digest_and_size(path: &Path) -> Result<(String, u64)> {
             .read(&mut buffer)
             .with_context(|| format!("failed to read {}", path.display()))?
         {
-            0 => return Ok((hex(&hash.finalize()), size)),
+            0 => return Ok((hex::encode(hash.finalize()), size)),
             n => {
                 hash.update(&buffer[..n]);
                 size += n as u64;
@@ -217,7 +216,7 @@ pub fn write(out: &Path, name: &str, layer: &Path, config: &ImageConfig) -> Resu
     let name = full_name(name);
     let (layer_digest, layer_size) = digest_and_size(layer)?;
     let config = serde_json::to_vec(&config_json(config, &layer_digest))?;
-    let config_digest = hex(&Sha256::digest(&config));
+    let config_digest = hex::encode(Sha256::digest(&config));
     let manifest = serde_json::to_vec(&json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -230,7 +229,7 @@ pub fn write(out: &Path, name: &str, layer: &Path, config: &ImageConfig) -> Resu
             "digest": format!("sha256:{layer_digest}"), "size": layer_size,
         }],
     }))?;
-    let manifest_digest = hex(&Sha256::digest(&manifest));
+    let manifest_digest = hex::encode(Sha256::digest(&manifest));
     let tag = name.rsplit(':').next().unwrap_or("latest");
     let index = serde_json::to_vec(&json!({
         "schemaVersion": 2,
@@ -370,7 +369,7 @@ mod tests {
             if let Some(digest) = path.strip_prefix("blobs/sha256/").filter(|d| !d.is_empty()) {
                 let mut content = Vec::new();
                 entry.read_to_end(&mut content).unwrap();
-                assert_eq!(hex(&Sha256::digest(&content)), digest);
+                assert_eq!(hex::encode(Sha256::digest(&content)), digest);
                 blobs += 1;
             }
         }

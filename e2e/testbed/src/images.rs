@@ -5,7 +5,7 @@
 use crate::image_archive::{self, ImageConfig, ImageSummary, LayerEntry};
 use crate::layout::{Layout, cache_dir, temporary_path};
 use crate::run::{last_line, run, run_with_progress, succeeds};
-use crate::tools::{COREDNS, METRICS_SERVER, Tool, build_lock, hex};
+use crate::tools::{COREDNS, METRICS_SERVER, Tool, build_lock};
 use crate::topology::Node;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
 /// The pod sandbox image.
-pub const PAUSE: &str = "pause:1";
+pub const SANDBOX: &str = "pause:1";
 /// A shell and basic utilities, for probe pods.
 pub const BUSYBOX: &str = "busybox:1";
 /// The cluster's DNS server.
@@ -77,7 +77,7 @@ fn archive_path(name: &str, parts: &[&[u8]]) -> Result<PathBuf> {
     hash.update(std::env::consts::ARCH);
     Ok(cache_dir()?
         .join("img")
-        .join(format!("{name}-{}.tar", &hex(&hash.finalize())[..12])))
+        .join(format!("{name}-{}.tar", &hex::encode(hash.finalize())[..12])))
 }
 
 /// The image archives that every node receives.
@@ -163,7 +163,7 @@ async fn build_pause() -> Result<PathBuf> {
             user: "65535".into(),
             ..ImageConfig::default()
         };
-        image_archive::write_binary_image(&out, PAUSE, &binary, "/pause", &config)?;
+        image_archive::write_binary_image(&out, SANDBOX, &binary, "/pause", &config)?;
         let _ = fs::remove_file(source);
         let _ = fs::remove_file(binary);
     }

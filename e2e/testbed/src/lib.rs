@@ -8,6 +8,7 @@
 pub mod addons;
 pub mod api_server;
 pub mod cgroups;
+mod containerd;
 pub mod containerd_seed;
 pub mod control_plane;
 pub mod daemon;

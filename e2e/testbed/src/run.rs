@@ -110,7 +110,7 @@ pub async fn run_with_progress(
         tokio::select! {
             status = child.wait() => {
                 let status = status.with_context(|| format!("{description}: failed to wait for the process"))?;
-                anyhow::ensure!(status.success(), "{description}: {status}\n{}", crate::daemon::last_lines(log, 15));
+                anyhow::ensure!(status.success(), "{description}: {status}\n{}", last_lines(log, 15));
                 return Ok(());
             }
             _ = tick.tick() => {
@@ -128,6 +128,21 @@ pub async fn run_with_progress(
 pub fn last_line(log: &str) -> String {
     let last = log.lines().rev().find(|l| !l.trim().is_empty());
     last.unwrap_or_default().trim().chars().take(70).collect()
+}
+
+/// Formats the last `count` lines of a file under a heading with its path.
+#[must_use]
+pub fn last_lines(path: &Path, count: usize) -> String {
+    let text = std::fs::read(path)
+        .map(|b| String::from_utf8_lossy(&b).into_owned())
+        .unwrap_or_default();
+    let lines: Vec<_> = text.lines().rev().take(count).collect();
+    let quoted = lines
+        .into_iter()
+        .rev()
+        .map(|l| format!("  | {l}\n"))
+        .collect::<String>();
+    format!("last lines of {}:\n{quoted}", path.display())
 }
 
 /// An error that retrying cannot fix. It makes [`wait_until`] fail at once.

@@ -117,7 +117,7 @@ impl Tool {
                 hash.update(part);
             }
         }
-        let digest = hex(&hash.finalize());
+        let digest = hex::encode(hash.finalize());
         format!("{}-{}-{}", self.name, self.version, &digest[..12])
     }
 
@@ -199,12 +199,6 @@ fn remove_staging_dirs(bin: &Path) {
             let _ = fs::remove_dir_all(entry.path());
         }
     }
-}
-
-/// Encodes bytes as lowercase hexadecimal.
-#[must_use]
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -250,7 +250,7 @@ async fn execute(command: Command) -> Result<()> {
                 "no log found for component {name}; available components: {}",
                 status::components(&layout).join(", ")
             );
-            print!("{}", daemon::last_lines(&path, lines));
+            print!("{}", run::last_lines(&path, lines));
             Ok(())
         }
         Command::Load { archive, node } => {

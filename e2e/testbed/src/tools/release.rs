@@ -1,7 +1,8 @@
 //! Downloads the official release archives of the test bed's tools.
 //!
-//! An archive is used only if it matches the checksum pinned in `e2e/testbed/tools/releases.yaml`. A failed
-//! download is not fatal: it is reported within seconds, and the tool is then built from source.
+//! An archive is used only if it matches the checksum pinned in `e2e/testbed/tools/releases.yaml`.
+//! A failed download is not fatal: it is reported within seconds, and the tool is then built from
+//! source.
 
 use super::{Tool, create_staging_dir, install_staged};
 use crate::layout::cache_dir;
