@@ -6,8 +6,16 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
+/// For downloads that must complete, even if the machine stalls.
+const LENIENT_LIMITS: DownloadLimits = DownloadLimits {
+    connect_timeout_secs: 60,
+    min_bytes_per_sec: 1,
+    speed_window_secs: 60,
+};
+
+/// For downloads that must be abandoned.
 const SHORT_LIMITS: DownloadLimits = DownloadLimits {
     connect_timeout_secs: 2,
     min_bytes_per_sec: 1_000_000,
@@ -46,9 +54,12 @@ async fn serve(dir: PathBuf, pause: Duration) -> String {
 }
 
 /// Writes a release archive that contains the binary `tool` into a mirror directory.
-async fn publish(mirror: &Path) -> Release {
+///
+/// `name` must be unique among the tests: it names the log file from which a download reads curl's
+/// error.
+async fn publish(mirror: &Path, name: &str) -> Release {
     let mut release = Release {
-        name: "tool".into(),
+        name: name.into(),
         version: "v1".into(),
         url: "https://releases.example/v1/tool-{arch}.tar.gz".into(),
         folder: "tool-{arch}/bin/".into(),
@@ -78,10 +89,10 @@ async fn publish(mirror: &Path) -> Release {
 #[tokio::test]
 async fn extracts_only_requested_binaries_from_mirror() {
     let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let release = publish(mirror.path()).await;
+    let release = publish(mirror.path(), "test-valid").await;
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
     let fetched =
-        fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+        fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
     assert_eq!(fetched.unwrap(), Ok(()));
     let binary = target_dir.path().join("tool").display().to_string();
     assert_eq!(run(&[&binary]).await.unwrap(), "it runs\n");
@@ -91,12 +102,12 @@ async fn extracts_only_requested_binaries_from_mirror() {
 #[tokio::test]
 async fn rejects_archive_with_wrong_checksum() {
     let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut release = publish(mirror.path()).await;
+    let mut release = publish(mirror.path(), "test-corrupt").await;
     let actual = release.sums[architecture()].clone();
     let pinned = "0".repeat(128);
     release.sums.insert(architecture().into(), pinned.clone());
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
     let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected a checksum error");
     };
@@ -110,10 +121,10 @@ async fn rejects_archive_with_wrong_checksum() {
 #[tokio::test]
 async fn missing_archive_is_not_a_network_error() {
     let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut release = publish(mirror.path()).await;
+    let mut release = publish(mirror.path(), "test-missing").await;
     release.url = release.url.replace("v1", "v2");
     let url = serve(mirror.path().to_owned(), Duration::ZERO).await;
-    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
+    let result = fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), LENIENT_LIMITS).await;
     let Err(FetchError::Archive(reason)) = result.unwrap() else {
         panic!("expected an archive error");
     };
@@ -126,12 +137,12 @@ async fn missing_archive_is_not_a_network_error() {
 #[tokio::test]
 async fn abandons_slow_or_unreachable_server() {
     let (mirror, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let release = publish(mirror.path()).await;
+    let release = publish(mirror.path(), "test-slow").await;
     let slow = serve(mirror.path().to_owned(), Duration::from_secs(3600)).await;
-    // A port that was free a moment ago.
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let unreachable = format!("http://{}", listener.local_addr().unwrap());
-    drop(listener);
+    // A bound socket that does not listen refuses connections, and no other test can take its port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let unreachable = format!("http://{}", socket.local_addr().unwrap());
     for url in [slow, unreachable] {
         let result =
             fetch_and_unpack(&release, &url, &["tool"], target_dir.path(), SHORT_LIMITS).await;
