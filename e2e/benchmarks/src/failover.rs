@@ -37,7 +37,6 @@ pub mod demo;
 pub mod event;
 pub mod history;
 pub mod inject;
-pub mod probe;
 pub mod process;
 pub mod report;
 pub mod run;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kube::api::{DynamicObject, ListParams};
 use kube::core::PartialObjectMeta;
-use kube::discovery::{Discovery, Scope as Reach, verbs};
+use kube::discovery::{Discovery, Scope, verbs};
 use kube::{Api, ResourceExt};
 use tokio::time::{Instant, sleep};
 use domicile_test_support::harness::TestNamespace;
@@ -78,7 +78,7 @@ async fn list_objects(scope: &TestNamespace) -> Result<BTreeSet<String>> {
         .context("failed to discover the API resources")?;
     let mut items = BTreeSet::new();
     for (kind, capabilities) in discovery.groups().flat_map(|g| g.recommended_resources()) {
-        if capabilities.scope != Reach::Namespaced
+        if capabilities.scope != Scope::Namespaced
             || !capabilities.supports_operation(verbs::LIST)
             || kind.kind == "Event"
         {

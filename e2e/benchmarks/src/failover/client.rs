@@ -5,6 +5,8 @@
 //! evaluation to the caller. Clients never retry a row, and cancel a statement only if the spec
 //! requests it.
 
+mod probe;
+
 use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +19,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::event::{ClientEvent, ClientKind, SentRow, monotonic_nanos};
-use super::probe;
 use super::session::{Connector, Session, TIMELINE_SQL};
 use super::target::{ConnectionTarget, Host};
 
@@ -46,10 +47,8 @@ pub struct ClientSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientTiming {
     /// Time from the start of one operation to the start of the next.
-    #[serde(rename = "every_ms")]
     pub interval_ms: u64,
     /// Time after which the client gives up and drops its connection.
-    #[serde(rename = "limit_ms")]
     pub timeout_ms: u64,
 }
 
@@ -84,13 +83,13 @@ const RECONNECT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The connector and the event channel that all clients of a process share.
 #[derive(Clone)]
-pub(super) struct ClientContext {
-    pub(super) connector: Connector,
+struct ClientContext {
+    connector: Connector,
     events: UnboundedSender<ClientEvent>,
 }
 
 impl ClientContext {
-    pub(super) fn emit(&self, event: ClientEvent) {
+    fn emit(&self, event: ClientEvent) {
         // The receiver is only gone when the process is about to exit.
         let _ = self.events.send(event);
     }
@@ -108,14 +107,14 @@ impl ClientContext {
 
 /// Generates a client's row keys from its name and an increasing sequence number.
 #[derive(Clone)]
-pub(super) struct KeyGenerator {
+struct KeyGenerator {
     kind: ClientKind,
     name: Arc<str>,
     next_seq: Arc<AtomicU64>,
 }
 
 impl KeyGenerator {
-    pub(super) fn new(kind: ClientKind, name: &str) -> Self {
+    fn new(kind: ClientKind, name: &str) -> Self {
         Self {
             kind,
             name: name.into(),
@@ -178,7 +177,7 @@ async fn record_outcome(
 }
 
 /// Commits one row on a primary and emits the outcome. Returns whether the session is still usable.
-pub(super) async fn commit_row(
+async fn commit_row(
     context: &ClientContext,
     keys: &KeyGenerator,
     session: &Session,
@@ -192,7 +191,7 @@ pub(super) async fn commit_row(
 }
 
 /// Like [`commit_row`], for a server whose role and timeline are unknown.
-pub(super) async fn commit_row_if_primary(
+async fn commit_row_if_primary(
     context: &ClientContext,
     keys: &KeyGenerator,
     session: &Session,

@@ -38,7 +38,6 @@ pub enum ClientKind {
 /// A row that a client sent, with timestamps from [`monotonic_nanos`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SentRow {
-    #[serde(rename = "who")]
     pub client: ClientKind,
     /// The client's name, which forms the row's key together with `seq`.
     pub writer: String,
@@ -70,12 +69,10 @@ pub enum ClientEvent {
         #[serde(flatten)]
         row: SentRow,
         /// The error or timeout that the client got instead of a response.
-        #[serde(rename = "why")]
         error: String,
     },
     /// The server responded to a read.
     Read {
-        #[serde(rename = "who")]
         client: ClientKind,
         /// When the query was sent.
         sent: u64,
@@ -87,13 +84,11 @@ pub enum ClientEvent {
     },
     /// An attempt to open a session.
     Session {
-        #[serde(rename = "who")]
         client: ClientKind,
         at: u64,
         host: String,
         /// Set if the attempt failed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        #[serde(rename = "why")]
         error: Option<String>,
     },
     /// The client process shut down normally.

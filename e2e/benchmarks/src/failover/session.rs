@@ -7,7 +7,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context as Poller, Poll};
+use std::task::{self, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -327,7 +327,7 @@ impl TlsStream for RustlsStream {
 impl AsyncRead for RustlsStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
-        cx: &mut Poller<'_>,
+        cx: &mut task::Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<std::io::Result<()>> {
         Pin::new(&mut *self.0).poll_read(cx, buffer)
@@ -337,17 +337,17 @@ impl AsyncRead for RustlsStream {
 impl AsyncWrite for RustlsStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
-        cx: &mut Poller<'_>,
+        cx: &mut task::Context<'_>,
         bytes: &[u8],
     ) -> Poll<std::io::Result<usize>> {
         Pin::new(&mut *self.0).poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Poller<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<std::io::Result<()>> {
         Pin::new(&mut *self.0).poll_flush(cx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Poller<'_>) -> Poll<std::io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<std::io::Result<()>> {
         Pin::new(&mut *self.0).poll_shutdown(cx)
     }
 }

@@ -18,11 +18,19 @@ const POLL_INTERVAL_SECS: f64 = 4.0;
 /// The longest time between two decisions.
 const MAX_POLL_INTERVAL_SECS: f64 = 600.0;
 
+/// How fast the oracle works through the backlog.
+#[derive(Clone, Copy)]
+struct Pacing {
+    /// The fraction of the time until a deadline to use.
+    time_fraction: f64,
+    /// The time within which to clear the backlog.
+    drain_target_secs: f64,
+}
+
 /// An autoscaler with advance knowledge of the trace.
 pub struct OracleScaler {
-    /// The fraction of the time until a deadline to use, and the time within which to clear the
-    /// backlog. `None` runs the maximum number of workers whenever there is work.
-    pacing: Option<(f64, f64)>,
+    /// `None` runs the maximum number of workers whenever there is work.
+    pacing: Option<Pacing>,
     /// The targets with their permitted regions, most constrained first.
     targets: Vec<(usize, Vec<usize>)>,
     /// How many seconds before a step's submission the oracle starts its workers.
@@ -34,7 +42,7 @@ pub struct OracleScaler {
 }
 
 impl OracleScaler {
-    fn new(trace: &Trace, pacing: Option<(f64, f64)>) -> Self {
+    fn new(trace: &Trace, pacing: Option<Pacing>) -> Self {
         let mut targets: Vec<_> = trace.target_regions.iter().cloned().enumerate().collect();
         targets.sort_by_key(|(_, regions)| regions.len());
         Self {
@@ -51,13 +59,13 @@ impl OracleScaler {
         &self,
         state: &SimulationState<'_>,
         target: usize,
-        (time_fraction, drain_target): (f64, f64),
+        pacing: Pacing,
     ) -> u32 {
         let (mut total_work, mut peak_demand) = (0.0, 0.0_f64);
         let done = &state.queues[target].completed_work;
         for (n, deadline) in state.trace.deadlines.iter().enumerate() {
             let work = self.work[target][n] - done[n];
-            let time_left = (deadline - state.now) * time_fraction;
+            let time_left = (deadline - state.now) * pacing.time_fraction;
             if work > 1e-6 {
                 total_work += work;
                 // Overdue work is cheapest when it is not hurried.
@@ -70,7 +78,7 @@ impl OracleScaler {
                     .max(1e-9);
             }
         }
-        peak_demand.max(total_work / drain_target).ceil() as u32
+        peak_demand.max(total_work / pacing.drain_target_secs).ceil() as u32
     }
 }
 
@@ -153,10 +161,11 @@ pub fn simulate_max_workers(trace: &Trace) -> SimulationResult {
 /// caller picks the cheapest.
 pub fn candidate_schedules(trace: &Trace, allowed_misses: usize) -> Vec<SimulationResult> {
     let run = |time_fraction: &f64, drain_target: f64| {
-        run_simulation(
-            trace,
-            &mut OracleScaler::new(trace, Some((*time_fraction, drain_target))),
-        )
+        let pacing = Pacing {
+            time_fraction: *time_fraction,
+            drain_target_secs: drain_target,
+        };
+        run_simulation(trace, &mut OracleScaler::new(trace, Some(pacing)))
     };
     let first_acceptable = |drain_target: &f64| {
         TIME_FRACTIONS

@@ -9,8 +9,8 @@
 use anyhow::Result;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::client::{ClientContext, ClientTiming, KeyGenerator, commit_row_if_primary};
-use super::target::Host;
+use super::{ClientContext, ClientTiming, KeyGenerator, commit_row_if_primary};
+use crate::failover::target::Host;
 
 /// Probes one host until the task is canceled.
 pub(super) async fn run_probes(
