@@ -86,7 +86,7 @@ pub async fn send(
     } else {
         serde_json::to_vec(&request_case.body)?
     };
-    let request = request.body(Body::from(body)).context("a request")?;
+    let request = request.body(Body::from(body)).context("failed to build the request")?;
     let response = client
         .send(request)
         .await
@@ -123,7 +123,7 @@ fn evaluate(
         None => match &request_case.expected_warning {
             // The Warning header wraps the text in quotes, so match a substring.
             Some(expected) if !warnings.contains(expected.as_str()) => {
-                AdmissionOutcome::Missed(format!("not warned of: {warnings}"))
+                AdmissionOutcome::Missed(format!("the expected warning is missing: {warnings}"))
             }
             _ => AdmissionOutcome::AsExpected,
         },

@@ -108,6 +108,8 @@ impl DriftFixture<'_> {
             violation_message: message,
             unknown_message,
         } = drift.resolve(&self.prefix, &store.data["status"])?;
+        // The operator's grace period can start with the first request.
+        let sent_at = Instant::now();
         for request in requests {
             self.send(request).await?;
         }
@@ -124,7 +126,7 @@ impl DriftFixture<'_> {
                     )));
                 }
             }
-            sleep(OBSERVATION_PERIOD).await;
+            self.wait_for_possible_fencing().await?;
             let store = self.stores().get(STORE).await?;
             let resident = condition(&store, "Resident").context("no condition Resident")?;
             let after = self.pod_uids().await?;
@@ -152,7 +154,7 @@ impl DriftFixture<'_> {
             )));
         }
         if let Some(expected) = after_grace {
-            return self.evaluate_grace_period(&before, &expected, start).await;
+            return self.evaluate_grace_period(&before, &expected, sent_at).await;
         }
         let detected_after = start.elapsed();
         let mut still_running = must_stop.clone();
@@ -179,6 +181,7 @@ impl DriftFixture<'_> {
         }
         let fenced_after = start.elapsed().saturating_sub(detected_after);
         sleep(Duration::from_secs(1)).await;
+        self.wait_for_reconcile().await?;
         let current = self.pod_uids().await?;
         let others = before
             .iter()
@@ -196,18 +199,26 @@ impl DriftFixture<'_> {
             DriftOutcome::FalsePositive(format!("stopped as well: {wrongly_stopped:?}"))
         })
     }
-}
 
-impl DriftFixture<'_> {
+    /// Waits until the operator would have fenced any instance that it considers a violation: one
+    /// reconciliation starts its delay, and one after the delay stops the instance.
+    async fn wait_for_possible_fencing(&self) -> Result<()> {
+        self.wait_for_reconcile().await?;
+        sleep(OBSERVATION_PERIOD).await;
+        self.wait_for_reconcile().await
+    }
+
     /// Evaluates a case in which a rule changed but no instance moved. No instance may be stopped
     /// during the grace period, and exactly those in `expected` after it.
     async fn evaluate_grace_period(
         &self,
         before: &BTreeMap<String, String>,
         expected: &BTreeSet<String>,
-        start: Instant,
+        sent_at: Instant,
     ) -> Result<DriftOutcome> {
-        sleep(OBSERVATION_PERIOD).await;
+        // The violation has been reported, so the grace period started between `sent_at` and now.
+        let reported_at = Instant::now();
+        self.wait_for_possible_fencing().await?;
         let stopped = |current: &BTreeMap<String, String>| -> BTreeSet<String> {
             let stopped = before
                 .iter()
@@ -215,18 +226,19 @@ impl DriftFixture<'_> {
             stopped.map(|(name, _)| name.clone()).collect()
         };
         let early = stopped(&self.pod_uids().await?);
-        if !early.is_empty() && start.elapsed() < GRACE_PERIOD {
+        if !early.is_empty() && sent_at.elapsed() < GRACE_PERIOD {
             return Ok(DriftOutcome::FalsePositive(format!(
-                "stopped at once: {early:?}"
+                "stopped during the grace period: {early:?}"
             )));
         }
-        while start.elapsed() < GRACE_PERIOD + WAIT_TIMEOUT
+        while reported_at.elapsed() < GRACE_PERIOD + WAIT_TIMEOUT
             && !stopped(&self.pod_uids().await?).is_superset(expected)
         {
             sleep(Duration::from_millis(50)).await;
         }
         // By this time, any wrongly fenced instance has been stopped too.
-        tokio::time::sleep_until(start + GRACE_PERIOD + OBSERVATION_PERIOD).await;
+        tokio::time::sleep_until(reported_at + GRACE_PERIOD + OBSERVATION_PERIOD).await;
+        self.wait_for_reconcile().await?;
         let stopped = stopped(&self.pod_uids().await?);
         Ok(if stopped.is_superset(expected) {
             if stopped == *expected {
@@ -238,7 +250,7 @@ impl DriftFixture<'_> {
             }
         } else {
             DriftOutcome::Missed(format!(
-                "after the grace {stopped:?} are stopped, not {expected:?}"
+                "after the grace period {stopped:?} are stopped, not {expected:?}"
             ))
         })
     }

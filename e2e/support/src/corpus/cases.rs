@@ -147,13 +147,13 @@ fn build_request(
         }
         if !case.edit.is_null() {
             let edit: json_patch::Patch = serde_json::from_value(case.edit.clone())
-                .context("edit is no list of operations")?;
+                .context("`edit` is not a JSON patch")?;
             json_patch::patch(&mut body, &edit).context("edit")?;
         }
         substitute_json(&mut body, values)?;
         anyhow::Ok(body)
     };
-    let substitute = |substitute: &str| substitute_str(substitute, values);
+    let substitute = |text: &str| substitute_str(text, values);
     let (method, path, body) = match (
         &case.create,
         &case.bind,
@@ -169,7 +169,7 @@ fn build_request(
             let body = base(name)?;
             let metadata = &body["metadata"];
             let (namespace, pod) = (metadata["namespace"].as_str(), metadata["name"].as_str());
-            let (namespace, pod) = namespace.zip(pod).context("a Binding has both names")?;
+            let (namespace, pod) = namespace.zip(pod).context("the Binding lacks a name or a namespace")?;
             let path = format!("/api/v1/namespaces/{namespace}/pods/{pod}/binding");
             ("POST", path, body)
         }
@@ -185,12 +185,10 @@ fn build_request(
         (None, None, None, None, Some(path)) => ("DELETE", substitute(path)?, Value::Null),
         _ => bail!("give exactly one of create, bind, bindings, patch, delete"),
     };
-    let substitute_optional = |substitute_optional: &Option<String>| {
-        substitute_optional.as_deref().map(substitute).transpose()
-    };
+    let substitute_optional = |text: &Option<String>| text.as_deref().map(substitute).transpose();
     ensure!(
         case.refused.is_none() || case.warned.is_none(),
-        "what is refused brings no warning"
+        "a case cannot have both `refused` and `warned`"
     );
     Ok(AdmissionCase {
         name: format!("{}: {}", group.channel, substitute(&case.name)?),
@@ -198,9 +196,9 @@ fn build_request(
         path,
         body,
         identity: match &case.impersonate {
-            Some(asks) => Some(Impersonation {
-                user: substitute(&asks.user)?,
-                groups: asks.groups.clone(),
+            Some(identity) => Some(Impersonation {
+                user: substitute(&identity.user)?,
+                groups: identity.groups.clone(),
             }),
             None => None,
         },

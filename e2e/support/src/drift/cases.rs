@@ -1,5 +1,5 @@
-//! Parses the files in `tests/corpus/drift/`, substitutes their `$NAME` variables, and defines the nodes
-//! of a case's fixture.
+//! Parses the files in `tests/corpus/drift/`, substitutes their `$NAME` variables, and defines the
+//! nodes of a case's fixture.
 //!
 //! This module does not contact a cluster. The operator's unit tests use it too, so that both
 //! test suites interpret a case in the same way.
@@ -141,7 +141,7 @@ pub fn load_drift_cases(dir: &Path) -> Result<Vec<DriftCase>> {
             ensure!(
                 case.violation_message.is_some()
                     || (case.outside.is_empty() && case.after_grace.is_none()),
-                "{name}: {}: give words with outside and after_grace",
+                "{name}: {}: `outside` and `after_grace` require `words`",
                 case.name
             );
             let no_variables = vec![BTreeMap::new()];
@@ -160,7 +160,7 @@ pub fn load_drift_cases(dir: &Path) -> Result<Vec<DriftCase>> {
                 };
                 ensure!(
                     drifts.iter().all(|d| d.name != drift.name),
-                    "twice: {}",
+                    "duplicate case name: {}",
                     drift.name
                 );
                 drifts.push(drift);

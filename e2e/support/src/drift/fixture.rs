@@ -161,6 +161,21 @@ impl DriftFixture<'_> {
         result.map_err(|_| anyhow::anyhow!("after {WAIT_TIMEOUT:?}: {last_status}"))?
     }
 
+    /// Triggers a reconciliation of the store and waits until the operator has applied its steps.
+    ///
+    /// A check that nothing happened calls this first, so that it cannot pass merely because the
+    /// operator is slow. The operator restores `observedGeneration` at the end of a reconciliation.
+    pub(super) async fn wait_for_reconcile(&self) -> Result<()> {
+        let patch = Patch::Merge(json!({ "status": { "observedGeneration": null } }));
+        self.stores()
+            .patch_status(STORE, &PatchParams::default(), &patch)
+            .await?;
+        self.wait_for_store(|store| store.data["status"]["observedGeneration"].is_i64())
+            .await
+            .context("the operator did not reconcile the store")
+            .map(drop)
+    }
+
     /// Returns the UIDs of the instance pods that are not terminating, by pod name.
     pub(super) async fn pod_uids(&self) -> Result<BTreeMap<String, String>> {
         let pods = self.pods().list(&ListParams::default()).await?;
