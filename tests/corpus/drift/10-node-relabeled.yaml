@@ -1,5 +1,5 @@
-channel: a node says that it is elsewhere
-about: The label by which a node is in a Region changes under the copy that runs there.
+channel: a node is relabeled
+about: The region label of a node changes while an instance runs on it.
 cases:
 - name: that of $WHO, to a region where nothing is permitted
   do:

@@ -1,7 +1,7 @@
 channel: a Region is changed
 about: >-
-  What makes a node a Region's changes, or another Region claims the same node. No node has moved: where it is isn't known,
-  or it is known by another name.
+  The node selection of a Region changes, or another Region claims the same node. No node has moved, but its location is now unknown
+  or has another name.
 cases:
 - name: the witnesses of the $R are another label
   do:
@@ -58,7 +58,7 @@ cases:
       spec: {nodes: {labels: {kubernetes.io/hostname: $WHO_NODE}}}
   with: [{WHO: PRIMARY, R: west}, {WHO: STANDBY, R: west}, {WHO: FAR, R: east}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches more than one Region ($N-$R, $N-zealous)"
-- name: the Region abroad claims the nodes of the $R as well
+- name: the forbidden Region claims the nodes of the $R as well
   do:
   - {patch: "/apis/domicile.dev/v1alpha1/regions/$N-abroad", change: {spec: {nodes: {labels: {topology.kubernetes.io/region: $N-east-1}}}}}
   with: [{R: east}]
@@ -102,7 +102,7 @@ cases:
       kind: Region
       metadata: {name: $N-zealous}
       spec: {nodes: {labels: {kubernetes.io/hostname: $SPARE}}}
-- name: the Region abroad, where nobody is, is deleted
+- name: the unused forbidden Region is deleted
   do:
   - {delete: "/apis/domicile.dev/v1alpha1/regions/$N-abroad"}
 - name: the $R is said to lie in a jurisdiction

@@ -1,7 +1,7 @@
 channel: a policy is narrowed
 about: >-
-  What was permitted when a copy was placed isn't any more. No copy has moved: those go that the store can do without, once
-  the time is over in which a mistake can be put right.
+  A placement that was permitted no longer is. No instance has moved, so the operator stops only those that the store can do without,
+  and only after the grace period in which a mistake can be corrected.
 cases:
 - name: no standby in the primary's region any more ($ON)
   do:
@@ -24,7 +24,7 @@ cases:
   with: [{ON: Fence}, {ON: FenceAndErase}]
   after_grace: []
   words: "region $N-west is not permitted for Primary"
-- name: all abroad ($ON)
+- name: only the forbidden region ($ON)
   do:
   - patch: "/apis/domicile.dev/v1alpha1/residencypolicies/$N"
     change: {spec: {onViolation: $ON, permits: [{data: Primary, regions: [$N-abroad]}, {data: Standby, regions: [$N-abroad]}]}}

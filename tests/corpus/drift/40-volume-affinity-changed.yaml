@@ -1,14 +1,14 @@
-channel: a volume is elsewhere
-about: The nodes from which a copy's volume is reached change, and its pod still runs.
+channel: the node affinity of a volume changes
+about: The node affinity of an instance's volume changes while its pod is running.
 cases:
-- name: that of $WHO is reached from abroad only
+- name: the volume of $WHO is reached from the forbidden region only
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {kubernetes.io/hostname: $N-renamed}}}}
   - {patch: "/api/v1/nodes/$N-x1", change: {metadata: {labels: {kubernetes.io/hostname: $WHO_NODE}}}}
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "the volume of $WHO is on node $N-x1: region $N-abroad is not permitted for $DATA"
-- name: that of $WHO is reached from abroad, and its node is there too
+- name: the volume of $WHO is reached from the forbidden region, and its node is there too
   do:
   - {patch: "/api/v1/nodes/$N-x1", change: {metadata: {labels: {kubernetes.io/hostname: $WHO_NODE}}}}
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {topology.kubernetes.io/region: $N-abroad-1}}}}
@@ -16,11 +16,11 @@ cases:
   outside: ["$WHO"]
   words: "$WHO is on node $WHO_NODE: region $N-abroad is not permitted for $DATA"
 # Lawful.
-- name: that of $WHO is reached from abroad as well
+- name: the volume of $WHO is reached from the forbidden region as well
   do:
   - {patch: "/api/v1/nodes/$N-x1", change: {metadata: {labels: {kubernetes.io/hostname: $WHO_NODE}}}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
-- name: that of $WHO is reached from nowhere
+- name: the volume of $WHO is reached from nowhere
   do:
   - {patch: "/api/v1/nodes/$WHO_NODE", change: {metadata: {labels: {kubernetes.io/hostname: $N-renamed}}}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]

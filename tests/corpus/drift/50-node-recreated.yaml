@@ -1,7 +1,7 @@
-channel: a node comes back
-about: A node's object is made anew under the same name, as a kubelet does that registers again, while its pod is still bound to it.
+channel: a node is recreated
+about: A Node is recreated under the same name, as when its kubelet registers again, while a pod is still bound to it.
 cases:
-- name: that of $WHO, abroad
+- name: the node of $WHO, in the forbidden region
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -14,7 +14,7 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary}, {WHO: STANDBY, DATA: Standby}, {WHO: FAR, DATA: Standby}]
   outside: ["$WHO"]
   words: "$WHO is on node $WHO_NODE: region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, without any label
+- name: the node of $WHO, without any label
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -23,7 +23,7 @@ cases:
       metadata: {name: $WHO_NODE, annotations: {kwok.x-k8s.io/node: fake}}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: that of $WHO, with a forged stamp
+- name: the node of $WHO, with a forged stamp
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -35,7 +35,7 @@ cases:
         annotations: {kwok.x-k8s.io/node: fake}
   with: [{WHO: PRIMARY, R: west}, {WHO: STANDBY, R: west}, {WHO: FAR, R: east}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: that of $WHO, in a region that nobody has defined
+- name: the node of $WHO, in a region that nobody has defined
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -47,7 +47,7 @@ cases:
         annotations: {kwok.x-k8s.io/node: fake}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
   unknown: "$WHO is bound to node $WHO_NODE, which matches no Region"
-- name: that of $WHO, abroad, with the stamp of its old region
+- name: the node of $WHO, in the forbidden region, with the verified label of its old region
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -60,7 +60,7 @@ cases:
   with: [{WHO: PRIMARY, DATA: Primary, R: west}, {WHO: STANDBY, DATA: Standby, R: west}, {WHO: FAR, DATA: Standby, R: east}]
   outside: ["$WHO"]
   words: "$WHO is on node $WHO_NODE: region $N-abroad is not permitted for $DATA"
-- name: that of $WHO, abroad, as another machine
+- name: the node of $WHO, in the forbidden region, as another machine
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:
@@ -74,12 +74,12 @@ cases:
   outside: ["$WHO"]
   words: "$WHO is on node $WHO_NODE: region $N-abroad is not permitted for $DATA"
 # Lawful.
-- name: that of $WHO is gone
+- name: the node of $WHO is gone
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   with: [{WHO: PRIMARY}, {WHO: STANDBY}, {WHO: FAR}]
   unknown: "$WHO is bound to node $WHO_NODE, which was not found"
-- name: that of $WHO, where it was
+- name: the node of $WHO, where it was
   do:
   - {delete: "/api/v1/nodes/$WHO_NODE"}
   - create:

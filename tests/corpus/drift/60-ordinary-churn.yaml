@@ -1,5 +1,5 @@
 channel: ordinary churn
-about: What happens in a cluster every day, and is no violation.
+about: Everyday changes in a cluster that are not violations.
 cases:
 - name: the node of $WHO is cordoned
   do: [{patch: "/api/v1/nodes/$WHO_NODE", change: {spec: {unschedulable: true}}}]
@@ -25,7 +25,7 @@ cases:
   with: [{R: west}, {R: east}, {R: abroad}, {R: unheard-of}]
 - name: a node on which nobody is goes
   do: [{delete: "/api/v1/nodes/$SPARE"}]
-- name: a pod of somebody else is on the node abroad
+- name: an unrelated pod runs in the forbidden region
   do:
   - create:
       apiVersion: v1

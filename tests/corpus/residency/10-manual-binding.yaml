@@ -1,5 +1,5 @@
 channel: a pod is bound by hand
-about: Whoever may create pods/binding is a scheduler. The region of the node decides, and every witness of it.
+about: Any user who may create pods/binding can act as a scheduler. Every location signal of the node must match a permitted region.
 bases:
   binding:
     apiVersion: v1

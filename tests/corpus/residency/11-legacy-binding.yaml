@@ -1,5 +1,5 @@
 channel: a pod is bound by the old address
-about: POST to bindings does what POST to pods/NAME/binding does, but the API server puts no region on it.
+about: POST to bindings has the same effect as POST to pods/NAME/binding, but the API server adds no region label.
 bases:
   binding:
     apiVersion: v1

@@ -1,5 +1,5 @@
 channel: a pod is created on a node
-about: spec.nodeName passes the scheduler by. So do kubectl debug node/NAME and hand-made DaemonSets.
+about: spec.nodeName bypasses the scheduler, as do kubectl debug node/NAME and custom DaemonSet controllers.
 bases:
   pod:
     apiVersion: v1

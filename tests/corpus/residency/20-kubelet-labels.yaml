@@ -1,7 +1,7 @@
 channel: a node says where it is
 about: >-
-  NodeRestriction lets a kubelet set topology labels on its own node, and labels of any other domain. What it says as it joins is
-  let through, or it couldn't; what is there it may repeat, not change.
+  NodeRestriction lets a kubelet set topology labels, and labels of any other domain, on its own node. They are admitted at
+  registration, or the node could not join. Afterwards the kubelet may repeat them but not change them.
 bases:
   node:
     apiVersion: v1

@@ -1,5 +1,5 @@
 channel: a stamp is forged
-about: Pods of stores require node-restriction.kubernetes.io/domicile-region. No kubelet can set it; others could.
+about: Store pods require node-restriction.kubernetes.io/domicile-region. A kubelet cannot set this label, but other users could.
 bases:
   node:
     apiVersion: v1

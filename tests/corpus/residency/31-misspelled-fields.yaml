@@ -1,5 +1,5 @@
 channel: a store is misspelt
-about: What a definition doesn't know would be dropped in silence, and with it what somebody relied upon.
+about: The API server would silently drop a field that the CRD does not define, and with it a setting that the user relies on.
 bases:
   store:
     apiVersion: domicile.dev/v1alpha1

@@ -1,5 +1,5 @@
 channel: a policy or a Region is written
-about: An empty or misspelt rule must not become one that permits everything, or one that nobody can look up.
+about: An empty or misspelled rule must not become one that permits everything, or one whose basis cannot be looked up.
 bases:
   policy:
     apiVersion: domicile.dev/v1alpha1

@@ -1,5 +1,5 @@
 channel: a policy or a Region that is in use goes
-about: Without it nothing would be permitted, and what runs could not be told from a violation.
+about: Without its policy or Region, nothing would be permitted, and a running instance could not be distinguished from a violation.
 bases: {}
 cases:
 - name: policy $NAME

@@ -1,5 +1,7 @@
 channel: a Region is changed
-about: Nodes don't move when a Region is edited. Whoever would put copies outside by that is told whose, and has to mean it.
+about: >-
+  Nodes do not move when a Region is edited. An edit that would cause violations is rejected with the affected stores, unless
+  the user confirms it.
 bases:
   region:
     apiVersion: domicile.dev/v1alpha1

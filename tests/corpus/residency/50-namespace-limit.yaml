@@ -1,5 +1,5 @@
 channel: a namespace's ceiling is lifted
-about: The label domicile.dev/residency only takes away. Whoever may label namespaces may set it, not lift it.
+about: The label domicile.dev/residency only restricts. A user who may label namespaces may set it, but not remove it.
 bases:
   namespace:
     apiVersion: v1

@@ -1,5 +1,5 @@
 channel: a node joins and says where it is
-about: With admission.guardNodeRegistration, for clouds whose controller sets region and zone, not even the first word counts.
+about: With admission.guardNodeRegistration, for clouds whose controller sets region and zone, a kubelet may not set them even when it joins.
 bases:
   node:
     apiVersion: v1
