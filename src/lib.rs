@@ -1,13 +1,12 @@
 //! Domicile: a Kubernetes operator for highly available PostgreSQL that holds personal data.
 //!
-//! Every directory in `src/` except `cli/` is a separate crate, described in docs/architecture.md.
-//! This crate re-exports them for `main.rs` and the tests.
-
-pub mod cli;
+//! Every directory in `src/` is a separate crate, described in docs/architecture.md. This crate
+//! re-exports them for the `domicile` binary and the tests.
 
 pub use domicile_api as api;
 pub use domicile_backup as backup;
 pub use domicile_buckets as buckets;
+pub use domicile_cli as cli;
 pub use domicile_connectors as connectors;
 pub use domicile_desk as desk;
 pub use domicile_drill as drill;

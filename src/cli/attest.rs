@@ -15,9 +15,9 @@ use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 
-use super::output::{OutputFormat, json_text};
+use super::output::{OutputArgs, OutputFormat, json_text, print_text};
 use super::text_table::format_table;
-use super::{audit_log, drill_report, errors};
+use super::{ClusterArgs, audit_log, drill_report, errors};
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::residency::attestation::chain::{
@@ -27,6 +27,24 @@ use domicile_rules::residency::attestation::signing::PublicKey;
 use domicile_rules::residency::attestation::{
     AttestationContent, AttestedFinding, ResidencyVerdict, StatementBody,
 };
+
+/// The command line of `attest`.
+#[derive(Debug, clap::Args)]
+pub struct AttestCommand {
+    /// Name of the PrivacyDataStore. Also works after the store is deleted.
+    store: String,
+    #[command(flatten)]
+    args: AttestArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl AttestCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&attest(client, &namespace, &self.store, self.args).await?)
+    }
+}
 
 /// Options of `attest`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -53,6 +71,21 @@ impl AttestArgs {
             ),
             Some(file) => Ok((OutputFormat::Text, Some(file))),
         }
+    }
+}
+
+/// The command line of `verify`.
+#[derive(Debug, clap::Args)]
+pub struct VerifyCommand {
+    #[command(flatten)]
+    args: VerifyArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl VerifyCommand {
+    pub(crate) fn execute(&self) -> anyhow::Result<()> {
+        print_text(&verify_with_format(&self.args, self.output.format)?)
     }
 }
 

@@ -140,10 +140,7 @@ mod tests {
 
     #[test]
     fn verifies_audit_log_from_first_release() {
-        let file = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/src/cli/testdata/record-0.1.0.jsonl"
-        );
+        let file = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/record-0.1.0.jsonl");
         let anchors = TrustAnchors::default();
         assert!(is_audit_log(Path::new(file)).unwrap());
         let now = "2026-12-24T12:00:00Z".parse().unwrap();

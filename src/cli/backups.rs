@@ -12,11 +12,39 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
+use super::ClusterArgs;
 use super::durations::format_duration;
 use super::lookup::get_store;
-use super::output::OutputFormat;
+use super::output::{OutputArgs, OutputFormat, print_text};
 use domicile_api::store_backup::{BackupSpan, BackupStatus, RestoreRecord, RestoreTestResult};
 use domicile_api::{PrivacyDataStore, conditions, names};
+
+/// The command line of `backups`.
+#[derive(Debug, clap::Args)]
+pub struct BackupsCommand {
+    /// Name of the PrivacyDataStore.
+    store: Option<String>,
+    /// List the stores in all namespaces.
+    #[arg(short = 'A', long, conflicts_with_all = ["store", "namespace"])]
+    all_namespaces: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl BackupsCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let format = self.output.format;
+        let text = match &self.store {
+            Some(store) => describe(client, &namespace, store, format).await?,
+            None if self.all_namespaces => list(client, None, format).await?,
+            None => list(client, Some(&namespace), format).await?,
+        };
+        print_text(&text)
+    }
+}
 
 /// Fetches a store and renders its backups.
 pub async fn describe(

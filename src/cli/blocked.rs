@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::ClusterArgs;
 use super::durations::format_duration;
 use super::lookup::get_store;
-use super::output::OutputFormat;
+use super::output::{OutputArgs, OutputFormat, print_text};
 use super::postgres_query::{InstanceArgs, query_json};
 use super::text_table::format_table;
 use domicile_api::PrivacyDataStore;
@@ -48,6 +48,35 @@ pub const LOCK_WAITS_SQL: &str = "WITH locks AS MATERIALIZED (SELECT * FROM pg_l
     SELECT json_build_object('waiting', (SELECT coalesce(json_agg(w ORDER BY w.seconds DESC, w.process), '[]') FROM waiting w), \
       'holding', (SELECT coalesce(json_agg(h ORDER BY h.began), '[]') FROM holding h), \
       'commits', (SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'))";
+
+/// The command line of `blocked`.
+#[derive(Debug, clap::Args)]
+pub struct BlockedCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    target: InstanceArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl BlockedCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let text = run(
+            client,
+            &namespace,
+            &self.store,
+            &self.target,
+            &self.cluster,
+            self.output.format,
+        )
+        .await?;
+        print_text(&text)
+    }
+}
 
 /// The result of [`LOCK_WAITS_SQL`].
 #[derive(Clone, Debug, Deserialize)]

@@ -23,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 use super::ClusterArgs;
 use super::gateway_session::GatewaySession;
 use super::lookup::get_workflow;
-use super::output::{OutputArgs, OutputFormat, json_text};
+use super::output::{OutputArgs, OutputFormat, json_text, print_text};
+use super::process::shutdown_token;
 use domicile_api::names::rights::FRONT_DESK;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_gateway::validate::MAX_RECEIPT_AGE;
@@ -37,6 +38,34 @@ use domicile_table::{SpreadsheetError, parse_spreadsheet, results};
 
 /// Exit status if some rows were not submitted.
 const EXIT_PARTIAL_IMPORT: u8 = 3;
+
+/// The command line of `file`.
+#[derive(Debug, clap::Args)]
+pub struct ImportCommand {
+    /// Path to the spreadsheet.
+    table: PathBuf,
+    #[command(flatten)]
+    args: ImportArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl ImportCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<ExitCode> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let stop = shutdown_token()?;
+        Box::pin(run(
+            client,
+            &namespace,
+            &self.table,
+            &self.args,
+            &self.cluster,
+            stop,
+            print_text,
+        ))
+        .await
+    }
+}
 
 /// Options of `file`: where to submit the requests, and how to parse the spreadsheet.
 #[derive(Clone, Debug, clap::Args)]

@@ -1,10 +1,29 @@
-//! `domicile crds --dir`: writes the CustomResourceDefinitions to a directory.
+//! `domicile crds`: prints the CustomResourceDefinitions, or writes them to a directory.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+
+use super::output::print_text;
 use domicile_api::crds;
+
+/// The command line of `crds`.
+#[derive(Debug, clap::Args)]
+pub struct CrdsCommand {
+    /// Write one file per CRD to this directory instead of printing the CRDs.
+    #[arg(long)]
+    dir: Option<PathBuf>,
+}
+
+impl CrdsCommand {
+    pub(crate) fn execute(&self) -> anyhow::Result<()> {
+        match &self.dir {
+            Some(dir) => write_dir(dir),
+            None => print_text(&crds::yaml()?),
+        }
+    }
+}
 
 /// Writes [`crds::files`] to `dir`, creating it if necessary, and removes the files of CRDs that no
 /// longer exist.

@@ -28,6 +28,8 @@ use super::gateway_session::{
     ServiceConnection, TOKEN_TTL_SECONDS, create_token, read_ca_certificate,
 };
 use super::lookup::get_workflow;
+use super::output::print_text;
+use super::process::shutdown_token;
 use domicile_api::names::rights::{self, FRONT_DESK};
 
 /// Maximum size of a request body. The largest body is a form that carries a spreadsheet.
@@ -51,6 +53,43 @@ const HOP_BY_HOP_HEADERS: [HeaderName; 3] = [
     header::CONTENT_LENGTH,
     header::TRANSFER_ENCODING,
 ];
+
+/// The command line of `desk`.
+#[derive(Debug, clap::Args)]
+pub struct DeskCommand {
+    /// Name of the RightsWorkflow. If omitted, runs the desk server, as the desk's pods do.
+    pub workflow: Option<String>,
+    #[command(flatten)]
+    args: DeskArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl DeskCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let workflow = self.workflow.context(
+            "a RightsWorkflow name is required: run `kubectl domicile desk WORKFLOW`. To list workflows, run `kubectl domicile \
+             requests -A`",
+        )?;
+        let (client, namespace) = self.cluster.connect().await?;
+        let stop = shutdown_token()?;
+        Box::pin(run(
+            client,
+            &namespace,
+            &workflow,
+            self.args,
+            &self.cluster,
+            stop,
+            print_text,
+        ))
+        .await
+    }
+}
+
+/// Takes the place of the desk server's options in a binary that does not contain that server.
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("workflow", |arg| arg.help("Name of the RightsWorkflow")))]
+pub struct NoDeskServer {}
 
 /// Options of the local proxy for the desk.
 #[derive(Clone, Debug, clap::Args)]

@@ -16,12 +16,31 @@ use kube::api::PostParams;
 use kube::{Api, Client, Error};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::ClusterArgs;
 use super::lookup::get_store;
 use super::output::OutputFormat;
 use domicile_api::FailoverDrill;
 use domicile_api::failover_drill::{DrillFault, DrillVerdict, FaultKind};
 use monitor::{DrillMonitor, MonitorOutcome};
 use screen::Screen;
+
+/// The command line of `drill`.
+#[derive(Debug, clap::Args)]
+pub struct DrillCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    args: DrillArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl DrillCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<ExitCode> {
+        let (client, namespace) = self.cluster.connect().await?;
+        Box::pin(run(client, &namespace, &self.store, self.args)).await
+    }
+}
 
 /// Options of `drill`.
 #[derive(Clone, Debug, clap::Args)]
@@ -195,7 +214,7 @@ mod tests {
         let create_error = |code, reason: &str, message: &str| {
             let status = Status::failure(message, reason).with_code(code);
             let error = explain_create_error(Error::Api(status.boxed()), Some("first"));
-            crate::cli::errors::format_error(&error)
+            crate::errors::format_error(&error)
         };
         let missing_crd = create_error(404, "Failed to parse error data", "404 page not found");
         assert!(

@@ -19,7 +19,9 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 use serde_json::json;
 
+use super::ClusterArgs;
 use super::errors;
+use super::output::print_text;
 use domicile_api::names;
 use domicile_operator::common::envelopes::StoredEnvelopes;
 use domicile_rules::drill::reports::{self, ReportFile, VerifiedReport};
@@ -28,6 +30,24 @@ use domicile_rules::residency::attestation::signing::{Envelope, PublicKey};
 use model::ReportModel;
 
 pub(super) use verification::{is_drill_report, verify, verify_json};
+
+/// The command line of `drill-report`.
+#[derive(Debug, clap::Args)]
+pub struct DrillReportCommand {
+    /// Name of the FailoverDrill. Also works after the drill is deleted.
+    drill: String,
+    #[command(flatten)]
+    args: DrillReportArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl DrillReportCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&run(client, &namespace, &self.drill, self.args).await?)
+    }
+}
 
 /// Options of `drill-report`.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -3,19 +3,24 @@
 //!
 //! The command reads only the `PrivacyDataStore`, so it also works while the instances are
 //! unreachable. The failure forecasts come from the `domicile_rules` crate.
+//!
+//! [`ExplainCommand`] also dispatches `explain policy`, `explain region` and `explain workflow`.
 
 mod json;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Client, ResourceExt};
 
 use super::availability::has_serving_primary;
 use super::lookup::get_store;
-use super::output::OutputFormat;
+use super::output::{OutputArgs, OutputFormat, print_text};
 use super::text_table::format_table;
+use super::{ClusterArgs, explain_policy, explain_region, explain_workflow};
 use domicile_api::privacy_data_store::{Durability, InstanceStatus, PrivacyDataStoreStatus};
 use domicile_api::{PrivacyDataStore, conditions, labels};
 use domicile_failover::Configuration;
@@ -23,6 +28,63 @@ use domicile_operator::store::primary::{self, instance_name};
 use domicile_rules::whatif::{
     CommitStatus, FailureForecast, Voter, healthy_voters, predict_failure, quorum_configuration,
 };
+
+/// The command line of `explain`.
+#[derive(Debug, clap::Args)]
+pub struct ExplainCommand {
+    /// Name of the PrivacyDataStore, or one of the keywords `policy`, `region` and `workflow`.
+    #[arg(value_name = "STORE|policy|region|workflow")]
+    resource: String,
+    /// Name of the ResidencyPolicy, Region or RightsWorkflow.
+    name: Option<String>,
+    /// Dry run for `explain policy` and `explain region`: show the effect of applying the Regions and ResidencyPolicies in this file.
+    /// Use `-` to read from standard input.
+    #[arg(long = "if", value_name = "FILE")]
+    manifests: Option<PathBuf>,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl ExplainCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let manifests = self.manifests.as_deref().map(read_manifests).transpose()?;
+        let (resource, format) = (self.resource.as_str(), self.output.format);
+        let supports_dry_run = self.name.is_some() && matches!(resource, "policy" | "region");
+        if manifests.is_some() && !supports_dry_run {
+            bail!("--if can be used only with `explain policy NAME` and `explain region NAME`");
+        }
+        let (client, namespace) = self.cluster.connect().await?;
+        let text = match (resource, &self.name) {
+            ("policy", Some(name)) => {
+                explain_policy::run(client, name, manifests.as_deref(), format).await?
+            }
+            ("region", Some(name)) => {
+                explain_region::run(client, name, manifests.as_deref(), format).await?
+            }
+            ("workflow", Some(name)) => {
+                explain_workflow::run(client, &namespace, name, format).await?
+            }
+            (_, Some(_)) => bail!(
+                "unknown resource type {resource:?}; use `explain STORE`, `explain policy NAME`, `explain region NAME` or `explain \
+                 workflow NAME`"
+            ),
+            (_, None) => run(client, &namespace, resource, format).await?,
+        };
+        print_text(&text)
+    }
+}
+
+/// Reads a file, or standard input if `path` is `-`.
+fn read_manifests(path: &Path) -> anyhow::Result<String> {
+    let text = if path.as_os_str() == "-" {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    text.with_context(|| format!("failed to read {}", path.display()))
+}
 
 /// Fetches a store and renders its explanation.
 pub async fn run(

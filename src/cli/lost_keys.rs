@@ -11,8 +11,10 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{Api, Client, ResourceExt};
 
+use super::ClusterArgs;
 use super::annotations::set_annotation;
 use super::errors;
+use super::output::print_text;
 use super::watch::await_condition;
 use domicile_api::conditions;
 use domicile_api::{RightsWorkflow, labels};
@@ -20,6 +22,24 @@ use domicile_operator::workflow::lost_keys::confirmation_code;
 
 /// Time allowed for the gateways to drain and for the operator to generate new keys.
 const KEY_REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The command line of `accept-lost-keys`.
+#[derive(Debug, clap::Args)]
+pub struct AcceptLostKeysCommand {
+    /// Name of the RightsWorkflow.
+    workflow: String,
+    #[command(flatten)]
+    args: AcceptLostKeysArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl AcceptLostKeysCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&run(client, &namespace, &self.workflow, self.args).await?)
+    }
+}
 
 /// Options of `accept-lost-keys`.
 #[derive(Clone, Copy, Debug, clap::Args)]

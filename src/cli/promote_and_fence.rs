@@ -12,11 +12,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use kube::{Api, Client, ResourceExt};
 
+use super::ClusterArgs;
 use super::annotations::set_annotation;
 use super::availability::has_serving_primary;
 use super::errors::FetchError;
 use super::explain;
 use super::lookup::get_store;
+use super::output::print_text;
 use super::pod_proxy::fetch_pod_status;
 use super::watch::await_condition;
 use domicile_api::instance_status::Status;
@@ -32,6 +34,24 @@ use domicile_shared::lsn::parse_lsn;
 /// How long a command waits for the requested change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The command line of `promote`.
+#[derive(Debug, clap::Args)]
+pub struct PromoteCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    args: PromoteArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl PromoteCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&Box::pin(promote(client, &namespace, &self.store, self.args)).await?)
+    }
+}
+
 /// Options of `promote`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "promote-options")]
@@ -45,6 +65,32 @@ pub struct PromoteArgs {
     /// Confirm --accept-data-loss. Without this flag, the command only shows what may be lost.
     #[arg(long, requires = "accept_data_loss")]
     pub yes: bool,
+}
+
+/// The command line of `fence` and `unfence`.
+#[derive(Debug, clap::Args)]
+pub struct FenceCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    /// Name of the instance.
+    instance: String,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl FenceCommand {
+    pub(crate) async fn execute(self, should_fence: bool) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let text = Box::pin(fence(
+            client,
+            &namespace,
+            &self.store,
+            &self.instance,
+            should_fence,
+        ))
+        .await?;
+        print_text(&text)
+    }
 }
 
 fn instances(store: &PrivacyDataStore) -> &[InstanceStatus] {

@@ -17,6 +17,24 @@ use domicile_api::PrivacyDataStore;
 use domicile_api::names::{SUPERUSER, paths};
 use domicile_operator::store::{primary, remote_clusters};
 
+/// The command line of `psql`.
+#[derive(Debug, clap::Args)]
+pub struct PsqlCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    args: PsqlArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl PsqlCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        run(client, &namespace, &self.store, self.args, &self.cluster).await
+    }
+}
+
 /// Options of `psql`.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[group(id = "psql-options")]

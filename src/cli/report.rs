@@ -23,7 +23,34 @@ use kube::{Client, ResourceExt as _};
 use self::sections::Section;
 use super::ClusterArgs;
 use super::lookup::get_store;
+use super::output::print_text;
 use domicile_api::PrivacyDataStore;
+
+/// The command line of `report`.
+#[derive(Debug, clap::Args)]
+pub struct ReportCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    args: ReportArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl ReportCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let text = Box::pin(run(
+            client,
+            &namespace,
+            &self.store,
+            &self.args,
+            &self.cluster,
+        ))
+        .await?;
+        print_text(&text)
+    }
+}
 
 /// Options of `report`.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -108,7 +135,7 @@ fn render(store: &PrivacyDataStore, collected: &[Section], now: Timestamp) -> St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::errors::FetchError;
+    use crate::errors::FetchError;
     use serde_json::json;
 
     #[test]

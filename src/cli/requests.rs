@@ -20,13 +20,14 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 use reqwest::Method;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use uuid::Uuid;
 
+use super::ClusterArgs;
 use super::errors::FetchError;
 use super::gateway_session::GatewaySession;
 use super::lookup::get_workflow;
-use super::output::OutputFormat;
+use super::output::{OutputArgs, OutputFormat, print_text};
 use super::pod_proxy::fetch_pod_counts;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels};
@@ -36,6 +37,69 @@ pub use workflow_details::render;
 
 /// Maximum number of workflows whose gateways are queried concurrently.
 const MAX_CONCURRENT_QUERIES: usize = 8;
+
+/// The command line of `requests`.
+#[derive(Debug, clap::Args)]
+pub struct RequestsCommand {
+    /// Name of the RightsWorkflow. If omitted, lists all workflows in the namespace.
+    workflow: Option<String>,
+    /// ID of a request. Shows its outcome and evidence for each target.
+    #[arg(requires = "account", group = "gateway-call")]
+    request: Option<Uuid>,
+    /// ServiceAccount to authenticate to the gateway as. It must be bound to the role domicile-requests. With --record, it must be
+    /// bound to domicile-auditor instead.
+    #[arg(long = "as-account", value_name = "NAME", requires = "gateway-call")]
+    account: Option<String>,
+    /// Save the workflow's audit log to this file, which must not exist. Check the file with `verify`.
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires = "account",
+        requires = "workflow",
+        group = "gateway-call"
+    )]
+    record: Option<PathBuf>,
+    /// Save the export of an access request to this file, which must not exist. An export can be downloaded only once. The
+    /// ServiceAccount must be bound to the role domicile-archives.
+    #[arg(long, value_name = "FILE", requires = "request")]
+    save: Option<PathBuf>,
+    /// List the workflows in all namespaces.
+    #[arg(short = 'A', long, conflicts_with_all = ["workflow", "namespace"])]
+    all_namespaces: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl RequestsCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let format = self.output.format;
+        let open_gateway = |workflow, account| {
+            GatewaySession::open(&client, &namespace, workflow, account, &self.cluster)
+        };
+        let text = match (
+            self.workflow.as_deref(),
+            self.account.as_deref(),
+            self.request,
+            &self.record,
+        ) {
+            (Some(workflow), Some(account), Some(request), _) => {
+                let gateway = open_gateway(workflow, account).await?;
+                show_request(&gateway, request, self.save.as_deref(), format).await?
+            }
+            (Some(workflow), Some(account), None, Some(file)) => {
+                let gateway = open_gateway(workflow, account).await?;
+                save_audit_log(&gateway, file, format).await?
+            }
+            (Some(workflow), ..) => run(client, &namespace, workflow, format).await?,
+            (None, ..) if self.all_namespaces => list(client, None, format).await?,
+            (None, ..) => list(client, Some(&namespace), format).await?,
+        };
+        print_text(&text)
+    }
+}
 
 /// A workflow and its request counts.
 #[derive(Debug)]

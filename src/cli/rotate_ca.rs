@@ -9,8 +9,10 @@ use std::time::Duration;
 use anyhow::{anyhow, bail};
 use kube::{Api, Client};
 
+use super::ClusterArgs;
 use super::annotations::set_annotation;
 use super::lookup::get_store;
+use super::output::print_text;
 use super::watch::await_condition;
 use domicile_api::conditions::{self, reasons};
 use domicile_api::{PrivacyDataStore, labels};
@@ -18,6 +20,24 @@ use domicile_operator::store::ca_rotation::parse_grace_period;
 
 /// How long to wait for the operator to start the rotation.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The command line of `rotate-authority`.
+#[derive(Debug, clap::Args)]
+pub struct RotateCaCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    args: RotateCaArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl RotateCaCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&run(client, &namespace, &self.store, self.args).await?)
+    }
+}
 
 /// Options of `rotate-authority`.
 #[derive(Clone, Debug, clap::Args)]

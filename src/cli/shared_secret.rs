@@ -11,12 +11,30 @@ use kube::api::ObjectMeta;
 use kube::{Api, Client};
 use std::collections::BTreeMap;
 
+use super::ClusterArgs;
+use super::output::print_text;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_operator::common::certificates::{self, keys};
 use domicile_operator::store::app_secret;
 use domicile_operator::store::shared_secret::{
     APP_PASSWORD_KEY, SEED_KEY, new_seed, role_password_key,
 };
+
+/// The command line of `shared-secret`.
+#[derive(Debug, clap::Args)]
+pub struct SharedSecretCommand {
+    /// Name of the PrivacyDataStore. It does not have to exist yet.
+    store: String,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl SharedSecretCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&run(client, &namespace, &self.store).await?)
+    }
+}
 
 /// Returns the Secret as YAML. If the store already references a shared Secret that exists, its
 /// contents are returned unchanged.

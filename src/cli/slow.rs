@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::ClusterArgs;
 use super::durations::format_duration;
 use super::lookup::get_store;
-use super::output::OutputFormat;
+use super::output::{OutputArgs, OutputFormat, print_text};
 use super::postgres_query::{InstanceArgs, query_json};
 use super::sql_redaction;
 use super::text_table::format_table;
@@ -40,6 +40,35 @@ pub const TOP_STATEMENTS_SQL: &str = "WITH counted AS MATERIALIZED (SELECT * FRO
       'slowest', (SELECT coalesce(json_agg(s ORDER BY s.milliseconds DESC), '[]') FROM slowest s))";
 
 const MAX_STATEMENT_CHARS: usize = 120;
+
+/// The command line of `slow`.
+#[derive(Debug, clap::Args)]
+pub struct SlowCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    target: InstanceArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl SlowCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        let text = run(
+            client,
+            &namespace,
+            &self.store,
+            &self.target,
+            &self.cluster,
+            self.output.format,
+        )
+        .await?;
+        print_text(&text)
+    }
+}
 
 /// The result of [`STATS_AVAILABILITY_SQL`].
 #[derive(Clone, Copy, Debug, Deserialize)]

@@ -8,9 +8,10 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
+use super::ClusterArgs;
 use super::errors::FetchError;
 use super::lookup::get_store;
-use super::output::{OutputFormat, condition_json};
+use super::output::{OutputArgs, OutputFormat, condition_json, print_text};
 use super::pod_proxy::fetch_pod_status;
 use super::text_table::format_table;
 use domicile_api::instance_status::{Replica, Status};
@@ -19,6 +20,24 @@ use domicile_api::residency_policy::Data;
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy};
 use domicile_operator::store::remote_clusters;
 use domicile_rules::residency::ResidencyPermissions;
+
+/// The command line of `status`.
+#[derive(Debug, clap::Args)]
+pub struct StatusCommand {
+    /// Name of the PrivacyDataStore.
+    store: String,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl StatusCommand {
+    pub(crate) async fn execute(self) -> anyhow::Result<()> {
+        let (client, namespace) = self.cluster.connect().await?;
+        print_text(&run(client, &namespace, &self.store, self.output.format).await?)
+    }
+}
 
 /// A store, with its permitted regions and the live status of its primary.
 #[derive(Clone, Debug)]
@@ -452,7 +471,7 @@ records/consumers  1/2 instances ready
             permissions: None,
             primary: Ok(Status::default()),
         });
-        let lines = crate::cli::attest::tests::normalize_whitespace(&text).into_iter();
+        let lines = crate::attest::tests::normalize_whitespace(&text).into_iter();
         let rows = lines.skip_while(|line| !line.starts_with("REGION")).skip(1);
         rows.filter(|line| !line.is_empty()).collect()
     }

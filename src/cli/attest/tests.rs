@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 /// Returns a deterministic Ed25519 key for `seed`, encoded as PKCS #8 (RFC 8410).
-pub(in crate::cli) fn key_from_seed(seed: u8) -> SigningKey {
+pub(crate) fn key_from_seed(seed: u8) -> SigningKey {
     let mut der = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20".to_vec();
     der.extend([seed; 32]);
     SigningKey::from_pem(&pem::encode(&pem::Pem::new("PRIVATE KEY", der))).unwrap()
@@ -136,7 +136,7 @@ fn sample_export() -> AttestationExport {
     AttestationExport::new(entries, &keys)
 }
 
-pub(in crate::cli) fn normalize_whitespace(text: &str) -> Vec<String> {
+pub(crate) fn normalize_whitespace(text: &str) -> Vec<String> {
     text.lines()
         .map(|l| l.split_whitespace().collect::<Vec<_>>().join(" "))
         .collect()

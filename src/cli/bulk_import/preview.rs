@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::submission::SubmissionReport;
-use crate::cli::terminal_text::TerminalText;
+use crate::terminal_text::TerminalText;
 use domicile_table::ParsedSpreadsheet;
 use domicile_table::columns::ColumnRole;
 use domicile_table::rows::RowDisposition;

@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
+use crate::gateway_session::{GatewaySession, TOKEN_TTL_SECONDS};
 use domicile_api::rights_workflow::Regime;
 use domicile_gateway::api::MAX_BULK_REQUESTS;
 use domicile_table::requests::ImportedRequest;

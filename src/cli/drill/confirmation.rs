@@ -102,7 +102,7 @@ pub(super) fn build_drill(store: &str, args: &DrillArgs) -> anyhow::Result<Failo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::drill::FaultArg;
+    use crate::drill::FaultArg;
 
     pub(super) fn args(fault: FaultArg) -> DrillArgs {
         DrillArgs {
@@ -115,7 +115,7 @@ mod tests {
             name: None,
             purpose: Some("Plan 4.2".into()),
             yes: false,
-            output: crate::cli::output::OutputFormat::Text,
+            output: crate::output::OutputFormat::Text,
         }
     }
 

@@ -19,9 +19,9 @@ use super::screen::Screen;
 use super::view::{
     DrillState, final_verdict, has_started, progress_lines, render_result, result_json, title,
 };
-use crate::cli::errors::FetchError;
-use crate::cli::output::print_json;
-use crate::cli::pod_proxy::fetch_pod_status;
+use crate::errors::FetchError;
+use crate::output::print_json;
+use crate::pod_proxy::fetch_pod_status;
 use domicile_api::drill_progress::Progress;
 use domicile_api::failover_drill::DrillVerdict;
 use domicile_api::{FailoverDrill, PrivacyDataStore};

@@ -1,8 +1,8 @@
 //! Tests for rendering, exporting and verifying drill reports.
 
 use super::*;
-use crate::cli::attest::tests::{key_from_seed, normalize_whitespace};
-use crate::cli::attest::{VerifyArgs, verify as verify_file};
+use crate::attest::tests::{key_from_seed, normalize_whitespace};
+use crate::attest::{VerifyArgs, verify as verify_file};
 use domicile_api::drill_record::DrillRecord;
 use domicile_rules::drill::reports::PAYLOAD_TYPE;
 use serde_json::{Value, json};

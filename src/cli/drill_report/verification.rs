@@ -16,17 +16,13 @@ use domicile_rules::residency::attestation::chain::TrustAnchors;
 
 /// Returns whether `text` looks like an HTML or JSON drill report, as opposed to an attestation
 /// export.
-pub(in crate::cli) fn is_drill_report(text: &str) -> bool {
+pub(crate) fn is_drill_report(text: &str) -> bool {
     text.trim_start().starts_with('<') || text.contains(FORMAT)
 }
 
 /// Verifies an HTML or JSON drill report and returns a text summary. Fails at the first check that
 /// does not pass.
-pub(in crate::cli) fn verify(
-    file: &Path,
-    text: &str,
-    anchors: &TrustAnchors,
-) -> anyhow::Result<String> {
+pub(crate) fn verify(file: &Path, text: &str, anchors: &TrustAnchors) -> anyhow::Result<String> {
     Ok(render_verification(
         file,
         &verify_contents(file, text, anchors)?,
@@ -35,7 +31,7 @@ pub(in crate::cli) fn verify(
 }
 
 /// Like [`verify`], with the result as JSON.
-pub(in crate::cli) fn verify_json(
+pub(crate) fn verify_json(
     file: &Path,
     text: &str,
     anchors: &TrustAnchors,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{
     FailureDomain, REQUEST_ANNOTATIONS, failure_scenarios, is_notable, non_voters, rank_candidates,
 };
-use crate::cli::output::condition_json;
+use crate::output::condition_json;
 use domicile_api::PrivacyDataStore;
 use domicile_api::privacy_data_store::{Durability, PrivacyDataStoreStatus};
 use domicile_failover::Configuration;

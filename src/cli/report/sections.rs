@@ -12,13 +12,13 @@ use kube::{Api, Client, ResourceExt as _};
 use serde_json::Value;
 
 use super::{postgres, redaction};
-use crate::cli::errors::{FetchError, format_error};
-use crate::cli::output::OutputFormat;
-use crate::cli::pod_proxy::proxy_request;
-use crate::cli::postgres_query::{InstanceArgs, query_json};
-use crate::cli::status;
-use crate::cli::text_table::format_table;
-use crate::cli::{ClusterArgs, explain};
+use crate::errors::{FetchError, format_error};
+use crate::output::OutputFormat;
+use crate::pod_proxy::proxy_request;
+use crate::postgres_query::{InstanceArgs, query_json};
+use crate::status;
+use crate::text_table::format_table;
+use crate::{ClusterArgs, explain};
 use domicile_api::{PrivacyDataStore, labels, names};
 
 /// Number of log lines to fetch from the end of each log.

@@ -10,7 +10,7 @@ use reqwest::{Method, Response};
 use tokio::fs::OpenOptions;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::cli::gateway_session::GatewaySession;
+use crate::gateway_session::GatewaySession;
 
 /// Downloads the API path `path` to a new file, and returns the number of bytes.
 pub async fn save_to_file(

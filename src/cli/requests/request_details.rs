@@ -5,7 +5,7 @@
 use jiff::Timestamp;
 
 use super::{evidence, format_deadline};
-use crate::cli::terminal_text::TerminalText;
+use crate::terminal_text::TerminalText;
 use domicile_gateway::api_types::{Acceptance, Omission, Request, Step};
 
 /// Renders the request as text.

@@ -6,7 +6,7 @@ use kube::ResourceExt;
 
 use super::request_details::format_acceptance;
 use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
-use crate::cli::terminal_text::TerminalText;
+use crate::terminal_text::TerminalText;
 use domicile_api::names;
 use domicile_gateway::api_types::{HeldUp, Tally, TargetTally};
 

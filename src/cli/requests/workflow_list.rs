@@ -4,7 +4,7 @@
 use kube::ResourceExt;
 
 use super::{RequestsSnapshot, unhealthy_conditions};
-use crate::cli::terminal_text::TerminalText;
+use crate::terminal_text::TerminalText;
 use domicile_gateway::api_types::Tally;
 
 /// Renders the table. If `namespace` is `None`, workflow names are prefixed with their namespace.

@@ -1,4 +1,7 @@
-//! The subcommands of the `kubectl domicile` plugin.
+//! The subcommands of the `kubectl domicile` plugin, which the `domicile` binary also offers.
+//!
+//! [`Command`] lists the subcommands. Each has a module with its arguments and its implementation.
+//! This crate must not depend on the server crates that run only on Linux.
 //!
 //! Commands read their inputs first and render them with pure functions, so that the output can be
 //! tested without a cluster. Inspecting a store requires only read access to the store and its
@@ -22,6 +25,7 @@ pub mod gateway_session;
 pub mod lost_keys;
 pub mod output;
 pub mod postgres_query;
+pub mod process;
 pub mod promote_and_fence;
 pub mod psql;
 pub mod report;
@@ -37,6 +41,7 @@ mod annotations;
 mod audit_log;
 mod availability;
 mod cluster;
+mod command;
 mod durations;
 mod lookup;
 mod pod_proxy;
@@ -45,3 +50,4 @@ mod text_table;
 mod watch;
 
 pub use cluster::ClusterArgs;
+pub use command::Command;

@@ -1,0 +1,159 @@
+//! Lists the subcommands for users, and dispatches them.
+//!
+//! The doc comments of the variants are the help texts, and their order is the order in `--help`.
+
+use std::process::ExitCode;
+
+use super::{
+    attest, backups, blocked, bulk_import, crds, desk, drill, drill_report, explain, lost_keys,
+    promote_and_fence, psql, report, requests, rotate_ca, shared_secret, slow, status,
+};
+
+/// A subcommand for users. The `domicile` binary also runs the desk server under the name `desk`,
+/// and supplies that server's options as `DeskServerArgs`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command<DeskServerArgs: clap::Args = desk::NoDeskServer> {
+    /// Show the status of a store (a PostgreSQL cluster): instances, roles, placement and replication lag.
+    Status(status::StatusCommand),
+    /// Explain the state of a store, residency policy, Region or workflow.
+    ///
+    /// `explain STORE` shows the voters, the synchronous standbys, and what would happen if an instance, zone or region failed.
+    ///
+    /// `explain policy NAME` shows the permitted regions, the eligible nodes and the current residency violations.
+    ///
+    /// `explain region NAME` shows which nodes belong to the Region, and which stores have instances on them.
+    ///
+    /// `explain workflow NAME` shows how many workers a RightsWorkflow has and needs, and whether it will meet its deadlines.
+    Explain(explain::ExplainCommand),
+    /// Summarize privacy requests by state, target and deadline, or show the evidence for one request. Prints no data subject identifiers.
+    Requests(requests::RequestsCommand),
+    /// Submit a privacy request for each row of a spreadsheet (CSV, TSV or workbook).
+    ///
+    /// Shows a preview and asks for confirmation first. Exits with status 3 if some rows were not submitted. With `-o json` there is no
+    /// prompt: the command prints only the preview unless you add --yes.
+    File(Box<bulk_import::ImportCommand>),
+    /// Serve a workflow's desk (web console) on localhost, authenticated as a ServiceAccount.
+    Desk {
+        #[command(flatten)]
+        command: desk::DeskCommand,
+        #[command(flatten, next_help_heading = "Desk server options")]
+        server: DeskServerArgs,
+    },
+    /// Show a store's base backups, recovery window and last restore test, or list the backup state of all stores in the namespace.
+    Backups(backups::BackupsCommand),
+    /// Open a psql session on a store's primary.
+    Psql(psql::PsqlCommand),
+    /// Show sessions that are waiting for locks, and the sessions that block them. Prints no query text.
+    Blocked(blocked::BlockedCommand),
+    /// Collect a support report for a store: spec, status, events, metrics, logs, settings and sizes. Omits personal data and secrets.
+    Report(report::ReportCommand),
+    /// Show the ten statements with the highest total execution time, with literal values removed.
+    Slow(slow::SlowCommand),
+    /// Promote a standby to primary (switchover).
+    #[command(visible_alias = "switchover")]
+    Promote(promote_and_fence::PromoteCommand),
+    /// Run a failover drill: inject a fault into a store under load. Exits with status 0 if the drill passes and 3 if it fails.
+    Drill(drill::DrillCommand),
+    /// Fence an instance: stop PostgreSQL on it and prevent its promotion.
+    Fence(promote_and_fence::FenceCommand),
+    /// Rotate a store's certificate authority (CA), with a grace period for clients to trust the new CA.
+    #[command(visible_alias = "rotate-ca")]
+    RotateAuthority(rotate_ca::RotateCaCommand),
+    /// Print the Secret that a multi-cluster store needs in every Kubernetes cluster.
+    ///
+    /// Pipe the output into `kubectl apply` or into your tool for encrypting Secrets. For an existing store, the Secret contains the
+    /// current CA and passwords.
+    SharedSecret(shared_secret::SharedSecretCommand),
+    /// Replace a workflow's permanently lost encryption keys, and abandon the requests that can no longer be decrypted.
+    AcceptLostKeys(lost_keys::AcceptLostKeysCommand),
+    /// Unfence an instance, so that it rejoins the store.
+    Unfence(promote_and_fence::FenceCommand),
+    /// Show a store's latest signed residency attestation, or export the attestation chain to a file.
+    Attest(attest::AttestCommand),
+    /// Show the signed report of a failover drill, or export it as HTML or JSON.
+    DrillReport(drill_report::DrillReportCommand),
+    /// Verify the signatures and hash chain of exported attestations, drill reports or an audit log. Works offline.
+    Verify(attest::VerifyCommand),
+    /// Print the CustomResourceDefinitions, or write them to a directory.
+    Crds(crds::CrdsCommand),
+}
+
+impl<DeskServerArgs: clap::Args> Command<DeskServerArgs> {
+    /// Runs the command and returns the exit status for the process.
+    pub async fn execute(self) -> anyhow::Result<ExitCode> {
+        // Boxing keeps this future small: it would otherwise be as large as the largest command.
+        match self {
+            Self::Status(command) => Box::pin(command.execute()).await?,
+            Self::Explain(command) => Box::pin(command.execute()).await?,
+            Self::Requests(command) => Box::pin(command.execute()).await?,
+            Self::File(command) => return Box::pin(command.execute()).await,
+            Self::Desk { command, .. } => Box::pin(command.execute()).await?,
+            Self::Backups(command) => Box::pin(command.execute()).await?,
+            Self::Psql(command) => Box::pin(command.execute()).await?,
+            Self::Blocked(command) => Box::pin(command.execute()).await?,
+            Self::Report(command) => Box::pin(command.execute()).await?,
+            Self::Slow(command) => Box::pin(command.execute()).await?,
+            Self::Promote(command) => Box::pin(command.execute()).await?,
+            Self::Drill(command) => return Box::pin(command.execute()).await,
+            Self::Fence(command) => Box::pin(command.execute(true)).await?,
+            Self::RotateAuthority(command) => Box::pin(command.execute()).await?,
+            Self::SharedSecret(command) => Box::pin(command.execute()).await?,
+            Self::AcceptLostKeys(command) => Box::pin(command.execute()).await?,
+            Self::Unfence(command) => Box::pin(command.execute(false)).await?,
+            Self::Attest(command) => Box::pin(command.execute()).await?,
+            Self::DrillReport(command) => Box::pin(command.execute()).await?,
+            Self::Verify(command) => command.execute()?,
+            Self::Crds(command) => command.execute()?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser as _;
+
+    #[derive(clap::Parser)]
+    struct TestCli {
+        #[command(subcommand)]
+        command: Command,
+    }
+
+    #[test]
+    fn aliases_select_their_commands() {
+        let parse = |alias: &str| {
+            TestCli::try_parse_from(["domicile", alias, "books"])
+                .unwrap()
+                .command
+        };
+        assert!(matches!(parse("switchover"), Command::Promote(_)));
+        assert!(matches!(parse("rotate-ca"), Command::RotateAuthority(_)));
+    }
+
+    #[test]
+    fn reporting_commands_accept_json_output_and_reject_unknown_formats() {
+        for command in [
+            "status books",
+            "explain books",
+            "explain policy p --if -",
+            "backups -A",
+            "slow books",
+            "blocked books",
+            "requests",
+            "requests w 019b2f0e-6c3a-7d10-8a55-2f7f6a1f3c11 --as-account a",
+            "verify a.json",
+            "file a.csv -w w",
+        ] {
+            let parses = |flag: &str| {
+                TestCli::try_parse_from(format!("domicile {command} {flag}").split_whitespace())
+                    .is_ok()
+            };
+            assert!(
+                parses("") && parses("-o json") && parses("--output=text"),
+                "{command}"
+            );
+            assert!(!parses("-o yaml"), "{command}");
+        }
+    }
+}
