@@ -298,7 +298,8 @@ async fn userinfo(State(provider): Provider, headers: HeaderMap) -> Response {
     Json(provider.with_state(|p| p.user.clone())).into_response()
 }
 
-/// An API server at which the group `team` and one ServiceAccount may read requests, and the group `leads` may do everything.
+/// An API server at which the group `team` and one ServiceAccount may read requests, and the group
+/// `leads` may do everything.
 #[derive(Default)]
 pub struct ApiServer {
     unavailable: AtomicBool,

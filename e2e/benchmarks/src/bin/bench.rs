@@ -196,7 +196,7 @@ enum BenchCommand {
         #[arg(long)]
         down: bool,
     },
-    /// Run the internal benchmark client, which reads a spec from stdin and writes events to stdout (see `domicile_benchmarks::failover::client`).
+    /// Run the internal benchmark client, which reads a spec from stdin and writes events to stdout.
     #[command(hide = true)]
     Client,
 }

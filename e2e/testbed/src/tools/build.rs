@@ -1,7 +1,7 @@
 //! Builds the test bed's tools from source.
 //!
-//! All tools are packages of one Go module, `e2e/testbed/tools/programs`, so shared dependencies are
-//! compiled once. With Go's build cache, a tool that is requested later needs little more than
+//! All tools are packages of one Go module, `e2e/testbed/tools/programs`, so shared dependencies
+//! are compiled once. With Go's build cache, a tool that is requested later needs little more than
 //! linking.
 
 use super::{KWOK, Tool, create_staging_dir, install_staged};
