@@ -54,7 +54,7 @@ impl ServiceConnection {
     ) -> anyhow::Result<Self> {
         let (forward, port) = start_port_forward(namespace, service, cluster).await?;
         let host = format!("{service}.{namespace}.svc");
-        let tls = tls_client_config(Some(ca_pem.as_bytes()), None).map_err(anyhow::Error::msg)?;
+        let tls = tls_client_config(Some(ca_pem.as_bytes()), None)?;
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls)
             .resolve(&host, ([127, 0, 0, 1], port).into())

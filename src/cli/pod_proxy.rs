@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::errors::FetchError;
 use domicile_api::names;
-use domicile_gateway::api_types::Tally;
+use domicile_gateway::api_types::RequestCounts;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -46,7 +46,7 @@ pub(super) async fn fetch_pod_counts(
     client: &Client,
     namespace: &str,
     pod: &str,
-) -> Result<Tally, FetchError> {
+) -> Result<RequestCounts, FetchError> {
     Ok(fetch_json(client, namespace, pod, "/counts").await??)
 }
 

@@ -31,7 +31,7 @@ use super::output::{OutputArgs, OutputFormat, print_text};
 use super::pod_proxy::fetch_pod_counts;
 use domicile_api::rights_workflow::RightsWorkflow;
 use domicile_api::{conditions, labels};
-use domicile_gateway::api_types::{Request, Tally};
+use domicile_gateway::api_types::{Request, RequestCounts};
 pub(super) use workflow_details::format_deadline;
 pub use workflow_details::render;
 
@@ -106,7 +106,7 @@ impl RequestsCommand {
 pub struct RequestsSnapshot {
     pub workflow: RightsWorkflow,
     /// The counts from a gateway, or the error if no gateway responded.
-    pub counts: Result<Tally, FetchError>,
+    pub counts: Result<RequestCounts, FetchError>,
 }
 
 /// Fetches one workflow and renders its request counts.
@@ -215,7 +215,7 @@ async fn fetch_counts(
     client: &Client,
     namespace: &str,
     workflow: &str,
-) -> Result<Tally, FetchError> {
+) -> Result<RequestCounts, FetchError> {
     let selector = format!(
         "{}={workflow},{}=gateway",
         labels::WORKFLOW,

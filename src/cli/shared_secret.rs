@@ -76,7 +76,7 @@ pub async fn run(client: Client, namespace: &str, name: &str) -> anyhow::Result<
             let password = get_secret(&secret)
                 .await?
                 .map(|s| app_secret::read_password(&s, app_secret::PASSWORD_KEY));
-            if let Some(password) = password.transpose().map_err(anyhow::Error::msg)?.flatten() {
+            if let Some(password) = password.transpose()?.flatten() {
                 content.insert(key, password);
             }
         }

@@ -8,7 +8,7 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::{RequestsSnapshot, unhealthy_conditions, workflow_list};
-use domicile_gateway::api_types::{Request, Step, Tally, TargetTally};
+use domicile_gateway::api_types::{Request, RequestCounts, Step, TargetCounts};
 
 /// Returns one summary per workflow.
 pub(super) fn list(snapshots: &[RequestsSnapshot]) -> Value {
@@ -51,7 +51,7 @@ pub(super) fn workflow(snapshot: &RequestsSnapshot) -> Value {
     })
 }
 
-fn counts_json(counts: &Tally) -> Value {
+fn counts_json(counts: &RequestCounts) -> Value {
     let targets: Vec<Value> = counts.targets.iter().map(target_json).collect();
     let findings = counts.findings.iter().map(|finding| {
         json!({
@@ -73,7 +73,7 @@ fn counts_json(counts: &Tally) -> Value {
     })
 }
 
-fn target_json(target: &TargetTally) -> Value {
+fn target_json(target: &TargetCounts) -> Value {
     json!({
         "target": target.target,
         "exports": target.exports,

@@ -8,7 +8,7 @@ use super::request_details::format_acceptance;
 use super::{RequestsSnapshot, format_duration, unhealthy_conditions};
 use crate::terminal_text::TerminalText;
 use domicile_api::names;
-use domicile_gateway::api_types::{HeldUp, Tally, TargetTally};
+use domicile_gateway::api_types::{HeldUp, RequestCounts, TargetCounts};
 
 /// Renders the snapshot as text. Falls back to the workflow's status if no gateway responded.
 #[must_use]
@@ -58,7 +58,7 @@ pub fn render(snapshot: &RequestsSnapshot, now: Timestamp) -> String {
     out.into_string()
 }
 
-fn write_counts(out: &mut TerminalText, counts: &Tally, now: Timestamp) {
+fn write_counts(out: &mut TerminalText, counts: &RequestCounts, now: Timestamp) {
     out.push_line(format!(
         "  open     {}, next deadline {}",
         counts.open,
@@ -112,14 +112,14 @@ fn write_counts(out: &mut TerminalText, counts: &Tally, now: Timestamp) {
 }
 
 /// Returns the target's name, with a suffix for its export steps, which are counted separately.
-fn target_label(target: &TargetTally) -> String {
+fn target_label(target: &TargetCounts) -> String {
     let exports = if target.exports { " (exports)" } else { "" };
     format!("{}{exports}", target.target)
 }
 
 /// Describes why a target is failing. Returns no lines for a healthy target.
 fn target_problems(
-    target: &TargetTally,
+    target: &TargetCounts,
     snapshot: &RequestsSnapshot,
     now: Timestamp,
 ) -> Vec<String> {
@@ -175,7 +175,7 @@ fn retire_command(target: &str, snapshot: &RequestsSnapshot) -> Option<String> {
 }
 
 /// Lists the requests that need manual action, with instructions.
-fn write_manual_actions(out: &mut TerminalText, counts: &Tally) {
+fn write_manual_actions(out: &mut TerminalText, counts: &RequestCounts) {
     for (count, title, instructions) in [
         (
             counts.held,
@@ -206,7 +206,7 @@ fn write_manual_actions(out: &mut TerminalText, counts: &Tally) {
     }
 }
 
-fn write_findings(out: &mut TerminalText, counts: &Tally) {
+fn write_findings(out: &mut TerminalText, counts: &RequestCounts) {
     for finding in &counts.findings {
         let severity = match (finding.weight.as_str(), &finding.accepted, &finding.about) {
             ("fails", ..) => "error".to_owned(),

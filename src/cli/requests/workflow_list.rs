@@ -5,7 +5,7 @@ use kube::ResourceExt;
 
 use super::{RequestsSnapshot, unhealthy_conditions};
 use crate::terminal_text::TerminalText;
-use domicile_gateway::api_types::Tally;
+use domicile_gateway::api_types::{RequestCounts, TargetCounts};
 
 /// Renders the table. If `namespace` is `None`, workflow names are prefixed with their namespace.
 #[must_use]
@@ -78,7 +78,7 @@ pub(super) fn summary_counts(snapshot: &RequestsSnapshot) -> [Option<u64>; 4] {
 }
 
 /// Returns the number of steps that cannot make progress at a target.
-fn failing_steps(target: &domicile_gateway::api_types::TargetTally) -> u64 {
+fn failing_steps(target: &TargetCounts) -> u64 {
     if target.retired {
         target.pending_steps()
     } else {
@@ -93,8 +93,9 @@ pub(super) fn main_problem(snapshot: &RequestsSnapshot) -> Option<String> {
         let condition = unhealthy.iter().find(|(kind, ..)| types.contains(kind));
         condition.map(|(_, _, message)| (*message).to_owned())
     };
-    let from_counts =
-        |reason: fn(&Tally) -> Option<String>| snapshot.counts.as_ref().ok().and_then(reason);
+    let from_counts = |reason: fn(&RequestCounts) -> Option<String>| {
+        snapshot.counts.as_ref().ok().and_then(reason)
+    };
     condition_message(&["Ready", "Stalled"])
         .or_else(|| from_counts(target_problem))
         .or_else(|| from_counts(rule_problem))
@@ -110,7 +111,7 @@ pub(super) fn main_problem(snapshot: &RequestsSnapshot) -> Option<String> {
         .or_else(|| from_counts(pending_manual_action))
 }
 
-fn target_problem(counts: &Tally) -> Option<String> {
+fn target_problem(counts: &RequestCounts) -> Option<String> {
     let blocked = counts.targets.iter().find_map(|t| {
         let failure = t.held_up.as_ref()?;
         Some(format!("{}: {}", t.target, failure.detail))
@@ -123,13 +124,13 @@ fn target_problem(counts: &Tally) -> Option<String> {
     })
 }
 
-fn rule_problem(counts: &Tally) -> Option<String> {
+fn rule_problem(counts: &RequestCounts) -> Option<String> {
     let serious = counts.findings.iter().filter(|f| f.needs_action());
     let worst = serious.min_by_key(|f| f.weight != "fails")?;
     Some(format!("{}: {}", worst.target, worst.detail))
 }
 
-fn pending_manual_action(counts: &Tally) -> Option<String> {
+fn pending_manual_action(counts: &RequestCounts) -> Option<String> {
     let message = if counts.awaiting_no_match_review() > 0 {
         "no target had data for some requests; close or retry them"
     } else if counts.awaiting_manual_execution() > 0 {
