@@ -145,8 +145,8 @@ mod tests {
     const RESPONSE_BYTES: usize = 100_000;
 
     /// Returns whether delivery is confirmed when a client with a small receive window closes the
-    /// connection after `bytes_read` bytes.
-    async fn is_delivered(bytes_read: usize) -> bool {
+    /// connection after `bytes_read` of `bytes_sent` bytes.
+    async fn is_delivered(bytes_sent: usize, bytes_read: usize) -> bool {
         let server = TcpSocket::new_v4().unwrap();
         // The send buffer accepts the whole response, however little the client reads.
         server.set_send_buffer_size(200_000).unwrap();
@@ -157,7 +157,7 @@ mod tests {
         let connecting = client.connect(listener.local_addr().unwrap());
         let (connected, accepted) = tokio::join!(connecting, listener.accept());
         let (mut client_stream, (mut server_stream, _)) = (connected.unwrap(), accepted.unwrap());
-        let response = vec![7; RESPONSE_BYTES];
+        let response = vec![7; bytes_sent];
         let read_and_close = async move {
             client_stream
                 .read_exact(&mut vec![0; bytes_read])
@@ -166,7 +166,7 @@ mod tests {
         };
         let (written, ()) = tokio::join!(server_stream.write_all(&response), read_and_close);
         written.unwrap();
-        if bytes_read < RESPONSE_BYTES {
+        if bytes_read < bytes_sent {
             // Await the reset, so that the result does not depend on how soon it arrives.
             let reset = timeout(
                 Duration::from_secs(60),
@@ -183,9 +183,11 @@ mod tests {
 
     #[tokio::test]
     async fn confirms_delivery_only_if_client_read_everything() {
-        assert!(is_delivered(RESPONSE_BYTES).await);
-        assert!(!is_delivered(RESPONSE_BYTES / 2).await);
-        assert!(!is_delivered(0).await);
+        assert!(is_delivered(RESPONSE_BYTES, RESPONSE_BYTES).await);
+        assert!(!is_delivered(RESPONSE_BYTES, RESPONSE_BYTES / 2).await);
+        // This client closes before the write. The response fits into one segment, so that the
+        // reset cannot interrupt the write.
+        assert!(!is_delivered(1_000, 0).await);
     }
 
     #[tokio::test]
