@@ -62,8 +62,7 @@ mod tests {
     #[test]
     fn worker_never_reads_wall_clock() {
         let mut paths = Vec::new();
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("worker");
-        collect_files(&root, &mut paths);
+        collect_files(env!("CARGO_MANIFEST_DIR").as_ref(), &mut paths);
         assert!(paths.len() > 10);
         // Each pattern is split in two, so that this file does not match it.
         let patterns = [

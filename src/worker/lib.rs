@@ -65,7 +65,7 @@ use self::metrics::Metrics;
 use self::wakeups::WakeupReceiver;
 use domicile_api::names::HTTP_PORT;
 use domicile_api::names::rights::{Role, paths, role};
-use domicile_connectors::{self, Connector, ConnectorLimits};
+use domicile_connectors::{Connector, ConnectorLimits};
 use domicile_ledger::Ledger;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::log_fields::target_span;
