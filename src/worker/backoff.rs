@@ -1,13 +1,15 @@
-//! Computes the retry delay of a failed step.
+//! Computes the retry delays of failed steps and ledger calls.
 //!
-//! The backoff is exponential with full jitter. It is capped so that several retries still fit
+//! A step's backoff is exponential with full jitter. It is capped so that several retries still fit
 //! before the legal deadline.
 
-use rand::Rng;
 use std::time::Duration;
 
-/// Maximum delay after the first failure.
-const INITIAL_DELAY: Duration = Duration::from_secs(1);
+use domicile_shared::backoff::Backoff;
+use rand::Rng;
+
+/// The upper bound of a step's delay.
+const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_DELAY);
 pub const MAX_DELAY: Duration = Duration::from_secs(300);
 /// Without a minimum, full jitter would occasionally produce a burst of immediate retries.
 pub const MIN_DELAY: Duration = Duration::from_millis(100);
@@ -17,21 +19,40 @@ const MIN_DEADLINE_CAP: Duration = Duration::from_secs(5);
 /// The delay is capped so that at least this many retries fit before the deadline.
 const MIN_RETRIES_BEFORE_DEADLINE: u32 = 16;
 
-/// Returns the minimum and maximum delay after `attempts` failures, including the current one.
-/// `remaining` is the time until the deadline.
-#[must_use]
-pub fn delay_range(attempts: u32, remaining: Duration) -> (Duration, Duration) {
-    let doublings = attempts.saturating_sub(1).min(16);
-    let exponential = INITIAL_DELAY.saturating_mul(1 << doublings);
-    let max_delay = exponential
-        .min(MAX_DELAY)
-        .min((remaining / MIN_RETRIES_BEFORE_DEADLINE).max(MIN_DEADLINE_CAP));
-    (MIN_DELAY, max_delay.max(MIN_DELAY))
+/// The delay between attempts to reach the ledger.
+pub const LEDGER_RETRY_DELAY: DelayRange = DelayRange::from_millis(50, 500);
+
+/// The inclusive bounds of a random delay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DelayRange {
+    min: Duration,
+    max: Duration,
 }
 
-/// Picks a uniformly random delay from `range`.
-pub fn random_delay(range: (Duration, Duration), rng: &mut impl Rng) -> Duration {
-    rng.random_range(range.0..=range.1.max(range.0))
+impl DelayRange {
+    #[must_use]
+    pub const fn from_millis(min: u64, max: u64) -> Self {
+        Self {
+            min: Duration::from_millis(min),
+            max: Duration::from_millis(max),
+        }
+    }
+
+    /// Picks a uniformly random delay.
+    pub fn sample(self, rng: &mut impl Rng) -> Duration {
+        rng.random_range(self.min..=self.max.max(self.min))
+    }
+}
+
+/// Returns the range of a step's delay after `attempts` failures, including the current one.
+/// `remaining` is the time until the deadline.
+#[must_use]
+pub fn delay_range(attempts: u32, remaining: Duration) -> DelayRange {
+    let deadline_cap = (remaining / MIN_RETRIES_BEFORE_DEADLINE).max(MIN_DEADLINE_CAP);
+    DelayRange {
+        min: MIN_DELAY,
+        max: STEP_BACKOFF.delay_after(attempts).min(deadline_cap),
+    }
 }
 
 #[cfg(test)]
@@ -44,7 +65,9 @@ mod tests {
     #[test]
     fn delay_doubles_up_to_five_minutes() {
         let month = Duration::from_secs(30 * 86_400);
-        let max_delays: Vec<_> = (0..12).map(|n| delay_range(n, month).1.as_secs()).collect();
+        let max_delays: Vec<_> = (0..12)
+            .map(|n| delay_range(n, month).max.as_secs())
+            .collect();
         assert_eq!(
             max_delays,
             [1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300],
@@ -58,24 +81,25 @@ mod tests {
             attempts: u32, remaining in 0u64..10_000_000, seed: u64
         ) {
             let remaining = Duration::from_secs(remaining);
-            let (low, high) = delay_range(attempts, remaining);
+            let range = delay_range(attempts, remaining);
+            let (low, high) = (range.min, range.max);
             prop_assert!(MIN_DELAY <= low && low <= high && high <= MAX_DELAY);
             prop_assert!(high <= (remaining / MIN_RETRIES_BEFORE_DEADLINE).max(MIN_DEADLINE_CAP));
-            let delay = random_delay((low, high), &mut StdRng::seed_from_u64(seed));
+            let delay = range.sample(&mut StdRng::seed_from_u64(seed));
             prop_assert!(low <= delay && delay <= high);
         }
 
         #[test]
         fn more_failures_never_shorten_delay(attempts in 0u32..u32::MAX, remaining in 0u64..10_000_000) {
             let remaining = Duration::from_secs(remaining);
-            prop_assert!(delay_range(attempts, remaining).1 <= delay_range(attempts + 1, remaining).1);
+            prop_assert!(delay_range(attempts, remaining).max <= delay_range(attempts + 1, remaining).max);
         }
 
         #[test]
         fn nearer_deadline_never_lengthens_delay(attempts: u32, a in 0u64..10_000_000, b in 0u64..10_000_000) {
             let (near, far) = (a.min(b), a.max(b));
             prop_assert!(
-                delay_range(attempts, Duration::from_secs(near)).1 <= delay_range(attempts, Duration::from_secs(far)).1
+                delay_range(attempts, Duration::from_secs(near)).max <= delay_range(attempts, Duration::from_secs(far)).max
             );
         }
     }

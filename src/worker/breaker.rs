@@ -7,16 +7,21 @@
 
 use std::time::Duration;
 
+use domicile_shared::backoff::Backoff;
+
 use super::clock::BootInstant;
 
 /// Maximum open time after the first failure.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
+const INITIAL_OPEN_TIME: Duration = Duration::from_millis(250);
 /// Maximum interval between trial batches for a target that is unreachable or fails for every
 /// subject.
 pub const MAX_PROBE_INTERVAL: Duration = Duration::from_millis(1_500);
 /// Maximum interval between logins after the credentials were rejected. More frequent attempts
 /// could lock the account.
 pub const MAX_LOGIN_RETRY_INTERVAL: Duration = Duration::from_secs(15);
+
+const PROBE_BACKOFF: Backoff = Backoff::new(INITIAL_OPEN_TIME, MAX_PROBE_INTERVAL);
+const LOGIN_BACKOFF: Backoff = Backoff::new(INITIAL_OPEN_TIME, MAX_LOGIN_RETRY_INTERVAL);
 
 /// The state of a circuit breaker, which is also exported as a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,19 +130,18 @@ impl CircuitBreaker {
     /// Opens the breaker after a target-wide failure. `jitter` is in `0..=1`, and keeps the workers
     /// of a region from retrying in lockstep.
     pub fn record_failure(&mut self, now: BootInstant, fault: BreakerFault, jitter: f64) {
-        let max_interval = match fault {
-            BreakerFault::Credentials => MAX_LOGIN_RETRY_INTERVAL,
-            BreakerFault::Other => MAX_PROBE_INTERVAL,
+        let backoff = match fault {
+            BreakerFault::Credentials => LOGIN_BACKOFF,
+            BreakerFault::Other => PROBE_BACKOFF,
         };
         // Restart the backoff when the cause changes, for example on the first rejected login after
         // a long outage.
         if self.fault.replace(fault) != Some(fault) {
             self.failures = 0;
         }
-        let exponential = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
         let factor = 0.5 + jitter.clamp(0.0, 1.0) / 2.0;
-        let delay = exponential.min(max_interval).mul_f64(factor);
+        let delay = backoff.delay_after(self.failures).mul_f64(factor);
         self.state = BreakerState::Open {
             until: now.saturating_add(delay),
         };

@@ -3,14 +3,12 @@
 //! The writer buffers at most one chunk and one record. It fails as soon as the ledger reports that
 //! the step's lease was lost.
 
-use std::time::Duration;
-
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use super::backoff;
+use super::backoff::LEDGER_RETRY_DELAY;
 use domicile_connectors::{ExportWriter, FailureReason, TargetError};
 use domicile_ledger::encryption::ChunkKey;
 use domicile_ledger::export_format::{self, CHUNK_BYTES, FrameTag, MAX_RECORD_BYTES};
@@ -19,9 +17,6 @@ use domicile_ledger::{ClaimedStep, Ledger, LedgerError, StoreChunkResult};
 /// Maximum number of files per target. The gateway keeps the list of files in memory when it builds
 /// the archive.
 const MAX_FILES: u32 = 20_000;
-/// Range of the delay between attempts to reach the ledger.
-const LEDGER_RETRY_DELAY: (Duration, Duration) =
-    (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Writes the export of one data subject from one target.
 pub struct ChunkWriter<'a> {
@@ -113,7 +108,7 @@ impl<'a> ChunkWriter<'a> {
                     return Err(TargetError::new(FailureReason::Refused, message));
                 }
                 Err(LedgerError::Unavailable(_)) => {
-                    let delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                    let delay = LEDGER_RETRY_DELAY.sample(&mut rand::rng());
                     tokio::time::sleep(delay).await;
                 }
                 Err(error) => {

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, warn};
 
-use super::backoff;
+use super::backoff::LEDGER_RETRY_DELAY;
 use super::batch_size::{self, BatchSize, CallsOutcome};
 use super::batch_stats::BatchStatsRecorder;
 use super::bisection::TargetHealth;
@@ -31,7 +31,7 @@ use super::evidence::merge_erasures;
 use super::lease::{self, LocalLease};
 use super::metrics::{Metrics, TargetMetrics};
 use super::polling::DueTimes;
-use super::renewal::{self, LEDGER_RETRY_DELAY};
+use super::renewal;
 use super::results::{
     self, StepReport, build_step_report, claimed_at, report_results, report_stats,
 };
@@ -153,7 +153,8 @@ impl ErasureLoop {
                 Err(error) => {
                     metrics.record_ledger_error("claim");
                     debug!(%error, "failed to claim steps from the ledger");
-                    self.sleep(jittered(LEDGER_RETRY_DELAY)).await;
+                    let delay = LEDGER_RETRY_DELAY.sample(&mut rand::rng());
+                    self.sleep(delay).await;
                 }
                 Ok(claimed) => {
                     let count = u32::try_from(claimed.len()).unwrap_or(u32::MAX);
@@ -479,8 +480,4 @@ impl TargetState {
             self.signals.retry_failed.notify_one();
         }
     }
-}
-
-fn jittered(range: (Duration, Duration)) -> Duration {
-    backoff::random_delay(range, &mut rand::rng())
 }

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument as _, debug, info, warn};
 
-use super::backoff;
+use super::backoff::LEDGER_RETRY_DELAY;
 use super::batch_stats::BatchStatsRecorder;
 use super::breaker::{MAX_LOGIN_RETRY_INTERVAL, MAX_PROBE_INTERVAL};
 use super::chunk_writer::ChunkWriter;
@@ -18,7 +18,7 @@ use super::clock::BootInstant;
 use super::decrypt::{decrypt_identifiers, decryption_failure};
 use super::lease::{self, LocalLease, while_held};
 use super::metrics::{Metrics, TargetMetrics};
-use super::renewal::{self, LEDGER_RETRY_DELAY};
+use super::renewal;
 use super::results::{self, build_step_report, claimed_at, report_results, report_stats};
 use super::rule_check::{RulesChecked, wait_for_first_check};
 use super::step_outcome::{StepOutcome, estimate_database_time};
@@ -100,7 +100,7 @@ impl ExportLoop {
                 Ok(None) => self.wait_for_work().await,
                 Err(error) => {
                     debug!(%error, "failed to claim an export step");
-                    let delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                    let delay = LEDGER_RETRY_DELAY.sample(&mut rand::rng());
                     self.sleep(delay).await;
                 }
             }
@@ -256,7 +256,7 @@ impl ExportLoop {
                 Err(error) => {
                     metrics.record_ledger_error("deliver");
                     debug!(%error, "failed to record the completed export in the ledger; retrying");
-                    let delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                    let delay = LEDGER_RETRY_DELAY.sample(&mut rand::rng());
                     tokio::time::sleep(delay).await;
                 }
             }

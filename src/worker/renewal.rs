@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::backoff;
+use super::backoff::LEDGER_RETRY_DELAY;
 use super::clock::BootInstant;
 use super::lease::{self, LocalLease};
 use super::metrics::TargetMetrics;
@@ -17,9 +17,6 @@ use domicile_ledger::{ClaimedStep, Ledger, StepId};
 
 /// How long running work may continue after shutdown begins.
 pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(8);
-/// Range of the delay between attempts to reach the ledger.
-pub const LEDGER_RETRY_DELAY: (Duration, Duration) =
-    (Duration::from_millis(50), Duration::from_millis(500));
 
 /// Returns the ID and the lease token of each step.
 pub fn step_leases(steps: &[ClaimedStep]) -> Vec<(StepId, domicile_ledger::Lease)> {
@@ -55,7 +52,7 @@ pub async fn keep_renewing(
             Err(error) => {
                 metrics.record_ledger_error("renew");
                 debug!(%error, "failed to renew a lease");
-                delay = backoff::random_delay(LEDGER_RETRY_DELAY, &mut rand::rng());
+                delay = LEDGER_RETRY_DELAY.sample(&mut rand::rng());
             }
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use tracing::{debug, error, info};
 
-use super::backoff;
+use super::backoff::{self, DelayRange};
 use super::clock::BootInstant;
 use super::lease;
 use super::metrics::TargetMetrics;
@@ -24,12 +24,11 @@ use domicile_ledger::{AttemptResult, BatchStats, ClaimedStep, FinishedStep, Ledg
 /// result is accepted until another worker claims the step.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 /// Range of the delay between attempts.
-const RETRY_DELAY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
+const RETRY_DELAY: DelayRange = DelayRange::from_millis(50, 400);
 
 /// Range of the delay for a step that was being tried when its target failed, so that the next
 /// trial batch uses other steps.
-const DEFER_DELAY: (Duration, Duration) =
-    (Duration::from_millis(500), Duration::from_millis(2_000));
+const DEFER_DELAY: DelayRange = DelayRange::from_millis(500, 2_000);
 
 /// The result of one attempt at a step.
 #[derive(Debug)]
@@ -66,8 +65,8 @@ pub fn build_step_report(
 ) -> StepReport {
     let newly_absent =
         matches!(outcome, StepOutcome::Done(..) | StepOutcome::Settle(..)) && !step.settling;
-    let retry = |failure: TargetError, range| AttemptResult::Retry {
-        after: backoff::random_delay(range, &mut rand::rng()),
+    let retry = |failure: TargetError, range: DelayRange| AttemptResult::Retry {
+        after: range.sample(&mut rand::rng()),
         reason: failure.reason.as_str(),
         detail: failure.detail,
     };
@@ -162,7 +161,7 @@ pub async fn report_results(ledger: &Ledger, batch: BatchReport, metrics: Target
                     return;
                 }
                 parts.push(part);
-                let delay = backoff::random_delay(RETRY_DELAY, &mut rand::rng());
+                let delay = RETRY_DELAY.sample(&mut rand::rng());
                 tokio::time::sleep(delay).await;
             }
         }
