@@ -28,8 +28,22 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct WorkerHealth {
     /// When the main loop last ran.
     pub last_tick: BootInstant,
-    /// `Err` holds the reason why the worker is not ready.
-    pub ready: Result<(), &'static str>,
+    pub ready: Result<(), HealthError>,
+}
+
+/// The reason why a health probe fails, which is also the body of the response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HealthError {
+    #[error("the configuration has not been loaded yet")]
+    Starting,
+    #[error("no valid configuration is available")]
+    NoValidConfig,
+    #[error("the ledger is not responding")]
+    LedgerUnreachable,
+    #[error("the worker is shutting down")]
+    ShuttingDown,
+    #[error("the worker's main loop has stalled")]
+    Stalled,
 }
 
 /// State shared by the probe handlers.
@@ -47,28 +61,28 @@ pub fn router(state: ProbeState) -> Router {
         .with_state(state)
 }
 
-fn probe_response(result: Result<&'static str, &'static str>) -> Response {
+fn probe_response(result: Result<(), HealthError>, success: &str) -> Response {
     match result {
-        Ok(text) => (StatusCode::OK, format!("{text}\n")).into_response(),
+        Ok(()) => (StatusCode::OK, format!("{success}\n")).into_response(),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
     }
 }
 
-fn check_liveness(health: &WorkerHealth) -> Result<&'static str, &'static str> {
+fn check_liveness(health: &WorkerHealth) -> Result<(), HealthError> {
     if BootInstant::now().duration_since(health.last_tick) < STALL_TIMEOUT {
-        Ok("alive")
+        Ok(())
     } else {
-        Err("the worker's main loop has stalled")
+        Err(HealthError::Stalled)
     }
 }
 
 async fn livez(State(state): State<ProbeState>) -> Response {
-    probe_response(check_liveness(&state.health.borrow()))
+    probe_response(check_liveness(&state.health.borrow()), "alive")
 }
 
 async fn readyz(State(state): State<ProbeState>) -> Response {
     let health = state.health.borrow().clone();
-    probe_response(check_liveness(&health).and_then(|_| health.ready.map(|()| "ready")))
+    probe_response(check_liveness(&health).and(health.ready), "ready")
 }
 
 async fn metrics(State(state): State<ProbeState>) -> Response {
@@ -99,7 +113,7 @@ mod tests {
     async fn worker_without_ledger_is_live_but_not_ready() {
         let health = WorkerHealth {
             last_tick: BootInstant::now(),
-            ready: Err("the ledger is not responding"),
+            ready: Err(HealthError::LedgerUnreachable),
         };
         assert_eq!(send_get(health.clone(), "/livez").await.0, 200);
         let (status, reason) = send_get(health, "/readyz").await;

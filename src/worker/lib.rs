@@ -60,7 +60,7 @@ use self::clock::BootInstant;
 use self::erasure_loop::ErasureLoop;
 use self::export_loop::ExportLoop;
 use self::failing_connector::FailingConnector;
-use self::http::{ProbeState, WorkerHealth};
+use self::http::{HealthError, ProbeState, WorkerHealth};
 use self::metrics::Metrics;
 use self::wakeups::WakeupReceiver;
 use domicile_api::names::HTTP_PORT;
@@ -119,7 +119,7 @@ pub async fn run(args: Args, stop: CancellationToken) -> anyhow::Result<()> {
         .with_context(|| format!("failed to listen on {}", args.listen))?;
     let (health, health_rx) = watch::channel(WorkerHealth {
         last_tick: BootInstant::now(),
-        ready: Err("the configuration has not been loaded yet"),
+        ready: Err(HealthError::Starting),
     });
     let metrics = Arc::new(Metrics::default());
     let probe_state = ProbeState {
@@ -186,14 +186,14 @@ impl Worker {
                 }
             }
             let ready = match &active {
-                None => Err("no valid configuration is available"),
+                None => Err(HealthError::NoValidConfig),
                 Some(active)
                     if active.running.is_empty()
                         || active.ledger_reachable.load(Ordering::Relaxed) =>
                 {
                     Ok(())
                 }
-                Some(_) => Err("the ledger is not responding"),
+                Some(_) => Err(HealthError::LedgerUnreachable),
             };
             self.health.send_replace(WorkerHealth {
                 last_tick: BootInstant::now(),
@@ -207,7 +207,7 @@ impl Worker {
         }
         self.health.send_replace(WorkerHealth {
             last_tick: BootInstant::now(),
-            ready: Err("the worker is shutting down"),
+            ready: Err(HealthError::ShuttingDown),
         });
         if let Some(active) = &active {
             active.stop.cancel();
