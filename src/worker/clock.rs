@@ -6,7 +6,19 @@
 
 use std::time::Duration;
 
+#[cfg(not(test))]
 use domicile_shared::clock::boottime_ms;
+
+/// Follows tokio's clock, so that unit tests can pause it. Starts at one hour, so that they can go
+/// back in time regardless of the machine's uptime.
+#[cfg(test)]
+fn boottime_ms() -> u64 {
+    thread_local! {
+        static START: tokio::time::Instant = tokio::time::Instant::now();
+    }
+    let elapsed = START.with(tokio::time::Instant::elapsed);
+    3_600_000 + u64::try_from(elapsed.as_millis()).unwrap()
+}
 
 /// A monotonic time in milliseconds since boot, including time during which the machine was
 /// suspended.

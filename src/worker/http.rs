@@ -109,7 +109,7 @@ mod tests {
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn worker_without_ledger_is_live_but_not_ready() {
         let health = WorkerHealth {
             last_tick: BootInstant::now(),
@@ -123,7 +123,7 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn stalled_main_loop_fails_both_probes() {
         let health = WorkerHealth {
             last_tick: BootInstant(BootInstant::now().0.saturating_sub(31_000)),
@@ -134,7 +134,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn serves_openmetrics_text() {
         let health = WorkerHealth {
             last_tick: BootInstant::now(),

@@ -124,7 +124,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn does_not_start_work_under_expired_lease() {
         let long_ago = BootInstant(BootInstant::now().0.saturating_sub(60_000));
         let lease = LocalLease::new(long_ago);
@@ -136,7 +136,7 @@ mod tests {
 
     /// Simulates a process that resumes after a suspension: the work is ready to continue, but must
     /// not.
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn does_not_poll_work_after_lease_ends() {
         let lease = LocalLease::new(BootInstant::now());
         let (wake, woken) = tokio::sync::oneshot::channel();
@@ -155,7 +155,7 @@ mod tests {
         assert!(!continued);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn abandoning_lease_cancels_hung_work() {
         let lease = LocalLease::new(BootInstant::now());
         let abandon = async {
@@ -171,7 +171,7 @@ mod tests {
         assert!(!lease.is_held(BootInstant::now()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn renewal_keeps_work_running_past_original_expiry() {
         let now = BootInstant::now();
         // The lease has one second left.
@@ -183,7 +183,7 @@ mod tests {
         assert_eq!(result, Ok(()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn expiry_cancels_hung_work() {
         let lease = LocalLease::new(BootInstant(BootInstant::now().0.saturating_sub(3_750)));
         let result = while_held(&lease, std::future::pending::<()>()).await;

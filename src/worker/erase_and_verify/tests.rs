@@ -226,7 +226,7 @@ fn failure_reasons(run: &BatchRun) -> Vec<Option<FailureReason>> {
     run.outcome.results.iter().map(reason).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_needs_one_erase_call_and_one_probe_call() {
     let connector = FakeConnector::with_subjects(&["a", "b", "c"]);
     let run = run_batch(&connector, &[step("a"), step("b"), step("c")]).await;
@@ -237,7 +237,7 @@ async fn batch_needs_one_erase_call_and_one_probe_call() {
     assert_eq!(*connector.probe_calls.lock().unwrap(), expected_calls);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn erases_again_when_data_reappears() {
     let connector = FakeConnector::with_subjects(&["a", "b"]);
     connector
@@ -250,7 +250,7 @@ async fn erases_again_when_data_reappears() {
     assert_eq!(run.resurrections, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn data_that_reappears_twice_fails_only_that_step() {
     let connector = FakeConnector::with_subjects(&["a", "b"]);
     connector
@@ -268,7 +268,7 @@ async fn data_that_reappears_twice_fails_only_that_step() {
     assert_eq!(run.resurrections, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn noop_erasure_does_not_complete_step() {
     let mut connector = FakeConnector::with_subjects(&["a"]);
     connector.erase_is_noop = true;
@@ -277,7 +277,7 @@ async fn noop_erasure_does_not_complete_step() {
     assert_ne!(run.outcome.health, Some(TargetHealth::Healthy));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settling_step_is_erased_again_only_if_data_reappeared() {
     let connector = FakeConnector::with_subjects(&["b"]);
     let run = run_batch(&connector, &[settling_step("a"), settling_step("b")]).await;
@@ -294,7 +294,7 @@ async fn settling_step_is_erased_again_only_if_data_reappeared() {
 }
 
 /// The next erasure finds nothing, so this evidence is the only record of what was erased.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn keeps_erasure_evidence_when_probe_fails() {
     let mut connector = FakeConnector::with_subjects(&["a", "b"]);
     connector.probe_denied = true;
@@ -310,7 +310,7 @@ async fn keeps_erasure_evidence_when_probe_fails() {
 
 /// A restarted server cannot verify an erasure from before the restart, so repeating only the probe
 /// would fail forever.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn settling_step_is_erased_again_after_server_restart() {
     let mut connector = FakeConnector::with_subjects(&["b"]);
     connector.restarted = true;
@@ -333,7 +333,7 @@ async fn settling_step_is_erased_again_after_server_restart() {
     assert_eq!(*connector.erase_calls.lock().unwrap(), [both]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn poison_subject_does_not_block_others() {
     let names: Vec<String> = (0..50).map(|n| n.to_string()).collect();
     let mut connector =
@@ -362,7 +362,7 @@ async fn poison_subject_does_not_block_others() {
 
 /// A connector reports a locked table as a failure of every subject. That must count as a target
 /// failure, so that the steps' failure counts do not grow forever.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn target_is_unhealthy_when_every_subject_fails() {
     let mut connector = FakeConnector::with_subjects(&["a", "b", "c"]);
     connector.locked = ["a", "b"].map(str::to_owned).into();
@@ -390,7 +390,7 @@ async fn target_is_unhealthy_when_every_subject_fails() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_identifier_leaves_target_health_unknown() {
     let mut connector = FakeConnector::with_subjects(&["a"]);
     connector.missing_identifier = ["a".to_owned()].into();
@@ -399,7 +399,7 @@ async fn missing_identifier_leaves_target_health_unknown() {
     assert_eq!(run.outcome.health, Some(TargetHealth::Unknown));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn previously_failed_steps_run_in_separate_call() {
     let connector = FakeConnector::with_subjects(&["a", "b", "c"]);
     let mut suspect = step("b");
@@ -411,7 +411,7 @@ async fn previously_failed_steps_run_in_separate_call() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn incomplete_response_fails_whole_call() {
     let mut connector = FakeConnector::with_subjects(&["a", "b"]);
     connector.drops_last_result = true;
@@ -425,7 +425,7 @@ async fn incomplete_response_fails_whole_call() {
     assert_eq!(reason, Some(FailureReason::Protocol));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn makes_no_call_under_expired_lease() {
     let connector = FakeConnector::with_subjects(&["a"]);
     let long_ago = BootInstant(BootInstant::now().0.saturating_sub(60_000));
@@ -439,7 +439,7 @@ async fn makes_no_call_under_expired_lease() {
 
 /// Without the placeholder, the next erasure would find nothing and report that there never was any
 /// data.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn records_lost_response_but_not_definite_failure() {
     let mut connector = FakeConnector::with_subjects(&["a", "b"]);
     connector.loses_response = true;
@@ -459,7 +459,7 @@ async fn records_lost_response_but_not_definite_failure() {
     assert_eq!(refused.outcome.unverified, [vec![]]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn abandons_hung_call_when_lease_ends() {
     let mut connector = FakeConnector::with_subjects(&["a"]);
     connector.erase_hangs = true;
@@ -475,7 +475,7 @@ async fn abandons_hung_call_when_lease_ends() {
     assert_eq!(run.outcome.unverified, [[lost_response_evidence()]]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn erasure_evidence_survives_aborted_batch() {
     let mut connector = FakeConnector::with_subjects(&["a"]);
     connector.probe_hangs = true;
@@ -512,7 +512,7 @@ async fn erasure_evidence_survives_aborted_batch() {
     assert_eq!(run.outcome.unverified, [once.clone(), once]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lone_failure_counts_only_if_target_was_healthy() {
     let mut connector = FakeConnector::with_subjects(&["a"]);
     connector.poison.insert("a".to_owned());
