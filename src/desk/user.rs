@@ -19,8 +19,8 @@ pub struct User {
 /// Omits the name and groups: user names are email addresses and must not be logged.
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Visitor")
-            .field("may", &self.permissions)
+        f.debug_struct("User")
+            .field("permissions", &self.permissions)
             .finish_non_exhaustive()
     }
 }

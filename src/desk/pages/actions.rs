@@ -17,7 +17,7 @@ use domicile_ledger::actions::{
 };
 use domicile_ledger::deadline_extension::extended_deadline;
 use domicile_ledger::desk::{RequestDetails, TaskKind};
-use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::model::RequestState;
 use domicile_ledger::{ActionOutcome, Cursor, LedgerError, RequestAction, retry_while_unavailable};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -130,7 +130,7 @@ pub(super) async fn apply_action(
         );
     };
     // Closing a ready request deletes its export, whichever route is used.
-    if action_name == "close" && version.state == Stand::Ready && !user.permissions.fetch {
+    if action_name == "close" && version.state == RequestState::Ready && !user.permissions.fetch {
         return forbidden(&desk, &user, "fetch");
     }
     let action = match &*action_name {
@@ -154,7 +154,7 @@ pub(super) async fn apply_action(
         }
         // The `close` route also closes a request whose export is ready.
         RequestAction::Close { .. }
-            if version.state == Stand::Ready && form.confirmed.is_none() =>
+            if version.state == RequestState::Ready && form.confirmed.is_none() =>
         {
             closing_checks::check_downloaded(
                 &desk,
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn request_version_round_trips() {
         let version = RequestVersion {
-            state: Stand::AwaitingApproval,
+            state: RequestState::AwaitingApproval,
             last_entry_id: 17,
         };
         assert_eq!(encode_version(version), "awaiting-approval.17");
@@ -426,6 +426,6 @@ mod tests {
         ] {
             assert!(refused("exempt", section).is_err(), "{section}");
         }
-        assert!(refused("no wish to", "").is_err());
+        assert!(refused("unknown-reason", "").is_err());
     }
 }

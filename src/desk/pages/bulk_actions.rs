@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use domicile_ledger::actions::BulkOutcome;
 use domicile_ledger::desk::TaskKind;
-use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::model::RequestState;
 use domicile_ledger::{LedgerError, RequestAction, retry_while_unavailable};
 use jiff::Timestamp;
 use tracing::warn;
@@ -40,7 +40,7 @@ pub(super) struct BulkAction {
     /// Follows the count on the result page, as in "3 requests approved".
     past_tense: &'static str,
     /// Requests in any other state are skipped.
-    expected_state: Stand,
+    expected_state: RequestState,
 }
 
 impl BulkAction {
@@ -51,20 +51,20 @@ impl BulkAction {
                 name: "approve",
                 label: "Approve",
                 past_tense: "approved",
-                expected_state: Stand::AwaitingApproval,
+                expected_state: RequestState::AwaitingApproval,
             }],
             TaskKind::ReviewNoMatch if permissions.update => vec![
                 Self {
                     name: "close",
                     label: "Close as no match",
                     past_tense: "closed",
-                    expected_state: Stand::InReview,
+                    expected_state: RequestState::InReview,
                 },
                 Self {
                     name: "retry",
                     label: "Search all systems again",
                     past_tense: "queued for a new search",
-                    expected_state: Stand::InReview,
+                    expected_state: RequestState::InReview,
                 },
             ],
             _ => Vec::new(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use askama::Template;
 use axum::Extension;
-use axum::body::{Body as Bytes, Bytes as Piece};
+use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -113,7 +113,7 @@ fn page_layout(user: &User) -> Page<'_> {
 
 /// An uploaded spreadsheet with the user's choices.
 struct Upload {
-    bytes: Piece,
+    bytes: Bytes,
     choices: ImportChoices,
     settings: ImportSettings,
     channel: String,
@@ -152,7 +152,7 @@ async fn handle_upload(
         (Some(file), _) => file.clone(),
         (None, Some(payload)) => {
             payload::decrypt(&keyring, PayloadKind::Spreadsheet, &user.name, payload)
-                .map(Piece::from)
+                .map(Bytes::from)
                 .map_err(|_| retry_page("This import has expired. Choose the file again."))?
         }
         (None, None) => return Err(retry_page("Choose a file first.")),
@@ -217,13 +217,13 @@ async fn handle_upload(
     let text = body.render().map_err(|e| Box::new(render_failed(&e)))?;
     let parts = page_layout(&user).render_split(desk, &text, marker)?;
     let chunks = [parts.0, payload, parts.1]
-        .map(|chunk| Ok::<_, std::convert::Infallible>(Piece::from(chunk)));
-    Ok(Box::new(html_response(Bytes::from_stream(stream::iter(
+        .map(|chunk| Ok::<_, std::convert::Infallible>(Bytes::from(chunk)));
+    Ok(Box::new(html_response(Body::from_stream(stream::iter(
         chunks,
     )))))
 }
 
-fn html_response(body: Bytes) -> Response {
+fn html_response(body: Body) -> Response {
     ([(header::CONTENT_TYPE, "text/html; charset=utf-8")], body).into_response()
 }
 

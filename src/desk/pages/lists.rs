@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use domicile_ledger::Cursor;
 use domicile_ledger::desk::{OpenFilter, RequestRow};
-use domicile_ledger::model::{PrivacyRequestKind, RequestState as Stand};
+use domicile_ledger::model::{PrivacyRequestKind, RequestState};
 use domicile_ledger::standby_reads::ReadResult;
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
@@ -31,18 +31,18 @@ use crate::dates::{DueDate, format_timestamp};
 use crate::state::Desk;
 use crate::ui_text;
 
-pub(super) const OPEN_STATES: [Stand; 4] = [
-    Stand::AwaitingApproval,
-    Stand::Open,
-    Stand::InReview,
-    Stand::Ready,
+pub(super) const OPEN_STATES: [RequestState; 4] = [
+    RequestState::AwaitingApproval,
+    RequestState::Open,
+    RequestState::InReview,
+    RequestState::Ready,
 ];
-const CLOSED_STATES: [Stand; 5] = [
-    Stand::Closed,
-    Stand::NobodyFound,
-    Stand::Withdrawn,
-    Stand::Unreadable,
-    Stand::Expired,
+const CLOSED_STATES: [RequestState; 5] = [
+    RequestState::Closed,
+    RequestState::NobodyFound,
+    RequestState::Withdrawn,
+    RequestState::Unreadable,
+    RequestState::Expired,
 ];
 
 /// The filter value for refused requests, which have no state of their own.
@@ -154,7 +154,7 @@ fn describe_progress(entry: &RequestRow) -> String {
     if entry.held {
         return "On hold: some data is not covered by the workflow's rules".to_owned();
     }
-    if entry.state != Stand::Open || entry.steps == 0 {
+    if entry.state != RequestState::Open || entry.steps == 0 {
         return String::new();
     }
     let done = format!("{} of {} systems completed", entry.steps_done, entry.steps);
@@ -255,16 +255,16 @@ fn parse_open_filter(uri: &Uri, now: Timestamp) -> Option<(ListParams, OpenFilte
 /// Parses the query string. Returns `None` if it is invalid or names a state outside `states`.
 fn parse_params<const N: usize>(
     uri: &Uri,
-    states: &[Stand; N],
+    states: &[RequestState; N],
 ) -> Option<(
     ListParams,
-    Vec<Stand>,
+    Vec<RequestState>,
     Option<PrivacyRequestKind>,
     PageStart,
 )> {
     let Query(params) = Query::<ListParams>::try_from_uri(uri).ok()?;
-    let state: Option<Stand> = match &*params.state {
-        REFUSED_FILTER => Some(Stand::Withdrawn),
+    let state: Option<RequestState> = match &*params.state {
+        REFUSED_FILTER => Some(RequestState::Withdrawn),
         state => parse_filter_value(state).ok()?,
     };
     if state.is_some_and(|state| !states.contains(&state)) {
@@ -294,7 +294,7 @@ pub(super) async fn closed_page(
         return bad_request(path);
     };
     let result = match states.as_slice() {
-        [state @ (Stand::Closed | Stand::Withdrawn)] => {
+        [state @ (RequestState::Closed | RequestState::Withdrawn)] => {
             let state = (params.state != REFUSED_FILTER).then_some(*state);
             list_by_outcome(&desk.reader, state, kind, before).await
         }
@@ -380,7 +380,7 @@ mod tests {
             (&OPEN_STATES[..], None, None)
         );
         let (_, filtered, _) = parse("state=ready&kind=access&due=week").unwrap();
-        assert_eq!(filtered.states, [Stand::Ready]);
+        assert_eq!(filtered.states, [RequestState::Ready]);
         assert_eq!(
             filtered.due_before.unwrap().to_string(),
             "1970-01-08T00:00:00Z"

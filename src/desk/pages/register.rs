@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use askama::Template;
 use axum::Extension;
-use axum::body::Body as Stream;
+use axum::body::Body;
 use axum::extract::{Query, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
@@ -149,7 +149,7 @@ pub(super) async fn download_csv(
         progress.record_progress();
         async move { next_csv_chunk(&desk, &year, labels, batch, is_first).await }
     });
-    let mut response = csv_response(&name, Stream::from_stream(chunks));
+    let mut response = csv_response(&name, Body::from_stream(chunks));
     response.extensions_mut().insert(delivery);
     response
 }

@@ -11,7 +11,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use domicile_ledger::actions::{AuditEvent, Letter};
 use domicile_ledger::desk::{RequestDetails, TaskKind};
-use domicile_ledger::model::RequestState as Stand;
+use domicile_ledger::model::RequestState;
 use domicile_ledger::{RequestView, StepState};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -272,12 +272,14 @@ pub(super) fn request_not_found() -> Response {
 /// Returns the task that the request is waiting for. Must agree with the ledger's task list.
 fn pending_task(view: &RequestView) -> Option<TaskKind> {
     match view.state {
-        Stand::AwaitingApproval => Some(TaskKind::Approve),
-        Stand::Ready => Some(TaskKind::DeliverExport),
-        Stand::InReview if view.held => None,
-        Stand::InReview if view.kind.is_manual() => Some(TaskKind::ExecuteManually),
-        Stand::InReview => Some(TaskKind::ReviewNoMatch),
-        Stand::Open => (!targets_missing_identifier(view).is_empty()).then_some(TaskKind::Resubmit),
+        RequestState::AwaitingApproval => Some(TaskKind::Approve),
+        RequestState::Ready => Some(TaskKind::DeliverExport),
+        RequestState::InReview if view.held => None,
+        RequestState::InReview if view.kind.is_manual() => Some(TaskKind::ExecuteManually),
+        RequestState::InReview => Some(TaskKind::ReviewNoMatch),
+        RequestState::Open => {
+            (!targets_missing_identifier(view).is_empty()).then_some(TaskKind::Resubmit)
+        }
         _ => None,
     }
 }

@@ -23,7 +23,7 @@ use domicile_gateway::preparation::{
 use domicile_gateway::validate::SubmissionMode;
 use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::log_fields::RequestIds;
-use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState as Stand};
+use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_ledger::{EncryptedSubmission, LedgerError, SubmitResult, retry_while_unavailable};
 use domicile_rules::deadlines::rules;
 use domicile_table::rows::MAX_MESSAGE_CHARS;
@@ -399,7 +399,7 @@ pub(super) async fn receipt_page(
         id,
         due: context.due_date(view.deadline(), Timestamp::now()),
         acknowledge_by: view.acknowledge_by.map(DisplayTime::from),
-        needs_approval: view.state == Stand::AwaitingApproval,
+        needs_approval: view.state == RequestState::AwaitingApproval,
         can_view_request: user.permissions.get,
         duplicate: params.ok().and_then(|Query(params)| params.duplicate),
     };

@@ -18,7 +18,7 @@ use super::choices::{ImportChoices, column_label, describe_choice, kind_label};
 use crate::dates::format_date;
 use crate::pages::FormOption;
 use crate::pages::actions::to_wire_name;
-use crate::ui_text as say;
+use crate::ui_text;
 
 const MAX_DISPLAYED_COLUMNS: usize = 60;
 const MAX_DISPLAYED_ERRORS: usize = 20;
@@ -104,7 +104,7 @@ impl SheetPreview {
         choices: &ImportChoices,
         settings: &ImportSettings,
         identifiers: &[String],
-        labels: &say::IdentifierLabels,
+        labels: &ui_text::IdentifierLabels,
     ) -> Self {
         let summary = sheet.summary();
         let is_relevant =
@@ -170,7 +170,7 @@ fn column_mapping(
     column: &Column,
     choices: &ImportChoices,
     identifiers: &[String],
-    labels: &say::IdentifierLabels,
+    labels: &ui_text::IdentifierLabels,
 ) -> ColumnMapping {
     let column_key = column_letters(column.index);
     let selected = choices.column_mapping(column.index);
@@ -239,7 +239,7 @@ fn row_errors(summary: &ImportSummary<'_>) -> Vec<RowErrorGroup> {
 pub(super) fn ambiguity_questions(
     ambiguities: &[Ambiguity],
     sheet: Option<&ParsedSpreadsheet>,
-    labels: &say::IdentifierLabels,
+    labels: &ui_text::IdentifierLabels,
 ) -> Vec<Question> {
     // A form field holds one setting, so each alternative setting gets a question of its own.
     let alternatives = ambiguities.iter().flat_map(|ambiguity| {
@@ -293,7 +293,7 @@ pub(super) fn ambiguity_questions(
 pub(super) fn previous_answers(
     choices: &ImportChoices,
     sheet: Option<&ParsedSpreadsheet>,
-    labels: &say::IdentifierLabels,
+    labels: &ui_text::IdentifierLabels,
 ) -> Vec<PreviousAnswer> {
     let answers = choices.answers();
     answers
@@ -314,7 +314,7 @@ pub(super) fn channel_options(selected: &str) -> Vec<FormOption> {
     ];
     let options = options.map(|channel| {
         let value = to_wire_name(&channel);
-        FormOption::new(&*value, say::channel_label(channel), value == selected)
+        FormOption::new(&*value, ui_text::channel_label(channel), value == selected)
     });
     options.into()
 }

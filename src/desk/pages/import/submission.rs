@@ -17,7 +17,7 @@ use domicile_gateway::preparation::{
     PreparedSubmission, prepare_submission, scoped_idempotency_key,
 };
 use domicile_gateway::problem::Problem;
-use domicile_gateway::validate::SubmissionMode as Way;
+use domicile_gateway::validate::SubmissionMode;
 use domicile_ledger::encryption::Keyring;
 use domicile_ledger::model::PrivacyRequestKind;
 use domicile_ledger::{EncryptedSubmission, LedgerError, MAX_SUBMISSIONS_PER_BATCH, SubmitResult};
@@ -282,7 +282,13 @@ fn prepare_row(
     // the CLI deduplicate against each other.
     let client = format!("user/system:serviceaccount:{}:{FRONT_DESK}", desk.namespace);
     let key = scoped_idempotency_key(&client, &request.idempotency_key());
-    prepare_submission(body, Way::Bulk(n), Some(key), &desk.workflow, keyring)
+    prepare_submission(
+        body,
+        SubmissionMode::Bulk(n),
+        Some(key),
+        &desk.workflow,
+        keyring,
+    )
 }
 
 fn row_outcome(submit_result: SubmitResult, prepared: &PreparedSubmission) -> RowOutcome {
