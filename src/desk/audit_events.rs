@@ -7,8 +7,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::dates::format_timestamp;
-use crate::pages::short_reference;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 
 /// Returns the name under which the audit log records a signed-in user.
 #[must_use]
@@ -146,6 +145,16 @@ pub fn denial_reason_label(code: &str) -> &str {
         "not-the-person" => "requester is not the data subject",
         "exempt" => "legal exemption",
         _ => "other reason",
+    }
+}
+
+/// Returns the label for a denial reason and the legal provisions that support it.
+#[must_use]
+pub fn denial_label(reason: Option<&str>, grounds: &[String]) -> String {
+    let label = denial_reason_label(reason.unwrap_or_default());
+    match grounds {
+        [] => format!("denied: {label}"),
+        grounds => format!("denied: {label} under {}", grounds.join(", ")),
     }
 }
 

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use domicile_ledger::compliance_metrics::{Disposition, RequestTally};
 use domicile_ledger::model::PrivacyRequestKind;
 
-use crate::audit_events;
 use crate::legacy_text::Labels;
 use crate::ui_text;
 
@@ -184,16 +183,6 @@ impl LawTallies<'_> {
             is_detail: false,
             values: REQUEST_KINDS.map(value_for),
         }
-    }
-}
-
-/// Returns the label for a denial reason and the legal provisions that support it.
-#[must_use]
-pub fn denial_label(reason: Option<&str>, grounds: &[String]) -> String {
-    let label = audit_events::denial_reason_label(reason.unwrap_or_default());
-    match grounds {
-        [] => format!("denied: {label}"),
-        grounds => format!("denied: {label} under {}", grounds.join(", ")),
     }
 }
 

@@ -192,10 +192,31 @@ fn jurisdiction_name(law: &RegimeRules) -> &'static str {
     }
 }
 
+/// A timestamp with its UTC text, which is shown when JavaScript is disabled.
+pub struct DisplayTime {
+    pub at: Timestamp,
+    pub text: String,
+}
+
+impl From<Timestamp> for DisplayTime {
+    fn from(at: Timestamp) -> Self {
+        Self {
+            at,
+            text: format_timestamp(at),
+        }
+    }
+}
+
 /// Formats a date such as `2 Dec 2026`. All pages use this format.
 #[must_use]
 pub fn format_date(day: Date) -> String {
     day.strftime("%-d %b %Y").to_string()
+}
+
+/// Converts an ISO 8601 date to the format that all pages use.
+#[must_use]
+pub fn format_iso_date(day: String) -> String {
+    day.parse().map_or(day, format_date)
 }
 
 /// Formats a timestamp in UTC. If JavaScript is enabled, the browser converts it to local time.

@@ -6,9 +6,9 @@
 use domicile_ledger::compliance_metrics::Disposition;
 use domicile_ledger::model::{Channel, PrivacyRequestKind};
 
-use crate::{audit_events, compliance_metrics, register, ui_text};
+use crate::{audit_events, ui_text};
 
-const REGISTER_COLUMNS: [&str; register::COLUMNS.len()] = [
+const REGISTER_COLUMNS: [&str; ui_text::REGISTER_COLUMNS.len()] = [
     "reference",
     "received",
     "channel",
@@ -40,10 +40,10 @@ pub enum Labels {
 impl Labels {
     /// Returns the column headings of the register.
     #[must_use]
-    pub fn register_columns(self) -> [&'static str; register::COLUMNS.len()] {
+    pub fn register_columns(self) -> [&'static str; ui_text::REGISTER_COLUMNS.len()] {
         match self {
             Self::Legacy => REGISTER_COLUMNS,
-            Self::Standard => register::COLUMNS,
+            Self::Standard => ui_text::REGISTER_COLUMNS,
         }
     }
 
@@ -101,7 +101,7 @@ impl Labels {
     pub fn denied(self, code: Option<&str>, grounds: &[String]) -> String {
         let reason = self.reason(code.unwrap_or_default());
         match (self, grounds) {
-            (Self::Standard, _) => compliance_metrics::denial_label(code, grounds),
+            (Self::Standard, _) => audit_events::denial_label(code, grounds),
             (_, []) => format!("refused: {reason}"),
             _ => format!("refused: {reason} by {}", grounds.join(", ")),
         }
@@ -129,6 +129,7 @@ impl Labels {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::compliance_metrics;
 
     #[test]
     fn both_sets_of_terms_are_stable() {

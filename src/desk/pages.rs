@@ -6,6 +6,8 @@
 //! - `reference`: search by reference; `subject_search`: search by identifier
 //! - `request`: one request; `steps`: its status and evidence per target
 //! - `actions`: actions on one request; `bulk_actions`: actions on many
+//! - `action_notices`: the pages for an action that was rejected or not confirmed
+//! - `form_values`: the encoding of hidden form fields and enum values
 //! - `closing_checks`: checks before an action records a delivery or a replacement
 //! - `letters`: letters to the data subject
 //! - `submit`: the new-request form; `import`: spreadsheet import
@@ -22,12 +24,14 @@
 
 pub mod notice;
 
+mod action_notices;
 mod actions;
 mod assets;
 mod audit_log;
 mod bulk_actions;
 mod closing_checks;
 mod compliance_metrics;
+mod form_values;
 mod import;
 mod letters;
 mod lists;
@@ -45,6 +49,7 @@ mod tasks;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use askama::Template;
 use askama::filters::Escaper;
@@ -69,6 +74,8 @@ use notice::Notice;
 
 /// The number of rows on a list page.
 const PAGE_SIZE: u16 = 50;
+/// How long a handler waits for the ledger. The gateway uses the same timeout.
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response headers for the script: the time up to which the data is complete, and its age in
 /// milliseconds.
 const AS_OF_HEADER: HeaderName = HeaderName::from_static("desk-true-at");
@@ -180,6 +187,19 @@ async fn require_user(State(desk): State<Arc<Desk>>, request: Request, next: Nex
 async fn page_not_found() -> Response {
     Notice::new("Page not found")
         .paragraph("Check that the URL is complete.")
+        .with_search()
+        .link("/", "Go to tasks")
+        .respond(StatusCode::NOT_FOUND)
+}
+
+fn redirect(location: &str) -> Response {
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
+}
+
+fn request_not_found() -> Response {
+    Notice::new("Request not found")
+        .paragraph("Enter the full reference number of the request, or the 12-character short form that the desk displays. Closed requests \
+         are deleted at the end of their retention period.")
         .with_search()
         .link("/", "Go to tasks")
         .respond(StatusCode::NOT_FOUND)
@@ -408,12 +428,6 @@ fn decode_cursor(text: &str) -> Option<Cursor> {
         at: Timestamp::from_microsecond(at.parse().ok()?).ok()?,
         id: id.parse().ok()?,
     })
-}
-
-/// Returns the last 12 hexadecimal digits of a request ID, which are random.
-pub(crate) fn short_reference(id: uuid::Uuid) -> String {
-    let id = id.simple().to_string();
-    id.chars().skip(20).collect()
 }
 
 type UserExtension = Extension<User>;

@@ -10,27 +10,6 @@ use crate::dates::DeadlineContext;
 use crate::legacy_text::Labels;
 use crate::ui_text;
 
-/// The column headings.
-pub const COLUMNS: [&str; 17] = [
-    "reference",
-    "received",
-    "channel",
-    "request type",
-    "laws",
-    "due",
-    "extension reason",
-    "closed (UTC)",
-    "outcome",
-    "reason",
-    "legal grounds",
-    "days",
-    "late",
-    "systems searched",
-    "responded (UTC)",
-    "received (UTC)",
-    "due (UTC)",
-];
-
 #[must_use]
 pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
     DeadlineContext {
@@ -42,7 +21,10 @@ pub fn deadline_context(request: &RegisterEntry) -> DeadlineContext<'_> {
 }
 
 #[must_use]
-pub fn register_row(request: &RegisterEntry, labels: Labels) -> [String; COLUMNS.len()] {
+pub fn register_row(
+    request: &RegisterEntry,
+    labels: Labels,
+) -> [String; ui_text::REGISTER_COLUMNS.len()] {
     let laws = request.regimes.iter().map(|id| ui_text::law_title(id));
     let laws: Vec<String> = laws.collect();
     let extension = request.extension_reason.as_ref();

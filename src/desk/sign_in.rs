@@ -5,13 +5,14 @@
 //! - `session`: a session's content and deadlines; `refresh`: renews sessions with refresh tokens
 //! - `cookies`: encrypted cookies, the only place where sessions are stored
 //! - `permissions`: a user's RBAC permissions
-//! - `notices`: the pages for users who are not admitted
+//! - `error`: why a sign-in failed; `notices`: the pages for users who are not admitted
 //!
 //! Headers that name a user are ignored. Browsers are sent only to the provider and to the desk's
 //! own pages. Names, codes and tokens are never logged.
 
 mod claims;
 mod cookies;
+mod error;
 mod notices;
 mod permissions;
 mod provider;
@@ -45,9 +46,10 @@ use serde::{Deserialize, Serialize};
 use crate::user::{Authenticator, User};
 use claims::Identity;
 use cookies::{CookieCodec, CookieSpec, removal_header};
+use error::SignInError;
 use notices::SignInNotices;
 use permissions::{PermissionChecker, Principal};
-use provider::{AuthRequestSecrets, Provider, SignInError};
+use provider::{AuthRequestSecrets, Provider};
 use refresh::Refresher;
 use session::Session;
 

@@ -14,6 +14,35 @@ use domicile_ledger::model::{Channel, PrivacyRequestKind, RequestState};
 use domicile_rules::deadlines::rules;
 use serde::Deserialize as _;
 use serde::de::value::{Error, StrDeserializer};
+use uuid::Uuid;
+
+/// The column headings of the request register.
+pub const REGISTER_COLUMNS: [&str; 17] = [
+    "reference",
+    "received",
+    "channel",
+    "request type",
+    "laws",
+    "due",
+    "extension reason",
+    "closed (UTC)",
+    "outcome",
+    "reason",
+    "legal grounds",
+    "days",
+    "late",
+    "systems searched",
+    "responded (UTC)",
+    "received (UTC)",
+    "due (UTC)",
+];
+
+/// Returns the last 12 hexadecimal digits of a request ID, which are random.
+#[must_use]
+pub fn short_reference(id: Uuid) -> String {
+    let id = id.simple().to_string();
+    id.chars().skip(20).collect()
+}
 
 #[must_use]
 pub fn kind_label(kind: PrivacyRequestKind) -> &'static str {

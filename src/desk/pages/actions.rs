@@ -5,30 +5,25 @@
 //! changed.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::rejection::FormRejection;
 use axum::extract::{Path, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use axum::{Extension, Form};
-use domicile_ledger::actions::{
-    AuditEvent, ConditionalOutcome, Refusal, RefusalReason, RequestVersion, is_legal_citation,
-};
+use domicile_ledger::actions::{ConditionalOutcome, Refusal, RefusalReason, is_legal_citation};
 use domicile_ledger::deadline_extension::extended_deadline;
-use domicile_ledger::desk::{RequestDetails, TaskKind};
+use domicile_ledger::desk::TaskKind;
 use domicile_ledger::model::RequestState;
-use domicile_ledger::{ActionOutcome, Cursor, LedgerError, RequestAction, retry_while_unavailable};
+use domicile_ledger::{ActionOutcome, RequestAction, retry_while_unavailable};
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use tracing::warn;
 use uuid::Uuid;
 
-use super::notice::Notice;
+use super::action_notices::{conflict, invalid_form, outcome_unknown, too_late, version_conflict};
+use super::form_values::{decode_version, from_wire_name};
 use super::{
-    UserExtension, closing_checks, decode_cursor, encode_cursor, forbidden, ledger_unavailable,
-    page_not_found, request,
+    LEDGER_TIMEOUT, UserExtension, closing_checks, decode_cursor, forbidden, ledger_unavailable,
+    page_not_found, redirect, request, request_not_found,
 };
 use crate::audit_events;
 use crate::letters::extension_notice_time;
@@ -36,15 +31,12 @@ use crate::state::Desk;
 use crate::ui_text;
 use crate::user::{Permissions, User};
 
-/// How long an action waits for the ledger. The gateway uses the same timeout.
-pub(super) const LEDGER_TIMEOUT: Duration = Duration::from_secs(10);
-
 #[derive(Debug, Deserialize)]
 pub(super) struct ActionForm {
-    /// The version of the request that the page showed. See [`encode_version`].
+    /// The version of the request that the page showed. See [`super::form_values::encode_version`].
     #[serde(rename = "seen")]
     version: String,
-    /// The request's position in the task list. See [`encode_task_position`].
+    /// The position in the task list. See [`super::form_values::encode_task_position`].
     #[serde(rename = "among")]
     task_position: Option<String>,
     reason: Option<String>,
@@ -55,38 +47,6 @@ pub(super) struct ActionForm {
     replacement: Option<String>,
     /// Present if the user confirmed the deletion of an export that was never downloaded.
     confirmed: Option<String>,
-}
-
-/// Encodes a request's version for a hidden form field.
-pub(super) fn encode_version(version: RequestVersion) -> String {
-    format!("{}.{}", to_wire_name(&version.state), version.last_entry_id)
-}
-
-fn decode_version(text: &str) -> Option<RequestVersion> {
-    let (state, entry) = text.split_once('.')?;
-    Some(RequestVersion {
-        state: from_wire_name(state)?,
-        last_entry_id: entry.parse().ok().filter(|entry| *entry >= 0)?,
-    })
-}
-
-/// Encodes a request's position in the task list, so that the next task can open after the action.
-pub(super) fn encode_task_position(task: TaskKind, details: &RequestDetails) -> String {
-    let cursor = Cursor {
-        at: details.view.deadline(),
-        id: details.view.id,
-    };
-    format!("{}.{}", to_wire_name(&task), encode_cursor(cursor))
-}
-
-/// Returns the name under which serde serializes a unit variant.
-pub(super) fn to_wire_name<T: serde::Serialize>(value: &T) -> String {
-    let value = serde_json::to_value(value).unwrap_or_default();
-    value.as_str().unwrap_or_default().to_owned()
-}
-
-pub(super) fn from_wire_name<T: DeserializeOwned>(name: &str) -> Option<T> {
-    serde_json::from_value(name.into()).ok()
 }
 
 /// Returns the RBAC verb that an action requires, and whether the user has it. Returns `None` for
@@ -185,7 +145,7 @@ pub(super) async fn apply_action(
             redirect_to_next_task(&desk, &user, id, form.task_position.as_deref()).await
         }
         Ok(ConditionalOutcome::Attempted(ActionOutcome::TooLate)) => too_late(id),
-        Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request::request_not_found(),
+        Ok(ConditionalOutcome::Attempted(ActionOutcome::NotFound)) => request_not_found(),
         Ok(ConditionalOutcome::Attempted(ActionOutcome::SelfApprovalDenied)) => {
             conflict(id, ui_text::NEEDS_OTHER_APPROVER)
         }
@@ -251,9 +211,7 @@ async fn build_extension(
     let reason =
         reason.ok_or_else(|| Box::new(invalid_form(id, "Select a reason for the extension.")))?;
     let details = match desk.reader.get_request(id).await {
-        Ok(result) => result
-            .value
-            .ok_or_else(|| Box::new(request::request_not_found()))?,
+        Ok(result) => result.value.ok_or_else(|| Box::new(request_not_found()))?,
         Err(e) => return Err(Box::new(ledger_unavailable(&e))),
     };
     // The audit log may show that the extension notice was sent earlier.
@@ -314,61 +272,6 @@ pub(super) async fn redirect_to_tasks() -> Response {
     redirect("/")
 }
 
-pub(super) fn redirect(location: &str) -> Response {
-    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
-}
-
-/// Reports that the request changed after the page was loaded.
-fn version_conflict(
-    id: Uuid,
-    last_event: Option<&AuditEvent>,
-    user: &User,
-    now: Timestamp,
-) -> Response {
-    let message = match last_event {
-        Some(event) => {
-            let actor = audit_events::describe_actor(event, &user.name);
-            format!(
-                "{actor} {} {}.",
-                audit_events::describe_action(event),
-                audit_events::format_relative_time(event.at, now)
-            )
-        }
-        None => "The status of the request changed after you opened the page.".to_owned(),
-    };
-    conflict(id, message)
-}
-
-fn too_late(id: Uuid) -> Response {
-    let message = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
-    conflict(id, message)
-}
-
-pub(super) fn invalid_form(id: Uuid, message: &str) -> Response {
-    with_back_links(id, Notice::new("No changes were made").paragraph(message))
-        .respond(StatusCode::BAD_REQUEST)
-}
-
-fn conflict(id: Uuid, message: impl Into<String>) -> Response {
-    with_back_links(id, Notice::new("No changes were made").paragraph(message))
-        .respond(StatusCode::CONFLICT)
-}
-
-fn outcome_unknown(id: Uuid, e: &LedgerError) -> Response {
-    warn!(error = %e, "failed to confirm an action on a request");
-    let notice = Notice::new("The action could not be confirmed").paragraph(
-        "The ledger did not respond in time, so the action may or may not have been applied. Go back and try again. The action \
-         is never applied twice.",
-    );
-    with_back_links(id, notice).respond(StatusCode::SERVICE_UNAVAILABLE)
-}
-
-fn with_back_links(id: Uuid, notice: Notice) -> Notice {
-    notice
-        .link(format!("/requests/{id}"), "View the request")
-        .link("/", "Go to tasks")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -383,19 +286,6 @@ mod tests {
             letter: None,
             replacement: None,
             confirmed: None,
-        }
-    }
-
-    #[test]
-    fn request_version_round_trips() {
-        let version = RequestVersion {
-            state: RequestState::AwaitingApproval,
-            last_entry_id: 17,
-        };
-        assert_eq!(encode_version(version), "awaiting-approval.17");
-        assert_eq!(decode_version(&encode_version(version)), Some(version));
-        for invalid in ["", "open", "open.", "open.-1", "nothing.0", "open.0.1"] {
-            assert_eq!(decode_version(invalid), None, "{invalid}");
         }
     }
 

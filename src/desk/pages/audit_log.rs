@@ -17,14 +17,14 @@ use jiff::civil::Date;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::actions::LEDGER_TIMEOUT;
-use super::request::DisplayTime;
 use super::{
-    Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable,
-    short_reference,
+    Freshness, LEDGER_TIMEOUT, PAGE_SIZE, Page, Tab, UserExtension, bad_request, forbidden,
+    ledger_unavailable,
 };
 use crate::audit_events;
+use crate::dates::DisplayTime;
 use crate::state::Desk;
+use crate::ui_text::short_reference;
 
 /// The ledger returns batches of 1,000 entries, oldest first, and cannot filter them. This bounds the work for one page.
 const MAX_BATCHES_PER_PAGE: usize = 20;

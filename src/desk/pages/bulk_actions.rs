@@ -17,9 +17,9 @@ use jiff::Timestamp;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::actions::{LEDGER_TIMEOUT, from_wire_name, to_wire_name};
+use super::form_values::{from_wire_name, to_wire_name};
 use super::notice::Notice;
-use super::{UserExtension, bad_request, forbidden, ledger_unavailable};
+use super::{LEDGER_TIMEOUT, UserExtension, bad_request, forbidden, ledger_unavailable};
 use crate::audit_events;
 use crate::state::Desk;
 use crate::ui_text;

@@ -8,8 +8,8 @@ use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::model::RequestState;
 use uuid::Uuid;
 
-use super::actions::invalid_form;
-use super::{ledger_unavailable, render_failed, request};
+use super::action_notices::invalid_form;
+use super::{ledger_unavailable, render_failed, request_not_found};
 use crate::state::Desk;
 
 #[derive(Template)]
@@ -39,7 +39,7 @@ pub(super) async fn check_downloaded(
 ) -> Result<(), Box<Response>> {
     let details = read_request(desk, id)
         .await?
-        .ok_or_else(request::request_not_found)?;
+        .ok_or_else(request_not_found)?;
     if details.view.state.is_terminal()
         || details.history.iter().any(|event| event.action == "fetch")
     {
@@ -70,7 +70,7 @@ pub(super) async fn check_replacement(
     })?;
     let original = read_request(desk, id)
         .await?
-        .ok_or_else(request::request_not_found)?;
+        .ok_or_else(request_not_found)?;
     let replacement = read_request(desk, reference).await?.ok_or_else(|| {
         reject("No request has this reference. Submit the replacement request first.")
     })?;

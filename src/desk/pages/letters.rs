@@ -15,15 +15,16 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::request::{DisplayTime, load_request, request_not_found};
-use super::{Page, UserExtension, actions, forbidden, short_reference, subject_data};
+use super::request::load_request;
+use super::{Page, UserExtension, forbidden, form_values, request_not_found, subject_data};
 use crate::audit_events;
+use crate::dates::DisplayTime;
 use crate::letters::{
     CustomTemplates, DEFAULT_LANGUAGE, LetterDraft, REASON_PLACEHOLDER, available_drafts,
     find_sent_event,
 };
 use crate::state::Desk;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 use crate::user::User;
 
 struct LetterView {
@@ -135,7 +136,7 @@ async fn render(
             needs_reason: text.contains(REASON_PLACEHOLDER),
             text,
             missing_template: missing_template.flatten(),
-            name: actions::to_wire_name(&draft.letter),
+            name: form_values::to_wire_name(&draft.letter),
             sent: find_sent_event(&details.history, draft.letter).map(|event| {
                 (
                     audit_events::describe_actor(event, &user.name),
@@ -163,9 +164,9 @@ async fn render(
         },
         template_errors: templates.errors,
         language,
-        version: actions::encode_version(details.version()),
+        version: form_values::encode_version(details.version()),
         task_position: response_pending
-            .then(|| actions::encode_task_position(TaskKind::Respond, &details)),
+            .then(|| form_values::encode_task_position(TaskKind::Respond, &details)),
         can_mark_sent: user.permissions.update,
         can_show_contact: user.permissions.identify
             && (response_pending || !details.view.state.is_terminal()),

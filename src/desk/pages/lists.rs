@@ -24,12 +24,12 @@ use super::refusals::{ClosedPage, list_by_outcome};
 use super::tasks::deadline_context;
 use super::{
     FormOption, Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, decode_cursor,
-    encode_cursor, forbidden, ledger_unavailable, short_reference,
+    encode_cursor, forbidden, ledger_unavailable,
 };
 use crate::compliance_metrics::REQUEST_KINDS;
 use crate::dates::{DueDate, format_timestamp};
 use crate::state::Desk;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 
 pub(super) const OPEN_STATES: [RequestState; 4] = [
     RequestState::AwaitingApproval,

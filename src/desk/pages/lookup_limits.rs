@@ -14,9 +14,11 @@ use axum::{Extension, Form};
 use domicile_ledger::retry_while_unavailable;
 use serde::Deserialize;
 
-use super::actions::{LEDGER_TIMEOUT, redirect};
 use super::notice::Notice;
-use super::{Freshness, Page, UserExtension, bad_request, forbidden, ledger_unavailable};
+use super::{
+    Freshness, LEDGER_TIMEOUT, Page, UserExtension, bad_request, forbidden, ledger_unavailable,
+    redirect,
+};
 use crate::audit_events;
 use crate::state::Desk;
 

@@ -14,13 +14,13 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::actions::redirect;
-use super::request::request_not_found;
 use super::subject_search::SearchResultRow;
 use super::{
-    Freshness, PAGE_SIZE, Page, UserExtension, forbidden, ledger_unavailable, short_reference,
+    Freshness, PAGE_SIZE, Page, UserExtension, forbidden, ledger_unavailable, redirect,
+    request_not_found,
 };
 use crate::state::Desk;
+use crate::ui_text::short_reference;
 
 /// Shows "Request not found", or "Permission denied" to a user without the verb `get`.
 const NOT_FOUND_URL: &str = "/requests/unknown";

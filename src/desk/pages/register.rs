@@ -22,18 +22,16 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::actions::LEDGER_TIMEOUT;
 use super::compliance_metrics::{csv_labels, csv_response, parse_year};
 use super::{
-    Freshness, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable,
-    short_reference,
+    Freshness, LEDGER_TIMEOUT, Page, Tab, UserExtension, bad_request, forbidden, ledger_unavailable,
 };
-use crate::compliance_metrics::denial_label;
+use crate::audit_events::denial_label;
 use crate::dates::format_date;
 use crate::legacy_text::Labels;
 use crate::register::{deadline_context, register_row};
 use crate::state::Desk;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 
 /// The number of requests that one query reads.
 const BATCH_SIZE: u16 = 1_000;

@@ -17,32 +17,20 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::notice::Notice;
+use super::form_values::{encode_task_position, encode_version};
 use super::steps::StepRow;
 use super::subject_data::DataSubject;
-use super::{Freshness, Page, UserExtension, actions, forbidden, ledger_unavailable, subject_data};
+use super::{
+    Freshness, Page, UserExtension, forbidden, ledger_unavailable, redirect, request_not_found,
+    subject_data,
+};
 use crate::audit_events;
 use crate::available_actions::AvailableActions;
-use crate::dates::{DeadlineContext, DueDate, format_date, format_timestamp};
+use crate::dates::{DeadlineContext, DisplayTime, DueDate, format_date};
 use crate::letters::{find_sent_event, is_resubmitted};
 use crate::state::Desk;
 use crate::ui_text;
 use crate::user::User;
-
-/// A timestamp with its UTC text, which is shown when JavaScript is disabled.
-pub(super) struct DisplayTime {
-    pub(super) at: Timestamp,
-    pub(super) text: String,
-}
-
-impl From<Timestamp> for DisplayTime {
-    fn from(at: Timestamp) -> Self {
-        Self {
-            at,
-            text: format_timestamp(at),
-        }
-    }
-}
 
 struct PendingTask {
     title: &'static str,
@@ -171,7 +159,7 @@ pub(super) async fn page_with_invalid_section(
         Err(rejection) => return *rejection,
     };
     let page = Page {
-        title: &format!("Request {}", super::short_reference(id)),
+        title: &format!("Request {}", ui_text::short_reference(id)),
         tab: None,
         user,
         freshness,
@@ -180,7 +168,7 @@ pub(super) async fn page_with_invalid_section(
     };
     let mut body = build_page(desk, details, None, user, now);
     if !body.actions.refuse {
-        return actions::redirect(&format!("/requests/{id}"));
+        return redirect(&format!("/requests/{id}"));
     }
     body.invalid_section = Some(InvalidSection { text, error });
     (
@@ -228,7 +216,7 @@ async fn render(
         None => None,
     };
     let page = Page {
-        title: &format!("Request {}", super::short_reference(details.view.id)),
+        title: &format!("Request {}", ui_text::short_reference(details.view.id)),
         tab: None,
         user,
         freshness,
@@ -254,19 +242,10 @@ async fn load_previous_action(desk: &Desk, id: Uuid, user: &User) -> Option<Prev
     let event = details.history.first().filter(is_own)?;
     Some(PreviousAction {
         id,
-        short_reference: super::short_reference(id),
+        short_reference: ui_text::short_reference(id),
         action: audit_events::describe_action(event),
         response_pending: details.is_response_pending(),
     })
-}
-
-pub(super) fn request_not_found() -> Response {
-    Notice::new("Request not found")
-        .paragraph("Enter the full reference number of the request, or the 12-character short form that the desk displays. Closed requests \
-         are deleted at the end of their retention period.")
-        .with_search()
-        .link("/", "Go to tasks")
-        .respond(StatusCode::NOT_FOUND)
 }
 
 /// Returns the task that the request is waiting for. Must agree with the ledger's task list.
@@ -307,8 +286,8 @@ fn build_page(
         && audit_events::is_submitted_by(&user.name, &details.history);
     let mut actions = AvailableActions::new(&details, task, user.permissions, now);
     actions.approve &= !needs_other_approver;
-    let version = actions::encode_version(details.version());
-    let task_position = task.map(|task| actions::encode_task_position(task, &details));
+    let version = encode_version(details.version());
+    let task_position = task.map(|task| encode_task_position(task, &details));
     let RequestDetails {
         view,
         history,

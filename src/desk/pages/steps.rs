@@ -5,7 +5,7 @@ use domicile_ledger::model::{Acceptance, Evidence, FinalOutcome, Omission};
 use domicile_ledger::{StepState, StepView};
 use jiff::Timestamp;
 
-use super::request::DisplayTime;
+use crate::dates::DisplayTime;
 use crate::evidence::EvidenceSummary;
 use crate::ui_text;
 

@@ -21,10 +21,10 @@ use futures::FutureExt as _;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::actions::LEDGER_TIMEOUT;
 use super::notice::Notice;
-use super::request::request_not_found;
-use super::{UserExtension, forbidden, ledger_unavailable, lookup_limits};
+use super::{
+    LEDGER_TIMEOUT, UserExtension, forbidden, ledger_unavailable, lookup_limits, request_not_found,
+};
 use crate::audit_events;
 use crate::state::Desk;
 use crate::user::User;

@@ -20,17 +20,16 @@ use serde::Deserialize;
 use tracing::warn;
 use uuid::Uuid;
 
-use super::actions::{LEDGER_TIMEOUT, redirect};
 use super::subject_data::load_keyring;
 use super::tasks::deadline_context;
 use super::{
-    Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable, lookup_limits,
-    short_reference,
+    Freshness, LEDGER_TIMEOUT, Page, Tab, UserExtension, forbidden, ledger_unavailable,
+    lookup_limits, redirect,
 };
 use crate::audit_events;
 use crate::dates::format_date;
 use crate::state::Desk;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 
 pub(super) struct SearchResultRow {
     pub(super) id: Uuid,

@@ -35,17 +35,17 @@ use uuid::Uuid;
 
 use self::duplicates::find_open_duplicate;
 use self::form::{FieldError, IDENTIFIER_FIELD_PREFIX, SubmissionForm};
-use super::actions::{LEDGER_TIMEOUT, to_wire_name};
+use super::form_values::to_wire_name;
 use super::notice::Notice;
-use super::request::{DisplayTime, request_not_found};
 use super::subject_data::load_keyring;
 use super::{
-    FormOption, Freshness, Page, Tab, UserExtension, forbidden, ledger_unavailable, short_reference,
+    FormOption, Freshness, LEDGER_TIMEOUT, Page, Tab, UserExtension, forbidden, ledger_unavailable,
+    request_not_found,
 };
 use crate::audit_events;
-use crate::dates::{DeadlineContext, DueDate};
+use crate::dates::{DeadlineContext, DisplayTime, DueDate};
 use crate::state::Desk;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 use crate::user::User;
 
 /// How many times a new request is read while waiting for it to reach a standby.

@@ -15,12 +15,12 @@ use serde::Deserialize;
 
 use super::bulk_actions::{BulkAction, CONFIRMATION_THRESHOLD};
 use super::{
-    Freshness, PAGE_SIZE, Page, Tab, UserExtension, actions, bad_request, decode_cursor,
-    encode_cursor, forbidden, ledger_unavailable, short_reference,
+    Freshness, PAGE_SIZE, Page, Tab, UserExtension, bad_request, decode_cursor, encode_cursor,
+    forbidden, form_values, ledger_unavailable,
 };
 use crate::dates::{DeadlineContext, DueDate};
 use crate::state::Desk;
-use crate::ui_text;
+use crate::ui_text::{self, short_reference};
 use crate::user::User;
 
 #[derive(Debug, Default, Deserialize)]
@@ -135,7 +135,7 @@ impl BulkActionBar {
         let actions = BulkAction::available(task, user.permissions);
         let total = list.counts.get(&task).copied().unwrap_or(0);
         (!actions.is_empty()).then(|| Self {
-            task: actions::to_wire_name(&task),
+            task: form_values::to_wire_name(&task),
             actions,
             total,
             needs_confirmation: total > CONFIRMATION_THRESHOLD,

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
 use super::claims::GroupMismatch;
-use super::provider::SignInError;
+use super::error::SignInError;
 use crate::pages::notice::Notice;
 use crate::user::User;
 

@@ -5,8 +5,6 @@
 
 mod types;
 
-use std::error::Error;
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -26,6 +24,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use super::claims::{self, Claims, Identity};
+use super::error::{SignInError, sanitize};
 use super::session::Session;
 use super::transport::Transport;
 use types::{Client, IdToken, TokenErrorResponse, Tokens, UserInfo};
@@ -41,63 +40,6 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// An authorization code that no provider issues. A working token endpoint rejects it with a 4xx status.
 const PROBE_CODE: &str = "availability-probe";
 const MAX_SECRET_BYTES: u64 = 1 << 20;
-
-/// Why a user cannot be signed in.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum SignInError {
-    /// The provider is temporarily unavailable.
-    Unavailable(String),
-    /// The user is not admitted, or the configuration is wrong.
-    Rejected(String),
-}
-
-impl fmt::Display for SignInError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Self::Unavailable(message) | Self::Rejected(message)) = self;
-        f.write_str(message)
-    }
-}
-
-impl Error for SignInError {}
-
-impl SignInError {
-    /// Maps the `error` parameter of an authorization response.
-    pub(super) fn from_authorization_error(code: &str) -> Self {
-        let message = format!("the identity provider returned {}", sanitize(code));
-        match code {
-            "temporarily_unavailable" | "server_error" => Self::Unavailable(message),
-            "access_denied" => Self::Rejected(format!(
-                "{message}: it does not permit you to use this application"
-            )),
-            "invalid_scope" => Self::Rejected(format!(
-                "{message}: list the scopes that this client may request in spec.desk.signIn.scopes"
-            )),
-            _ => Self::Rejected(message),
-        }
-    }
-
-    /// Reports that `action` failed, with the innermost cause of `error`.
-    fn failed_to(action: &str, error: &(dyn Error + 'static)) -> Self {
-        let cause = std::iter::successors(Some(error), |&e| e.source())
-            .last()
-            .unwrap_or(error);
-        Self::Rejected(format!(
-            "failed to {action}: {}",
-            sanitize(&cause.to_string())
-        ))
-    }
-
-    fn from_token_error(error: RequestTokenError<Self, TokenErrorResponse>) -> Self {
-        match error {
-            RequestTokenError::Request(error) => error,
-            RequestTokenError::ServerResponse(response) => Self::Rejected(format!(
-                "failed to obtain tokens: the identity provider returned {}. If this affects all users, check spec.desk.signIn",
-                sanitize(response.error().as_ref())
-            )),
-            other => Self::failed_to("obtain tokens", &other),
-        }
-    }
-}
 
 /// The values that tie an authorization response to its request.
 #[derive(Deserialize, Serialize)]
@@ -241,7 +183,7 @@ impl Provider {
             .exchange_refresh_token(&token)
             .map_err(|e| SignInError::failed_to("obtain tokens", &e))?;
         let tokens = request.request_async(&discovery.transport).await;
-        let tokens = tokens.map_err(SignInError::from_token_error)?;
+        let tokens = tokens.map_err(token_error)?;
         let claims = match tokens.id_token() {
             Some(id_token) => self.verify(id_token, None).await?,
             // The ID token is optional here. The UserInfo endpoint then supplies the claims.
@@ -431,7 +373,7 @@ async fn request_tokens(
         .map_err(|e| SignInError::failed_to("obtain tokens", &e))?
         .set_pkce_verifier(PkceCodeVerifier::new(secrets.verifier.clone()));
     let tokens = request.request_async(&discovery.transport).await;
-    tokens.map_err(SignInError::from_token_error)
+    tokens.map_err(token_error)
 }
 
 fn verify_id_token(
@@ -466,8 +408,13 @@ fn to_claims(claims: &impl Serialize) -> Claims {
     }
 }
 
-/// Reduces text from the provider to one short line.
-fn sanitize(text: &str) -> String {
-    let printable = |c: &char| c.is_ascii_graphic() || *c == ' ';
-    text.chars().filter(printable).take(300).collect()
+fn token_error(error: RequestTokenError<SignInError, TokenErrorResponse>) -> SignInError {
+    match error {
+        RequestTokenError::Request(error) => error,
+        RequestTokenError::ServerResponse(response) => SignInError::Rejected(format!(
+            "failed to obtain tokens: the identity provider returned {}. If this affects all users, check spec.desk.signIn",
+            sanitize(response.error().as_ref())
+        )),
+        other => SignInError::failed_to("obtain tokens", &other),
+    }
 }

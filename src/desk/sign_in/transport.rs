@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use openidconnect::{AsyncHttpClient, HttpRequest, HttpResponse};
 use reqwest::{Client, StatusCode, redirect};
 
-use super::provider::SignInError;
+use super::error::SignInError;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;

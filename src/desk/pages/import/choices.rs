@@ -8,7 +8,7 @@ use domicile_table::settings::ImportSettings;
 use domicile_table::{ParsedSpreadsheet, grid::column_letters};
 use sha2::{Digest as _, Sha256};
 
-use super::preview::display_date;
+use crate::dates::format_iso_date;
 use crate::ui_text::IdentifierLabels;
 
 /// The user's choices, as pairs of setting and value.
@@ -106,7 +106,7 @@ pub(super) fn describe_choice(
         ("rows", _) => format!("Skip {}", describe_row_group(key)),
         ("header", "0") => "No header row: the first row is a request".to_owned(),
         ("header", row) => format!("The column names are in row {row}"),
-        ("received", day) => format!("Received on {}", display_date(day.to_owned())),
+        ("received", day) => format!("Received on {}", format_iso_date(day.to_owned())),
         ("encoding", name) => format!("The text looks correct as {name}"),
         ("sheet", name) => format!("Use the sheet {name}"),
         ("kind", _) if key.is_empty() => {

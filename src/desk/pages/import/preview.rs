@@ -15,9 +15,9 @@ use domicile_table::settings::{self, Ambiguity, ImportSettings};
 use domicile_table::summary::ImportSummary;
 
 use super::choices::{ImportChoices, column_label, describe_choice, kind_label};
-use crate::dates::format_date;
+use crate::dates::format_iso_date;
 use crate::pages::FormOption;
-use crate::pages::actions::to_wire_name;
+use crate::pages::form_values::to_wire_name;
 use crate::ui_text;
 
 const MAX_DISPLAYED_COLUMNS: usize = 60;
@@ -156,14 +156,9 @@ impl SheetPreview {
             has_more_errors: summary.invalid.len() > MAX_DISPLAYED_ERRORS,
             date_range: summary
                 .date_range
-                .map(|(offset, last)| (display_date(offset), display_date(last))),
+                .map(|(first, last)| (format_iso_date(first), format_iso_date(last))),
         }
     }
-}
-
-/// Converts an ISO 8601 date to the format that all pages use.
-pub(super) fn display_date(day: String) -> String {
-    day.parse().map_or(day, format_date)
 }
 
 fn column_mapping(

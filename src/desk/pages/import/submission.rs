@@ -34,10 +34,9 @@ use tracing::warn;
 use super::payload::{self, PayloadKind};
 use super::upload::ImportForm;
 use super::{html_response, page_layout};
-use crate::pages::short_reference;
 use crate::pages::submit::submit_batch;
 use crate::state::Desk;
-use crate::ui_text::capitalize;
+use crate::ui_text::{capitalize, short_reference};
 use crate::user::User;
 
 /// The number of result rows on the page. The results file has all of them.

@@ -23,7 +23,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan as _};
 use serde_json::Value;
 
-use crate::pages::actions::{from_wire_name, to_wire_name};
+use crate::pages::form_values::{from_wire_name, to_wire_name};
 
 pub(super) const IDENTIFIER_FIELD_PREFIX: &str = "who.";
 

@@ -1,0 +1,64 @@
+//! The pages that explain why an action on a request was rejected or could not be confirmed.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use domicile_ledger::LedgerError;
+use domicile_ledger::actions::AuditEvent;
+use jiff::Timestamp;
+use tracing::warn;
+use uuid::Uuid;
+
+use super::notice::Notice;
+use crate::audit_events;
+use crate::user::User;
+
+/// Reports that the request changed after the page was loaded.
+pub(super) fn version_conflict(
+    id: Uuid,
+    last_event: Option<&AuditEvent>,
+    user: &User,
+    now: Timestamp,
+) -> Response {
+    let message = match last_event {
+        Some(event) => {
+            let actor = audit_events::describe_actor(event, &user.name);
+            format!(
+                "{actor} {} {}.",
+                audit_events::describe_action(event),
+                audit_events::format_relative_time(event.at, now)
+            )
+        }
+        None => "The status of the request changed after you opened the page.".to_owned(),
+    };
+    conflict(id, message)
+}
+
+pub(super) fn too_late(id: Uuid) -> Response {
+    let message = "This action is no longer available. The request is closed or processing has started, and deleted data cannot be restored.";
+    conflict(id, message)
+}
+
+pub(super) fn invalid_form(id: Uuid, message: &str) -> Response {
+    with_back_links(id, Notice::new("No changes were made").paragraph(message))
+        .respond(StatusCode::BAD_REQUEST)
+}
+
+pub(super) fn conflict(id: Uuid, message: impl Into<String>) -> Response {
+    with_back_links(id, Notice::new("No changes were made").paragraph(message))
+        .respond(StatusCode::CONFLICT)
+}
+
+pub(super) fn outcome_unknown(id: Uuid, e: &LedgerError) -> Response {
+    warn!(error = %e, "failed to confirm an action on a request");
+    let notice = Notice::new("The action could not be confirmed").paragraph(
+        "The ledger did not respond in time, so the action may or may not have been applied. Go back and try again. The action \
+         is never applied twice.",
+    );
+    with_back_links(id, notice).respond(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+fn with_back_links(id: Uuid, notice: Notice) -> Notice {
+    notice
+        .link(format!("/requests/{id}"), "View the request")
+        .link("/", "Go to tasks")
+}

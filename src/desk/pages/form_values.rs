@@ -1,0 +1,61 @@
+//! Encodes and decodes the values of form fields: request versions, task positions and enum names.
+
+use domicile_ledger::Cursor;
+use domicile_ledger::actions::RequestVersion;
+use domicile_ledger::desk::{RequestDetails, TaskKind};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::encode_cursor;
+
+/// Encodes a request's version for a hidden form field.
+pub(super) fn encode_version(version: RequestVersion) -> String {
+    format!("{}.{}", to_wire_name(&version.state), version.last_entry_id)
+}
+
+pub(super) fn decode_version(text: &str) -> Option<RequestVersion> {
+    let (state, entry) = text.split_once('.')?;
+    Some(RequestVersion {
+        state: from_wire_name(state)?,
+        last_entry_id: entry.parse().ok().filter(|entry| *entry >= 0)?,
+    })
+}
+
+/// Encodes a request's position in the task list, so that the next task can open after the action.
+pub(super) fn encode_task_position(task: TaskKind, details: &RequestDetails) -> String {
+    let cursor = Cursor {
+        at: details.view.deadline(),
+        id: details.view.id,
+    };
+    format!("{}.{}", to_wire_name(&task), encode_cursor(cursor))
+}
+
+/// Returns the name under which serde serializes a unit variant.
+pub(super) fn to_wire_name<T: Serialize>(value: &T) -> String {
+    let value = serde_json::to_value(value).unwrap_or_default();
+    value.as_str().unwrap_or_default().to_owned()
+}
+
+pub(super) fn from_wire_name<T: DeserializeOwned>(name: &str) -> Option<T> {
+    serde_json::from_value(name.into()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use domicile_ledger::model::RequestState;
+
+    use super::*;
+
+    #[test]
+    fn request_version_round_trips() {
+        let version = RequestVersion {
+            state: RequestState::AwaitingApproval,
+            last_entry_id: 17,
+        };
+        assert_eq!(encode_version(version), "awaiting-approval.17");
+        assert_eq!(decode_version(&encode_version(version)), Some(version));
+        for invalid in ["", "open", "open.", "open.-1", "nothing.0", "open.0.1"] {
+            assert_eq!(decode_version(invalid), None, "{invalid}");
+        }
+    }
+}
