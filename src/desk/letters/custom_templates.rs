@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use anyhow::{Context as _, bail};
 use domicile_ledger::actions::Letter;
 use domicile_shared::files::read_bounded;
 use jiff::civil::Date;
@@ -88,30 +89,28 @@ impl CustomTemplates {
             let text = read_bounded(&dir.join(&name), MAX_TEMPLATE_BYTES);
             let text = text.ok().flatten().map(String::from_utf8);
             if let Err(error) = templates.add(&name, text.and_then(Result::ok)) {
-                templates.errors.push(format!("{name}: {error}."));
+                templates.errors.push(format!("{name}: {error:#}."));
             }
         }
         templates
     }
 
-    fn add(&mut self, file: &str, text: Option<String>) -> Result<(), String> {
-        let text = text.ok_or("the value is not valid UTF-8 text")?;
+    fn add(&mut self, file: &str, text: Option<String>) -> anyhow::Result<()> {
+        let text = text.context("the value is not valid UTF-8 text")?;
         let file = file.strip_suffix(".txt").unwrap_or(file);
         if file == SIGNATURE_KEY {
             self.signature = Some(text.trim().to_owned()).filter(|text| !text.is_empty());
             return Ok(());
         }
         let (name, language) = file.split_once('.').unwrap_or((file, DEFAULT_LANGUAGE));
-        let letter = letter_for_name(name).ok_or_else(|| {
+        let letter = letter_for_name(name).with_context(|| {
             format!(
                 "unknown template name {name}; valid names are {}",
                 valid_names().join(", ")
             )
         })?;
         if !is_language_tag(language) {
-            return Err(format!(
-                "{language} is not a valid language tag; use a tag such as de or pt-BR"
-            ));
+            bail!("{language} is not a valid language tag; use a tag such as de or pt-BR");
         }
         render_template(&text, language, &example_placeholders(letter))?;
         self.templates
@@ -231,11 +230,11 @@ fn render_template(
     text: &str,
     language: &str,
     placeholders: &Placeholders,
-) -> Result<String, String> {
+) -> anyhow::Result<String> {
     let mut lines: Vec<String> = Vec::new();
     for (number, line) in text.trim().lines().enumerate() {
-        let filled = render_line(line.trim_end(), language, placeholders);
-        let filled = filled.map_err(|error| format!("line {}: {error}", number + 1))?;
+        let filled = render_line(line.trim_end(), language, placeholders)
+            .with_context(|| format!("line {}", number + 1))?;
         let after_empty = lines.last().is_none_or(String::is_empty);
         lines.extend(filled.filter(|line| !(line.is_empty() && after_empty)));
     }
@@ -246,17 +245,17 @@ fn render_line(
     line: &str,
     language: &str,
     placeholders: &Placeholders,
-) -> Result<Option<String>, String> {
+) -> anyhow::Result<Option<String>> {
     let mut filled = Some(String::new());
     let mut rest = line;
     while let Some((before, after)) = rest.split_once('{') {
         let (placeholder, after) = after
             .split_once('}')
-            .ok_or("a placeholder is missing its closing }")?;
+            .context("a placeholder is missing its closing }")?;
         let (name, date_format) = placeholder
             .split_once(':')
             .map_or((placeholder, None), |(n, f)| (n, Some(f)));
-        let value = placeholders.get(name).ok_or_else(|| {
+        let value = placeholders.get(name).with_context(|| {
             let supported: Vec<String> = placeholders
                 .keys()
                 .map(|name| format!("{{{name}}}"))
@@ -274,11 +273,11 @@ fn render_line(
                 } else {
                     "%Y-%m-%d"
                 };
-                let date_format = localize_format(date_format.unwrap_or(default_format), language, *day).ok_or_else(|| {
+                let date_format = localize_format(date_format.unwrap_or(default_format), language, *day).with_context(|| {
                     format!("{{{placeholder}}} would print an English month or weekday name; use a numeric format such as {{{name}:%d.%m.%Y}}")
                 })?;
-                let formatted = strtime::format(date_format, *day);
-                Some(formatted.map_err(|_| {
+                let formatted = strtime::format(date_format, *day).ok();
+                Some(formatted.with_context(|| {
                     format!("{{{placeholder}}} has an invalid date format; use a format such as {{{name}:%d.%m.%Y}}")
                 })?)
             }
@@ -394,7 +393,7 @@ mod tests {
         assert_eq!(date("pt-BR", "%-d de %B").unwrap(), "31 de dezembro");
         assert_eq!(date("en-US", "%a, %B %-d").unwrap(), "Thu, December 31");
         for (language, format) in [("pl", "%d %B"), ("de", "%A"), ("de", "%^b")] {
-            let error = date(language, format).unwrap_err();
+            let error = format!("{:#}", date(language, format).unwrap_err());
             assert!(
                 error.contains("would print an English month or weekday name"),
                 "{error}"

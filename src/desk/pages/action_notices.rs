@@ -12,6 +12,10 @@ use super::notice::Notice;
 use crate::audit_events;
 use crate::user::User;
 
+/// The reason why a form was rejected, as a sentence for the user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct InvalidFormError(pub(super) &'static str);
+
 /// Reports that the request changed after the page was loaded.
 pub(super) fn version_conflict(
     id: Uuid,

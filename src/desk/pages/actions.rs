@@ -19,7 +19,9 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use uuid::Uuid;
 
-use super::action_notices::{conflict, invalid_form, outcome_unknown, too_late, version_conflict};
+use super::action_notices::{
+    InvalidFormError, conflict, invalid_form, outcome_unknown, too_late, version_conflict,
+};
 use super::form_values::{decode_version, from_wire_name};
 use super::{
     LEDGER_TIMEOUT, UserExtension, closing_checks, decode_cursor, forbidden, ledger_unavailable,
@@ -100,12 +102,14 @@ pub(super) async fn apply_action(
         },
         _ => match parse_action(&action_name, &form) {
             Ok(action) => action,
-            Err(message) if action_name == "refuse" && form.reason.as_deref() == Some("exempt") => {
+            Err(InvalidFormError(message))
+                if action_name == "refuse" && form.reason.as_deref() == Some("exempt") =>
+            {
                 let section = form.section.unwrap_or_default();
                 return request::page_with_invalid_section(&desk, &user, id, section, message)
                     .await;
             }
-            Err(message) => return invalid_form(id, message),
+            Err(InvalidFormError(message)) => return invalid_form(id, message),
         },
     };
     let checked = match action {
@@ -157,7 +161,7 @@ pub(super) async fn apply_action(
 }
 
 /// Parses an action that depends only on the form, not on the stored request.
-fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &'static str> {
+fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, InvalidFormError> {
     // Treat an empty field as missing.
     let non_empty = |field: &Option<String>| {
         let text = field.as_deref().map(str::trim);
@@ -172,7 +176,9 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &
         "letter" => {
             let letter = form.letter.as_deref().and_then(from_wire_name);
             RequestAction::Letter {
-                letter: letter.ok_or("The form does not specify which letter you sent.")?,
+                letter: letter.ok_or(InvalidFormError(
+                    "The form does not specify which letter you sent.",
+                ))?,
             }
         }
         "close" => {
@@ -181,19 +187,22 @@ fn parse_action(action_name: &str, form: &ActionForm) -> Result<RequestAction, &
                 .as_deref()
                 .is_none_or(|o| ["done", "nobody-found"].contains(&o));
             if !is_valid {
-                return Err("The form does not specify a valid outcome for the request.");
+                return Err(InvalidFormError(
+                    "The form does not specify a valid outcome for the request.",
+                ));
             }
             RequestAction::Close { outcome }
         }
         _ => {
             let reason = form.reason.as_deref().and_then(from_wire_name);
-            let reason: RefusalReason = reason.ok_or("Select a reason for the denial.")?;
+            let reason: RefusalReason =
+                reason.ok_or(InvalidFormError("Select a reason for the denial."))?;
             let section = non_empty(&form.section).filter(|_| reason == RefusalReason::Exempt);
             if reason == RefusalReason::Exempt && !section.as_deref().is_some_and(is_legal_citation)
             {
-                return Err(
+                return Err(InvalidFormError(
                     "Enter the legal provision for the exemption, such as Civ. Code 1798.105(d)(8).",
-                );
+                ));
             }
             RequestAction::Refuse(Refusal { reason, section })
         }

@@ -8,7 +8,7 @@ use domicile_ledger::desk::RequestDetails;
 use domicile_ledger::model::RequestState;
 use uuid::Uuid;
 
-use super::action_notices::invalid_form;
+use super::action_notices::{InvalidFormError, invalid_form};
 use super::{ledger_unavailable, render_failed, request_not_found};
 use crate::state::Desk;
 
@@ -74,23 +74,29 @@ pub(super) async fn check_replacement(
     let replacement = read_request(desk, reference).await?.ok_or_else(|| {
         reject("No request has this reference. Submit the replacement request first.")
     })?;
-    validate_replacement(&original.view, &replacement.view).map_err(reject)
+    validate_replacement(&original.view, &replacement.view).map_err(|error| reject(error.0))
 }
 
 fn validate_replacement(
     original: &RequestView,
     replacement: &RequestView,
-) -> Result<(), &'static str> {
+) -> Result<(), InvalidFormError> {
     // Request IDs are UUIDv7, so they sort by the time of submission.
     if replacement.id <= original.id {
-        Err("The replacement must be another request, submitted after this one.")
+        Err(InvalidFormError(
+            "The replacement must be another request, submitted after this one.",
+        ))
     } else if replacement.kind != original.kind {
-        Err("The replacement must be the same type of request as this one.")
+        Err(InvalidFormError(
+            "The replacement must be the same type of request as this one.",
+        ))
     } else if matches!(
         replacement.state,
         RequestState::Withdrawn | RequestState::Unreadable
     ) {
-        Err("That request was closed without being fulfilled. Submit a new replacement request.")
+        Err(InvalidFormError(
+            "That request was closed without being fulfilled. Submit a new replacement request.",
+        ))
     } else {
         Ok(())
     }

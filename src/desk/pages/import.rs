@@ -159,7 +159,9 @@ async fn handle_upload(
     };
     let choices = ImportChoices::from_fields(&form.fields);
     let upload = Upload {
-        settings: choices.to_settings().map_err(|error| retry_page(&error))?,
+        settings: choices
+            .to_settings()
+            .map_err(|error| retry_page(&error.to_string()))?,
         channel: form.field("channel").unwrap_or("operator").to_owned(),
         bytes,
         choices,

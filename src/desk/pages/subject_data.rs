@@ -134,7 +134,7 @@ async fn stream_export(desk: &Desk, user: &User, id: Uuid) -> Result<Response, B
                 ledger.read_chunks_for_desk(id, queue, first_chunk)
             })
             .await;
-            fetched.map_err(|e| e.to_string())
+            fetched.map_err(anyhow::Error::from)
         }
         .boxed()
     };

@@ -4,6 +4,8 @@ use domicile_api::rights_desk::{DeskSignIn, EmailVerification};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::error::SignInError;
+
 const MAX_NAME_BYTES: usize = 256;
 /// The size of the sample of unlisted groups, which is stored in the session cookie.
 const MAX_SAMPLE_GROUPS: usize = 8;
@@ -72,7 +74,10 @@ pub(super) fn merge(claims: &mut Claims, mut user_info: Claims) {
 
 /// Returns the user whom the claims describe. Fails if the user claim is missing, or is an email
 /// address that the provider has not verified.
-pub(super) fn resolve_identity(claims: &Claims, settings: &DeskSignIn) -> Result<Identity, String> {
+pub(super) fn resolve_identity(
+    claims: &Claims,
+    settings: &DeskSignIn,
+) -> Result<Identity, SignInError> {
     let name = |claim: &str| {
         let valid = |name: &&str| {
             !name.trim().is_empty()
@@ -83,13 +88,13 @@ pub(super) fn resolve_identity(claims: &Claims, settings: &DeskSignIn) -> Result
     };
     let claim = settings.user_claim.as_str();
     let user = name(claim).ok_or_else(|| {
-        format!("the identity provider sent no usable claim {claim}. An administrator should check spec.desk.signIn.userClaim")
+        SignInError::Rejected(format!("the identity provider sent no usable claim {claim}. An administrator should check spec.desk.signIn.userClaim"))
     })?;
     if lacks_verification(claims, settings) {
-        return Err("the identity provider does not report whether it verified your email address (claim email_verified or xms_edov). \
+        return Err(SignInError::Rejected("the identity provider does not report whether it verified your email address (claim email_verified or xms_edov). \
             An administrator must configure it to send that claim, set spec.desk.signIn.userClaim to a claim that users cannot change \
             (oid for Microsoft Entra ID), or set spec.desk.signIn.emailVerification to Optional"
-            .to_owned());
+            .to_owned()));
     }
     let mut verifications = VERIFICATION_CLAIMS
         .iter()
@@ -97,7 +102,7 @@ pub(super) fn resolve_identity(claims: &Claims, settings: &DeskSignIn) -> Result
     if claim == "email"
         && verifications.any(|value| *value != true && *value != "true" && *value != "1")
     {
-        return Err("the identity provider has not verified your email address. Verify it there, and sign in again".to_owned());
+        return Err(SignInError::Rejected("the identity provider has not verified your email address. Verify it there, and sign in again".to_owned()));
     }
     let received: Vec<&str> = match claims.get(&settings.groups_claim) {
         Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use domicile_gateway::auth::cache::{AccessCache, AccessDecision, CacheTtls, get_or_review};
-use domicile_gateway::auth::review_client::ReviewClient;
+use domicile_gateway::auth::review_client::{ReviewClient, ReviewError};
 use futures::future::try_join_all;
 use k8s_openapi::api::authentication::v1::UserInfo;
 use tokio::sync::Semaphore;
@@ -72,13 +72,16 @@ impl PermissionChecker {
             let (reviewer, permits) = (self.reviewer.clone(), permits.clone());
             async move {
                 let review = async {
-                    let _permit = permits.acquire().await.map_err(|_| "closing")?;
+                    let _permit = permits
+                        .acquire()
+                        .await
+                        .map_err(|_| ReviewError("closing"))?;
                     review_access(&reviewer, principal).await
                 };
                 let result = timeout(REVIEW_TIMEOUT, review)
                     .await
-                    .unwrap_or(Err("timeout"));
-                if let Err(error) = result {
+                    .unwrap_or(Err(ReviewError("timeout")));
+                if let Err(ReviewError(error)) = result {
                     warn!(
                         error = error,
                         "failed to check user permissions with the Kubernetes API server"
@@ -95,24 +98,21 @@ impl PermissionChecker {
 async fn review_access(
     reviewer: &ReviewClient,
     principal: Principal,
-) -> Result<AccessDecision<User>, &'static str> {
+) -> Result<AccessDecision<User>, ReviewError> {
     let (name, user_info) = match principal {
         Principal::Bearer(token) => match reviewer.review_token(&token).await? {
             Some(identity) => identity,
             None => return Ok(AccessDecision::Unauthenticated),
         },
-        Principal::OidcUser {
-            user: user_info,
-            groups,
-        } => {
+        Principal::OidcUser { user, groups } => {
             let info = UserInfo {
-                username: Some(user_info.clone()),
+                username: Some(user.clone()),
                 // Do not add `system:authenticated`, which is for users whom the API server itself
                 // authenticated.
                 groups: Some(groups),
                 ..UserInfo::default()
             };
-            (user_info, info)
+            (user, info)
         }
     };
     let verbs = [
@@ -134,7 +134,7 @@ async fn review_access(
         ],
     ) = <[bool; 9]>::try_from(decisions)
     else {
-        return Err("an access review returned no result");
+        return Err(ReviewError("an access review returned no result"));
     };
     let user = User {
         name,

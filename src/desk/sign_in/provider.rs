@@ -268,7 +268,7 @@ impl Provider {
                     })?;
             claims::merge(&mut claims, to_claims(&user_info));
         }
-        claims::resolve_identity(&claims, &self.settings).map_err(SignInError::Rejected)
+        claims::resolve_identity(&claims, &self.settings)
     }
 
     /// Builds a client with the current secret, which can be rotated without a restart.

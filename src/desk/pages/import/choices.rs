@@ -4,7 +4,7 @@
 //! `say.SETTING.N` answers a question.
 
 use domicile_table::exclusions::describe_row_group;
-use domicile_table::settings::ImportSettings;
+use domicile_table::settings::{ImportSettings, SettingError};
 use domicile_table::{ParsedSpreadsheet, grid::column_letters};
 use sha2::{Digest as _, Sha256};
 
@@ -49,7 +49,7 @@ impl ImportChoices {
     }
 
     /// Returns the parser settings. Fails on an unknown setting or an invalid value.
-    pub(super) fn to_settings(&self) -> Result<ImportSettings, String> {
+    pub(super) fn to_settings(&self) -> Result<ImportSettings, SettingError> {
         let mut settings = ImportSettings::default();
         for (setting, value) in &self.0 {
             settings.apply(setting, value)?;

@@ -148,8 +148,8 @@ impl SubmissionForm {
                 "select one of the laws that this workflow supports",
             ));
         }
-        let received = self.parse_received(now).unwrap_or_else(|message| {
-            errors.push(FieldError::new("received", message));
+        let received = self.parse_received(now).unwrap_or_else(|error| {
+            errors.push(error);
             ReceiptTime::Timestamp(now)
         });
         let identifiers = self.parse_identifiers(workflow, &mut errors);
@@ -170,18 +170,21 @@ impl SubmissionForm {
         Ok(body)
     }
 
-    fn parse_received(&self, now: Timestamp) -> Result<ReceiptTime, &'static str> {
+    fn parse_received(&self, now: Timestamp) -> Result<ReceiptTime, FieldError> {
         let day = self.received.trim();
         if day.is_empty() {
             return Ok(ReceiptTime::Timestamp(now));
         }
         let day: Date = day
             .parse()
-            .map_err(|_| "enter a valid date, such as 2026-12-31")?;
+            .map_err(|_| FieldError::new("received", "enter a valid date, such as 2026-12-31"))?;
         // Allow for time zones in which it is already tomorrow.
         let latest = now.to_zoned(TimeZone::UTC).date().saturating_add(1.day());
         if day > latest {
-            return Err("the date received cannot be in the future");
+            return Err(FieldError::new(
+                "received",
+                "the date received cannot be in the future",
+            ));
         }
         Ok(ReceiptTime::Date(day))
     }
@@ -201,9 +204,9 @@ impl SubmissionForm {
                 {
                     Ok(parsed) if parsed.is_empty() => {}
                     Ok(parsed) => identifiers.entry(name.clone()).or_default().extend(parsed),
-                    Err(message) => errors.push(FieldError::new(
+                    Err(error) => errors.push(FieldError::new(
                         format!("{IDENTIFIER_FIELD_PREFIX}{name}"),
-                        message,
+                        error.to_string(),
                     )),
                 }
             }
