@@ -10,16 +10,32 @@ use domicile_ledger::model::Evidence;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-/// The counters that connectors report: the JSON key, the singular noun and the plural noun.
-const COUNTERS: [(&str, &str, &str); 8] = [
-    ("rows", "row", "rows"),
-    ("keys", "key", "keys"),
-    ("messages", "message", "messages"),
-    ("documents", "document", "documents"),
-    ("versions", "file", "files"),
-    ("records", "record", "records"),
-    ("tombstones", "tombstone", "tombstones"),
-    (
+/// A counter that connectors report, and the nouns for what it counts.
+struct Counter {
+    json_key: &'static str,
+    singular: &'static str,
+    plural: &'static str,
+}
+
+impl Counter {
+    const fn new(json_key: &'static str, singular: &'static str, plural: &'static str) -> Self {
+        Self {
+            json_key,
+            singular,
+            plural,
+        }
+    }
+}
+
+const COUNTERS: [Counter; 8] = [
+    Counter::new("rows", "row", "rows"),
+    Counter::new("keys", "key", "keys"),
+    Counter::new("messages", "message", "messages"),
+    Counter::new("documents", "document", "documents"),
+    Counter::new("versions", "file", "files"),
+    Counter::new("records", "record", "records"),
+    Counter::new("tombstones", "tombstone", "tombstones"),
+    Counter::new(
         "unfinishedUploads",
         "unfinished upload",
         "unfinished uploads",
@@ -43,10 +59,10 @@ impl EvidenceSummary {
         // The first erasure shows how much data existed. The evidence of an export has no erasures.
         let erased = object.get("erased").and_then(|object| object.get(0));
         let counters = erased.and_then(Value::as_object).unwrap_or(object);
-        let counts = COUNTERS
+        let counts: Vec<String> = COUNTERS
             .iter()
-            .filter_map(|names| format_counter(counters, *names));
-        let counts: Vec<String> = counts.collect();
+            .filter_map(|counter| format_counter(counters, counter))
+            .collect();
         let read_at = object
             .get("probed")
             .and_then(Value::as_object)
@@ -67,12 +83,15 @@ impl EvidenceSummary {
 }
 
 /// Formats one counter, such as `2 rows in customer, 5 in orders` or `14 keys`.
-fn format_counter(
-    counters: &Map<String, Value>,
-    (name, singular, plural): (&str, &str, &str),
-) -> Option<String> {
-    let noun = |n: u64| if n == 1 { singular } else { plural };
-    match counters.get(name)? {
+fn format_counter(counters: &Map<String, Value>, counter: &Counter) -> Option<String> {
+    let noun = |n: u64| {
+        if n == 1 {
+            counter.singular
+        } else {
+            counter.plural
+        }
+    };
+    match counters.get(counter.json_key)? {
         Value::Object(counts) => {
             let nonzero = counts
                 .iter()

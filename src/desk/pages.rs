@@ -207,8 +207,7 @@ fn request_not_found() -> Response {
 
 fn compute_etag(text: &str) -> String {
     let digest = Sha256::digest(text);
-    let hex: String = digest.iter().take(12).map(|b| format!("{b:02x}")).collect();
-    format!("\"{hex}\"")
+    format!("\"{}\"", hex::encode(&digest[..12]))
 }
 
 /// Returns whether the request's `If-None-Match` header equals `etag`.

@@ -85,7 +85,7 @@ impl SignInNotices {
             None => format!("--user={}", shell_quote(user_name)),
         };
         let digest = Sha256::digest(user_name);
-        let suffix: String = digest.iter().take(4).map(|b| format!("{b:02x}")).collect();
+        let suffix = hex::encode(&digest[..4]);
         let groups = match (user.groups.as_slice(), mismatch) {
             ([], Some(GroupMismatch::Overage)) => "You are in too many groups for the identity provider to list them. An administrator \
                 can limit the claim to the groups assigned to this application, or use app roles (spec.desk.signIn.groupsClaim: roles)."

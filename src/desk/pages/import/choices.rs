@@ -85,7 +85,7 @@ impl ImportChoices {
         let mut pairs = self.0.clone();
         pairs.sort();
         let digest = Sha256::digest(format!("{channel} {pairs:?}"));
-        digest.iter().take(16).map(|b| format!("{b:02x}")).collect()
+        hex::encode(&digest[..16])
     }
 }
 

@@ -340,16 +340,18 @@ fn results_page<'a>(
         submitted,
         already_submitted,
         not_submitted: candidates.count() - submitted - already_submitted,
-        rows: rows.map(result_row).collect(),
+        rows: rows
+            .map(|(row, outcome)| result_row(*row, outcome))
+            .collect(),
         has_more_rows: row_results.len() > MAX_DISPLAYED_ROWS,
         payload,
         retry_form,
     }
 }
 
-fn result_row((row, outcome): &(u32, RowOutcome)) -> ResultRow {
+fn result_row(row: u32, outcome: &RowOutcome) -> ResultRow {
     ResultRow {
-        row: *row,
+        row,
         // The values in the results file are an interface, which the CLI shares.
         result: match outcome.result.as_str() {
             "filed" => "Submitted".to_owned(),
