@@ -4,6 +4,7 @@
 //!   a user
 //! - `session`: a session's content and deadlines; `refresh`: renews sessions with refresh tokens
 //! - `cookies`: encrypted cookies, the only place where sessions are stored
+//! - `clock`: the time against which sessions, cookies and ID tokens expire
 //! - `permissions`: a user's RBAC permissions
 //! - `error`: why a sign-in failed; `notices`: the pages for users who are not admitted
 //!
@@ -11,6 +12,7 @@
 //! own pages. Names, codes and tokens are never logged.
 
 mod claims;
+mod clock;
 mod cookies;
 mod error;
 mod notices;
@@ -40,7 +42,6 @@ use domicile_gateway::auth::review_client::{ReviewClient, ReviewScope};
 use domicile_ledger::encryption::Keyring;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::user::{Authenticator, User};
@@ -169,7 +170,7 @@ impl SignIn {
             let postponed: Option<Postponement> =
                 oidc.cookies.read(&request.headers, POSTPONED_COOKIE);
             let outage = outage || postponed == Some(Postponement::ObservedOutage);
-            let now = Timestamp::now().as_second();
+            let now = clock::now().as_second();
             let renew_early = can_redirect && postponed.is_none() && session.expires_soon(now);
             if (session.is_expired(now) || renew_early)
                 && !outage
@@ -268,7 +269,7 @@ impl Oidc {
             outcome => matches!(outcome, Some(Err(SignInError::Unavailable(_)))),
         };
         let session: Session = self.cookies.read(&request.headers, SESSION_COOKIE)?;
-        let has_ended = session.has_ended(Timestamp::now().as_second());
+        let has_ended = session.has_ended(clock::now().as_second());
         (!has_ended).then_some((session, outage))
     }
 
@@ -298,7 +299,7 @@ async fn refresh_session(
         && let Some(session) = oidc
             .cookies
             .read::<Session>(request.headers(), SESSION_COOKIE)
-        && let Some(token) = session.due_refresh_token(Timestamp::now().as_second())
+        && let Some(token) = session.due_refresh_token(clock::now().as_second())
     {
         // A failure leaves the cookie alone: another replica may just have replaced it, using the same single-use token.
         let outcome: RefreshOutcome = oidc
@@ -394,7 +395,7 @@ async fn callback(
         }
         Err(SignInError::from_authorization_error(error))
     };
-    let now = Timestamp::now().as_second();
+    let now = clock::now().as_second();
     let cookie = match (result, previous) {
         (Ok(session), _) => oidc.cookies.issue(SESSION_COOKIE, &session),
         (Err(SignInError::Unavailable(_)), Some(_))

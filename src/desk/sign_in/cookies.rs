@@ -7,9 +7,10 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use domicile_ledger::encryption::Keyring;
-use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+use super::clock;
 
 /// The name and lifetime of a cookie.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +59,7 @@ impl CookieCodec {
             .keyring
             .decrypt_token(&self.purpose(cookie), &ciphertext);
         let payload: CookiePayload<T> = serde_json::from_slice(&plaintext.ok()?).ok()?;
-        (Timestamp::now().as_second() < payload.expires_at).then_some(payload.value)
+        (clock::now().as_second() < payload.expires_at).then_some(payload.value)
     }
 
     /// Returns a `Set-Cookie` header value. Fails if there is no encryption key for today.
@@ -71,7 +72,7 @@ impl CookieCodec {
             name,
             max_age_seconds,
         } = cookie;
-        let expires_at = Timestamp::now().as_second().saturating_add(max_age_seconds);
+        let expires_at = clock::now().as_second().saturating_add(max_age_seconds);
         let plaintext = serde_json::to_vec(&CookiePayload { expires_at, value })?;
         let ciphertext = self
             .keyring

@@ -7,11 +7,10 @@ mod types;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use domicile_api::rights_desk::{DeskSignIn, files};
 use domicile_shared::files::read_bounded;
-use jiff::Timestamp;
 use openidconnect::core::{CoreAuthPrompt, CoreAuthenticationFlow, CoreClientAuthMethod};
 use openidconnect::{
     AuthType, AuthorizationCode, ClaimsVerificationError, ClientId, ClientSecret, CsrfToken,
@@ -22,8 +21,10 @@ use openidconnect::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::claims::{self, Claims, Identity};
+use super::clock;
 use super::error::{SignInError, sanitize};
 use super::session::Session;
 use super::transport::Transport;
@@ -166,7 +167,7 @@ impl Provider {
             identity,
             refresh_token,
             Some(id_token.to_string()),
-            Timestamp::now().as_second(),
+            clock::now().as_second(),
         ))
     }
 
@@ -202,7 +203,7 @@ impl Provider {
             .id_token()
             .map(ToString::to_string)
             .or(previous.id_token);
-        let now = Timestamp::now().as_second();
+        let now = clock::now().as_second();
         Ok(Session::new(identity, Some(refresh_token), id_token, now).limit_to(previous.ends_at))
     }
 
@@ -383,7 +384,7 @@ fn verify_id_token(
 ) -> Result<Claims, ClaimsVerificationError> {
     let verifier = client
         .id_token_verifier()
-        .set_time_fn(|| (SystemTime::now() - MAX_CLOCK_SKEW).into())
+        .set_time_fn(|| (SystemTime::from(clock::now()) - MAX_CLOCK_SKEW).into())
         // Further audiences are acceptable if `azp` names this client. The crate does not check `azp`.
         .set_other_audience_verifier_fn(|_| true);
     let claims = match nonce {

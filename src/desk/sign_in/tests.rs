@@ -1,10 +1,14 @@
 //! Sign-in as a browser performs it, against a local identity provider over TLS.
+//!
+//! Both tokio's clock and the wall clock stand still, so no timeout or expiry depends on the
+//! machine's speed.
 
 mod sessions;
 mod tokens;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Mutex, mpsc};
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use domicile_test_support::identity_provider::{ApiServer, IdentityProvider, Params};
@@ -22,6 +26,16 @@ struct Fixture {
     server: Arc<ApiServer>,
     cookies: Mutex<BTreeMap<String, String>>,
     dir: tempfile::TempDir,
+    _clock_guard: mpsc::Sender<()>,
+}
+
+/// Keeps tokio's paused clock from jumping to the next timeout while a test waits for a socket.
+/// Tokio does not advance it while a blocking task runs, and this one runs until the guard is
+/// dropped. It also ends after ten minutes, so that a hung test runs into its timeouts.
+fn hold_clock() -> mpsc::Sender<()> {
+    let (guard, dropped) = mpsc::channel();
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(Duration::from_secs(600)));
+    guard
 }
 
 impl Fixture {
@@ -30,6 +44,7 @@ impl Fixture {
     }
 
     async fn with_spec(edit_spec: impl FnOnce(&mut Value)) -> Self {
+        let clock_guard = hold_clock();
         let dir = tempfile::tempdir().unwrap();
         let provider = IdentityProvider::start(dir.path()).await;
         let mut spec = json!({"url": DESK, "signIn": provider.settings()});
@@ -37,7 +52,7 @@ impl Fixture {
         let keys = dir.path().join("keys");
         std::fs::create_dir(&keys).unwrap();
         // A test may run at midnight.
-        let today = Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).date();
+        let today = clock::now().to_zoned(jiff::tz::TimeZone::UTC).date();
         let days = [today, today.tomorrow().unwrap()].map(|day| format!("epoch-{day}"));
         for name in days.iter().map(String::as_str).chain(["hash"]) {
             std::fs::write(keys.join(name), rand::random::<[u8; 32]>()).unwrap();
@@ -60,6 +75,7 @@ impl Fixture {
             server,
             cookies: Mutex::default(),
             dir,
+            _clock_guard: clock_guard,
         }
     }
 
@@ -185,7 +201,7 @@ async fn body_text(response: Response) -> String {
         .replace("&amp;", "&")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sign_in_returns_to_requested_page() {
     let fixture = Fixture::new().await;
     let (_, page) = fixture.open("/?state=open&kind=deletion").await;
@@ -200,7 +216,7 @@ async fn sign_in_returns_to_requested_page() {
     assert!(!format!("{:?}", fixture.cookies).contains("example"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sign_out_links_to_the_provider_with_the_id_token() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
@@ -219,7 +235,7 @@ async fn sign_out_links_to_the_provider_with_the_id_token() {
     assert!(page.contains("/logout?client_id=desk"), "{page}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn code_is_valid_only_for_its_own_sign_in() {
     let fixture = Fixture::new().await;
     let start = async || {
@@ -237,7 +253,7 @@ async fn code_is_valid_only_for_its_own_sign_in() {
     assert!(fixture.cookies.lock().unwrap().is_empty());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn configured_scopes_replace_the_defaults() {
     let fixture = Fixture::with_spec(|spec| {
         spec["signIn"]["scopes"] = json!(["openid", "email", "offline_access"]);
@@ -258,7 +274,7 @@ async fn configured_scopes_replace_the_defaults() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn misspelled_issuer_error_names_correct_issuer() {
     let fixture = Fixture::with_spec(|spec| {
         let issuer = &mut spec["signIn"]["issuer"];
@@ -276,7 +292,7 @@ async fn misspelled_issuer_error_names_correct_issuer() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn access_denied_page_explains_group_mismatch() {
     let fixture = Fixture::new().await;
     fixture.set_claim("email", json!("o'neil@example.com"));
@@ -301,7 +317,7 @@ async fn access_denied_page_explains_group_mismatch() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn accepts_bearer_token_and_survives_api_server_outage() {
     let fixture = Fixture::with_spec(|spec| *spec = json!({})).await;
     let authenticate = async |token: &str| {

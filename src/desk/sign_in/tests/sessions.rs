@@ -2,7 +2,7 @@
 
 use super::*;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn removed_user_loses_access_after_one_hour() {
     for refresh_tokens in [false, true] {
         let fixture = Fixture::new().await;
@@ -20,7 +20,7 @@ async fn removed_user_loses_access_after_one_hour() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn page_load_renews_session_before_expiry() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
@@ -38,7 +38,7 @@ async fn page_load_renews_session_before_expiry() {
     assert_eq!(fixture.post_and_poll().await, [200, 200]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refresh_token_renews_session_and_groups_without_redirect() {
     for minimal in [false, true] {
         let fixture = Fixture::new().await;
@@ -72,11 +72,13 @@ async fn refresh_token_renews_session_and_groups_without_redirect() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refreshed_session_ends_ten_hours_after_sign_in() {
     for down in [false, true] {
         let fixture = Fixture::new().await;
-        fixture.provider.with_state(|p| p.issues_refresh_tokens = true);
+        fixture
+            .provider
+            .with_state(|p| p.issues_refresh_tokens = true);
         fixture.assert_admitted().await;
         for minutes in [240, 240, 90, 29] {
             fixture.advance(minutes).await;
@@ -95,7 +97,7 @@ async fn refreshed_session_ends_ten_hours_after_sign_in() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn provider_outage_extends_session_to_at_most_ten_hours() {
     for (down, refresh_tokens) in [(true, false), (false, false), (false, true)] {
         let fixture = Fixture::new().await;
@@ -117,7 +119,7 @@ async fn provider_outage_extends_session_to_at_most_ten_hours() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn error_in_callback_url_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
@@ -137,7 +139,7 @@ async fn error_in_callback_url_does_not_extend_session() {
     assert_eq!(fixture.open("/").await.0, 503);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn code_that_causes_server_error_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
@@ -153,7 +155,7 @@ async fn code_that_causes_server_error_does_not_extend_session() {
     assert_eq!(fixture.post_and_poll().await, [401, 401]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleted_realm_does_not_extend_session() {
     let fixture = Fixture::new().await;
     fixture.assert_admitted().await;
@@ -165,10 +167,10 @@ async fn deleted_realm_does_not_extend_session() {
     assert_eq!(fixture.open("/").await.0, 403);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn session_of_previous_release_stays_valid() {
     let fixture = Fixture::new().await;
-    let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": Timestamp::now().as_second() + 1800});
+    let session = json!({"person": {"user": "ben@example.com", "groups": ["team"]}, "next": clock::now().as_second() + 1800});
     let header = fixture
         .auth
         .oidc

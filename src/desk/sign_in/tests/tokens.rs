@@ -15,7 +15,7 @@ fn alter_claims(token: &str) -> String {
     [parts[0], &claims, parts[2]].join(".")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn verifies_rs256_signature() {
     let fixture = Fixture::new().await;
     let key = rcgen::KeyPair::from_pkcs8_pem_and_sign_algo(RSA_TEST_KEY, &rcgen::PKCS_RSA_SHA256);
@@ -32,7 +32,7 @@ async fn verifies_rs256_signature() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejects_id_token_without_valid_signature() {
     let unsigned: fn(&str) -> String = |token| {
         let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
@@ -55,10 +55,10 @@ async fn rejects_id_token_without_valid_signature() {
     fixture.assert_admitted().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn validates_id_token_expiry_issuer_audience_and_nonce() {
     let fixture = Fixture::new().await;
-    let now = Timestamp::now().as_second();
+    let now = clock::now().as_second();
     for (overrides, valid) in [
         (json!({"exp": now}), true),
         (json!({"exp": now - 61}), false),
@@ -74,7 +74,9 @@ async fn validates_id_token_expiry_issuer_audience_and_nonce() {
         (json!({"nonce": "other"}), false),
         (json!({"nonce": null}), false),
     ] {
-        fixture.provider.with_state(|p| p.overrides = overrides.clone());
+        fixture
+            .provider
+            .with_state(|p| p.overrides = overrides.clone());
         let (status, page) = fixture.open("/sign-in").await;
         assert_eq!(status, if valid { 200 } else { 403 }, "{overrides}: {page}");
         assert_eq!(
@@ -85,7 +87,7 @@ async fn validates_id_token_expiry_issuer_audience_and_nonce() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn user_info_supplies_missing_claims_of_the_same_subject() {
     let fixture = Fixture::new().await;
     fixture.provider.with_state(|p| p.minimal = true);
@@ -104,7 +106,7 @@ async fn user_info_supplies_missing_claims_of_the_same_subject() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn missing_email_verified_claim_is_rejected_with_remedies() {
     let strict = Fixture::new().await;
     strict.set_claim("email_verified", Value::Null);
