@@ -25,9 +25,9 @@ mod running;
 mod store_status;
 mod verdict;
 
-pub use affected_instances::affected_instances;
-pub use due::next_due;
-pub use forecast::{end_after_start_timeout, forecast};
+pub use affected_instances::{FaultLocationError, affected_instances};
+pub use due::{DrillScheduleError, next_due};
+pub use forecast::{ForecastError, end_after_start_timeout, forecast};
 pub use preconditions::{StartContext, start_blockers};
 pub use running::{InjectedFault, RunSnapshot, abort_reason, is_failover_complete};
 pub use verdict::{DrillOutcome, RunEnd, verdict};

@@ -5,24 +5,34 @@ use jiff::{SignedDuration, Timestamp};
 // `croner` uses a different version of `jiff` than the rest of the workspace.
 use jiff_1::civil::DateTime;
 
-/// Returns the latest occurrence at or before `now`, or `None` if there is none. Fails with a
-/// user-facing message if the schedule is invalid.
-pub fn last_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, String> {
+/// Why a schedule cannot be evaluated. The messages are meant for users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ScheduleError {
+    #[error(
+        "invalid cron schedule \"{schedule}\": {detail}. For example, \"0 2 * * *\" runs daily at 02:00 UTC"
+    )]
+    Invalid { schedule: String, detail: String },
+    #[error("failed to evaluate the schedule: the time is out of range")]
+    TimeOutOfRange,
+}
+
+/// Returns the latest occurrence at or before `now`, or `None` if there is none.
+pub fn last_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, ScheduleError> {
     let cron = parse_schedule(schedule)?;
     let found = cron.find_previous_occurrence(&to_civil(now)?, true);
     Ok(found.ok().and_then(to_timestamp))
 }
 
-/// Returns the first occurrence after `now`. Fails like [`last_due`].
-pub fn next_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, String> {
+/// Returns the first occurrence after `now`.
+pub fn next_due(schedule: &str, now: Timestamp) -> Result<Option<Timestamp>, ScheduleError> {
     let cron = parse_schedule(schedule)?;
     let found = cron.find_next_occurrence(&to_civil(now)?, false);
     Ok(found.ok().and_then(to_timestamp))
 }
 
 /// Returns the longest interval between the next 40 occurrences, rounded up to whole days and at
-/// least one. Fails like [`last_due`].
-pub fn longest_interval_days(schedule: &str, now: Timestamp) -> Result<u32, String> {
+/// least one.
+pub fn longest_interval_days(schedule: &str, now: Timestamp) -> Result<u32, ScheduleError> {
     const OCCURRENCES_TO_CHECK: usize = 40;
     let (mut at, mut longest) = (now, SignedDuration::from_hours(24));
     for index in 0..OCCURRENCES_TO_CHECK {
@@ -48,11 +58,13 @@ const FIELDS: [(&str, &str); 5] = [
     ("day of the week", "0 to 7, or SUN to SAT"),
 ];
 
-fn parse_schedule(schedule: &str) -> Result<Cron, String> {
-    schedule.parse::<Cron>().map_err(|error| {
-        let error = describe_invalid_field(schedule).unwrap_or_else(|| error.to_string());
-        format!("invalid cron schedule \"{schedule}\": {error}. For example, \"0 2 * * *\" runs daily at 02:00 UTC")
-    })
+fn parse_schedule(schedule: &str) -> Result<Cron, ScheduleError> {
+    schedule
+        .parse::<Cron>()
+        .map_err(|error| ScheduleError::Invalid {
+            schedule: schedule.to_owned(),
+            detail: describe_invalid_field(schedule).unwrap_or_else(|| error.to_string()),
+        })
 }
 
 /// Describes the first invalid field, which it finds by parsing each field on its own.
@@ -73,10 +85,9 @@ fn describe_invalid_field(schedule: &str) -> Option<String> {
     Some(format!("{field} is not a valid {name} ({range})"))
 }
 
-fn to_civil(at: Timestamp) -> Result<DateTime, String> {
+fn to_civil(at: Timestamp) -> Result<DateTime, ScheduleError> {
     let text = at.strftime("%Y-%m-%dT%H:%M:%S").to_string();
-    text.parse()
-        .map_err(|_| "failed to evaluate the schedule: the time is out of range".to_owned())
+    text.parse().map_err(|_| ScheduleError::TimeOutOfRange)
 }
 
 fn to_timestamp(at: DateTime) -> Option<Timestamp> {
@@ -129,7 +140,7 @@ mod tests {
             ("0 2 * * 1-9", "1-9 is not a valid day of the week"),
             ("0 2 * *", "runs daily at 02:00 UTC"),
         ] {
-            let error = last_due(schedule, now).unwrap_err();
+            let error = last_due(schedule, now).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -11,8 +11,9 @@ use super::export::{CheckpointSignature, ExportEntry, ExportHeader, ExportTraile
 use super::{
     Checkpoint, GENESIS_HASH, LostCheckpoint, PAYLOAD_TYPE, entry_hash, months_before, text_digest,
 };
-use crate::drill::reports::check_signing_key;
+use crate::drill::reports::{UntrustedKeyError, check_signing_key};
 use crate::residency::attestation::chain::{ChainError, TrustAnchors};
+use crate::residency::attestation::signing::SigningError;
 
 /// Allows for clock and calendar differences between the ledger, which purges texts, and the
 /// verifier.
@@ -20,6 +21,42 @@ const RETENTION_TOLERANCE: SignedDuration = SignedDuration::from_hours(48);
 
 /// A checkpoint and the ID of the key that signed it.
 type SignedCheckpoint = (Checkpoint, String);
+
+/// Why one entry failed verification.
+#[derive(Debug, thiserror::Error)]
+enum EntryError {
+    #[error("expected entry {expected}: entries are missing, duplicated or out of order")]
+    OutOfSequence { expected: u64 },
+    #[error("the entry's text does not match its digest, so one of them was modified")]
+    DigestMismatch,
+    #[error(
+        "the hash chain is broken: the previous entry, or the time, digest or hash of this entry, was modified"
+    )]
+    BrokenChain,
+    #[error("failed to verify the signature: {0}")]
+    Signature(SignatureError),
+    #[error("the entry's time is not a valid timestamp")]
+    InvalidTime,
+}
+
+/// Why the signed checkpoint of an entry failed verification.
+#[derive(Debug, thiserror::Error)]
+enum SignatureError {
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    #[error(transparent)]
+    Signing(#[from] SigningError),
+    #[error(transparent)]
+    UntrustedKey(#[from] UntrustedKeyError),
+    #[error("the signature belongs to the audit log of workflow {namespace}/{workflow}")]
+    DifferentWorkflow { namespace: String, workflow: String },
+    #[error(
+        "the signature does not match this entry. One of entries {first} to {last} was modified, and the hashes after it were recomputed"
+    )]
+    HashMismatch { first: u64, last: u64 },
+    #[error("the previous signature, on entry {0}, is missing")]
+    PreviousMissing(u64),
+}
 
 /// Verifies an exported audit log incrementally.
 pub struct AuditLogVerifier<'a> {
@@ -106,7 +143,7 @@ impl<'a> AuditLogVerifier<'a> {
         })?;
         let (at, signed) = self
             .verify_entry(&entry)
-            .map_err(|reason| entry_error(entry.number.to_string(), reason))?;
+            .map_err(|error| entry_error(entry.number.to_string(), error.to_string()))?;
         self.time_range = Some((self.time_range.map_or(at, |(first, _)| first), at));
         if entry.text.is_none() {
             self.purged.push((entry.number, at));
@@ -127,34 +164,26 @@ impl<'a> AuditLogVerifier<'a> {
     fn verify_entry(
         &self,
         entry: &ExportEntry,
-    ) -> Result<(Timestamp, Option<SignedCheckpoint>), String> {
+    ) -> Result<(Timestamp, Option<SignedCheckpoint>), EntryError> {
         let expected = self.entries.saturating_add(1);
         if entry.number != expected {
-            return Err(format!(
-                "expected entry {expected}: entries are missing, duplicated or out of order"
-            ));
+            return Err(EntryError::OutOfSequence { expected });
         }
         let text = entry.text.as_ref();
         if text.is_some_and(|text| text_digest(text) != entry.digest) {
-            return Err(
-                "the entry's text does not match its digest, so one of them was modified"
-                    .to_owned(),
-            );
+            return Err(EntryError::DigestMismatch);
         }
         if entry_hash(&self.last_hash, &entry.at, &entry.digest) != entry.hash {
-            let reason = "the hash chain is broken: the previous entry, or the time, digest or hash of this entry, was modified";
-            return Err(reason.to_owned());
+            return Err(EntryError::BrokenChain);
         }
-        let signature = entry.signature.as_ref();
-        let signed = signature.map(|signature| self.verify_signature(entry, signature));
-        let signed = signed
+        let signed = entry
+            .signature
+            .as_ref()
+            .map(|signature| self.verify_signature(entry, signature))
             .transpose()
-            .map_err(|reason| format!("failed to verify the signature: {reason}"))?;
-        let at = entry.at.parse();
-        Ok((
-            at.map_err(|_| "the entry's time is not a valid timestamp".to_owned())?,
-            signed,
-        ))
+            .map_err(EntryError::Signature)?;
+        let at = entry.at.parse().map_err(|_| EntryError::InvalidTime)?;
+        Ok((at, signed))
     }
 
     /// Verifies an entry's signature, and returns the checkpoint and the key ID.
@@ -162,39 +191,33 @@ impl<'a> AuditLogVerifier<'a> {
         &self,
         entry: &ExportEntry,
         signature: &Value,
-    ) -> Result<SignedCheckpoint, String> {
-        let signature = CheckpointSignature::deserialize(signature).map_err(|e| e.to_string())?;
-        let key = signature.key.decode().map_err(|e| e.to_string())?;
-        let checkpoint: Checkpoint = signature
-            .envelope
-            .verify_as(PAYLOAD_TYPE, &key)
-            .map_err(|e| e.to_string())?;
+    ) -> Result<SignedCheckpoint, SignatureError> {
+        let signature = CheckpointSignature::deserialize(signature)?;
+        let key = signature.key.decode()?;
+        let checkpoint: Checkpoint = signature.envelope.verify_as(PAYLOAD_TYPE, &key)?;
         let last = self.last_signed.as_ref();
         let keyid = &signature.key.keyid;
         check_signing_key(keyid, last.map(|(_, key)| key.as_str()), self.anchors)?;
         if (&checkpoint.namespace, &checkpoint.workflow)
             != (&self.header.namespace, &self.header.workflow)
         {
-            return Err(format!(
-                "the signature belongs to the audit log of workflow {}/{}",
-                checkpoint.namespace, checkpoint.workflow
-            ));
+            return Err(SignatureError::DifferentWorkflow {
+                namespace: checkpoint.namespace,
+                workflow: checkpoint.workflow,
+            });
         }
         let previous_signed = last.map_or(0, |(last, _)| last.number);
         if (checkpoint.number, &checkpoint.hash) != (entry.number, &entry.hash) {
-            return Err(format!(
-                "the signature does not match this entry. One of entries {} to {} was modified, and the hashes after it were recomputed",
-                previous_signed.saturating_add(1),
-                entry.number
-            ));
+            return Err(SignatureError::HashMismatch {
+                first: previous_signed.saturating_add(1),
+                last: entry.number,
+            });
         }
         let missing = checkpoint
             .previous_signed
             .filter(|expected| *expected != previous_signed && !self.is_purged(*expected));
         match missing {
-            Some(missing) => Err(format!(
-                "the previous signature, on entry {missing}, is missing"
-            )),
+            Some(missing) => Err(SignatureError::PreviousMissing(missing)),
             None => Ok((checkpoint, keyid.clone())),
         }
     }

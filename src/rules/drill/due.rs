@@ -5,22 +5,34 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::schedule;
+use crate::schedule::{self, ScheduleError};
+
+/// Why a drill has no next run. The messages are meant for users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DrillScheduleError {
+    #[error(transparent)]
+    Schedule(#[from] ScheduleError),
+    #[error("spec.except contains the invalid date {0}: use a calendar date such as 2026-12-15")]
+    InvalidDate(String),
+    #[error(
+        "schedule {0} never runs: it matches no existing date outside spec.except. For example, `0 3 1 * *` runs at 03:00 UTC on \
+         the first day of each month, and `0 3 L * *` on the last day"
+    )]
+    NeverDue(String),
+}
 
 /// Returns the time at which the next run is due. If that time is not after `now`, the run is
 /// already due.
 ///
 /// `last` is the due time of the previous run, or the drill's creation time. A run that was missed
 /// by more than `start_window` (`startWithinMinutes`) is skipped.
-///
-/// Fails with a user-facing message if the schedule is invalid or never due.
 pub fn next_due(
     schedule: &str,
     except: &[DayRange],
     last: Timestamp,
     start_window: SignedDuration,
     now: Timestamp,
-) -> Result<Timestamp, String> {
+) -> Result<Timestamp, DrillScheduleError> {
     let except: Vec<(Date, Date)> = except
         .iter()
         .map(parse_day_range)
@@ -47,17 +59,13 @@ pub fn next_due(
         let Some(end) = end_of_day(*to) else { break };
         after = end;
     }
-    Err(format!(
-        "schedule {schedule} never runs: it matches no existing date outside spec.except. For example, `0 3 1 * *` runs at 03:00 UTC on \
-         the first day of each month, and `0 3 L * *` on the last day"
-    ))
+    Err(DrillScheduleError::NeverDue(schedule.to_owned()))
 }
 
-fn parse_day_range(range: &DayRange) -> Result<(Date, Date), String> {
+fn parse_day_range(range: &DayRange) -> Result<(Date, Date), DrillScheduleError> {
     let parse_day = |text: &str| {
-        text.parse::<Date>().map_err(|_| {
-            format!("spec.except contains the invalid date {text}: use a calendar date such as 2026-12-15")
-        })
+        text.parse::<Date>()
+            .map_err(|_| DrillScheduleError::InvalidDate(text.to_owned()))
     };
     Ok((parse_day(&range.from)?, parse_day(&range.to)?))
 }

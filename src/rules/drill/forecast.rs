@@ -12,44 +12,83 @@ use domicile_failover::Configuration;
 use kube::ResourceExt;
 
 use super::store_status::current_primary;
-use super::{RunEnd, affected_instances};
+use super::{FaultLocationError, RunEnd, affected_instances};
 use crate::whatif::{
     CommitStatus, FailureForecast, Voter, healthy_voters, instance_name, predict_failure,
     quorum_configuration,
 };
+
+/// Why a store would not survive a fault. The messages are meant for users.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ForecastError {
+    #[error("failover drills are not supported for multi-cluster stores")]
+    MultiCluster,
+    #[error("store {store} has no primary yet")]
+    NoPrimary { store: String },
+    #[error(
+        "failover is not possible because {primary} is the only instance: add an instance to spec.placement"
+    )]
+    SingleInstance { primary: String },
+    #[error(transparent)]
+    FaultLocation(#[from] FaultLocationError),
+    #[error(
+        "failover from {primary} would not be possible: {candidate} is eligible for promotion but is not ready"
+    )]
+    CandidateNotReady { primary: String, candidate: String },
+    #[error(
+        "residency policy {policy} does not permit promoting any standby outside {region}. {advice} a primary in a region that has a \
+         standby"
+    )]
+    NoPermittedCandidate {
+        policy: String,
+        region: String,
+        advice: String,
+    },
+    #[error(
+        "writes would block until {primary} recovers, because too few synchronous standbys would remain{advice}"
+    )]
+    WritesBlocked {
+        primary: String,
+        advice: &'static str,
+    },
+    #[error("failover from {primary} would not be possible: {reason}")]
+    NoFailover { primary: String, reason: String },
+}
 
 /// Returns a message that names the instances that could take over if the fault hit the primary
 /// now.
 ///
 /// Fails with the reason if no instance could take over or commits would block. The fault must not
 /// be injected in that case.
-pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, String> {
+pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, ForecastError> {
     if !store.spec.other_clusters().is_empty() {
-        return Err("failover drills are not supported for multi-cluster stores".to_owned());
+        return Err(ForecastError::MultiCluster);
     }
     let Some(config) = quorum_configuration(store) else {
-        let name = store.name_any();
-        return Err(format!("store {name} has no primary yet"));
+        return Err(ForecastError::NoPrimary {
+            store: store.name_any(),
+        });
     };
     let primary = instance_name(&config.primary);
     if config.data_voters().count() < 2 {
-        return Err(format!(
-            "failover is not possible because {primary} is the only instance: add an instance to spec.placement"
-        ));
+        return Err(ForecastError::SingleInstance {
+            primary: primary.to_owned(),
+        });
     }
     let affected = affected_instances(store, fault, primary)?;
     let candidates = failover_candidates(store, &config, &affected);
     if candidates.is_empty() {
-        return Err(no_candidate_message(store, &config, fault, &affected));
+        return Err(no_candidate_error(store, &config, fault, &affected));
     }
     let message = format!("{} takes over from {primary}", candidates.join(" or "));
     if fault.kind == FaultKind::HandOver {
         return Ok(message);
     }
-    let dead = config
+    let dead: BTreeSet<Voter> = config
         .data_voters()
-        .filter(|v| belongs_to_any(v, &affected));
-    let dead: BTreeSet<Voter> = dead.cloned().collect();
+        .filter(|v| belongs_to_any(v, &affected))
+        .cloned()
+        .collect();
     match predict_failure(&config, &live_voters(store, &config), &dead) {
         FailureForecast::Failover(_, CommitStatus::Acknowledged)
         | FailureForecast::PrimarySurvives(CommitStatus::Acknowledged) => Ok(message),
@@ -59,13 +98,15 @@ pub fn forecast(store: &PrivacyDataStore, fault: &DrillFault) -> Result<String, 
                 Durability::Required => ": add an instance, or set spec.durability to Preferred",
                 Durability::Preferred => "",
             };
-            Err(format!(
-                "writes would block until {primary} recovers, because too few synchronous standbys would remain{advice}"
-            ))
+            Err(ForecastError::WritesBlocked {
+                primary: primary.to_owned(),
+                advice,
+            })
         }
-        FailureForecast::Unavailable { reason, .. } => Err(format!(
-            "failover from {primary} would not be possible: {reason}"
-        )),
+        FailureForecast::Unavailable { reason, .. } => Err(ForecastError::NoFailover {
+            primary: primary.to_owned(),
+            reason,
+        }),
     }
 }
 
@@ -83,8 +124,8 @@ pub fn end_after_start_timeout(
     let targets_primary = current_primary(store)
         .is_none_or(|primary| affected_instances(store, fault, primary).is_ok());
     match forecast(store, fault) {
-        Err(reason) if targets_primary && !is_paused_or_deleting(store) => {
-            let reasons: Vec<String> = std::iter::once(reason).chain(blockers).collect();
+        Err(error) if targets_primary && !is_paused_or_deleting(store) => {
+            let reasons: Vec<String> = std::iter::once(error.to_string()).chain(blockers).collect();
             RunEnd::NotSurvived(reasons.join("; "))
         }
         _ => RunEnd::NeverStarted(blockers),
@@ -133,31 +174,31 @@ fn live_voters(store: &PrivacyDataStore, config: &Configuration<Voter>) -> BTree
 }
 
 /// Explains why no other instance can become primary.
-fn no_candidate_message(
+fn no_candidate_error(
     store: &PrivacyDataStore,
     config: &Configuration<Voter>,
     fault: &DrillFault,
     affected: &[String],
-) -> String {
+) -> ForecastError {
     let mut others = config.may_be_primary.iter();
     if let Some(other) = others.find(|v| !belongs_to_any(v, affected)) {
-        let (other, primary) = (instance_name(other), instance_name(&config.primary));
-        return format!(
-            "failover from {primary} would not be possible: {other} is eligible for promotion but is not ready"
-        );
+        return ForecastError::CandidateNotReady {
+            primary: instance_name(&config.primary).to_owned(),
+            candidate: instance_name(other).to_owned(),
+        };
     }
     let status = store.status.iter();
     let mut instances = status.flat_map(|s| &s.instances);
     let primary = instances.find(|e| e.name == instance_name(&config.primary));
     let region = primary.and_then(|e| e.region.as_deref()).unwrap_or("?");
-    let policy = &store.spec.residency_policy_ref.name;
     let advice = match fault.kind {
         // Another instance in the same region would be lost too.
         FaultKind::RegionLost => "Permit".to_owned(),
         _ => format!("Place another instance in {region}, or permit"),
     };
-    format!(
-        "residency policy {policy} does not permit promoting any standby outside {region}. {advice} a primary in a region that has a \
-         standby"
-    )
+    ForecastError::NoPermittedCandidate {
+        policy: store.spec.residency_policy_ref.name.clone(),
+        region: region.to_owned(),
+        advice,
+    }
 }

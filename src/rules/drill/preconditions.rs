@@ -67,7 +67,11 @@ pub fn start_blockers(
     blockers.extend(health_blockers(store, status));
     let affected =
         current_primary(store).map(|primary| affected_instances(store, context.fault, primary));
-    blockers.extend(affected.and_then(Result::err));
+    blockers.extend(
+        affected
+            .and_then(Result::err)
+            .map(|error| error.to_string()),
+    );
     blockers.extend(operation_blockers(store, status, context));
     blockers.extend(leftover_blockers(store, status, context));
     let workflows = dependent_workflows(store, context.workflows);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::residency::attestation::chain::{
     ChainError, ChainLink, TrustAnchors, check_all_keys_used, check_anchors, decode_keys,
 };
-use crate::residency::attestation::signing::{Envelope, NamedKey, PublicKey};
+use crate::residency::attestation::signing::{Envelope, NamedKey, PublicKey, SigningError};
 
 /// The DSSE `payloadType` of a drill report.
 pub const PAYLOAD_TYPE: &str = "application/vnd.domicile.drill-report.v1+json";
@@ -56,6 +56,42 @@ pub struct VerifiedReport {
     pub record: DrillRecord,
 }
 
+/// Why one report failed verification.
+#[derive(Debug, thiserror::Error)]
+enum ReportError {
+    #[error(
+        "cannot verify the signature: the report is signed with key {0}, but the exported file does not contain that public key"
+    )]
+    MissingKey(String),
+    #[error(transparent)]
+    Signing(#[from] SigningError),
+    #[error(transparent)]
+    UntrustedKey(#[from] UntrustedKeyError),
+    #[error(
+        "expected report {expected} after report {previous}: reports are missing, duplicated or out of order"
+    )]
+    OutOfSequence { expected: u64, previous: u64 },
+    #[error(
+        "the hash chain is broken: the hash that this report records for its predecessor does not match the previous report in \
+         the file"
+    )]
+    BrokenChain,
+    #[error("the report belongs to a different drill than the previous report")]
+    DifferentDrill,
+}
+
+/// Why a key may not sign an entry.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UntrustedKeyError {
+    #[error("signed with key {0}, which is not one of the keys passed with --key")]
+    NotAnAnchor(String),
+    #[error(
+        "the signing key changed from {previous} to {key}: either the operator's key was replaced, or another party signed this entry. \
+         If both keys belong to the operator, pass both with --key"
+    )]
+    Changed { previous: String, key: String },
+}
+
 /// Verifies all signatures, links, sequence numbers and keys in a file. Returns the first error
 /// found.
 pub fn verify_reports(
@@ -73,16 +109,15 @@ pub fn verify_reports(
     let keys = decode_keys(&file.keys)?;
     let mut verified: Vec<VerifiedReport> = Vec::new();
     for (index, envelope) in file.reports.iter().enumerate() {
-        let report =
-            verify_report(envelope, &keys, verified.last(), anchors).map_err(|reason| {
-                let unverified = envelope.read_unverified_as::<DrillRecord>(PAYLOAD_TYPE);
-                ChainError::Entry {
-                    index: index + 1,
-                    declared_number: unverified
-                        .map_or_else(|_| "unknown".to_owned(), |r| r.number.to_string()),
-                    reason,
-                }
-            })?;
+        let report = verify_report(envelope, &keys, verified.last(), anchors).map_err(|error| {
+            let unverified = envelope.read_unverified_as::<DrillRecord>(PAYLOAD_TYPE);
+            ChainError::Entry {
+                index: index + 1,
+                declared_number: unverified
+                    .map_or_else(|_| "unknown".to_owned(), |r| r.number.to_string()),
+                reason: error.to_string(),
+            }
+        })?;
         verified.push(report);
     }
     check_all_keys_used(&keys, verified.iter().map(|c| c.key_id.as_str()))?;
@@ -104,18 +139,13 @@ fn verify_report(
     keys: &BTreeMap<&str, PublicKey>,
     previous: Option<&VerifiedReport>,
     anchors: &TrustAnchors,
-) -> Result<VerifiedReport, String> {
+) -> Result<VerifiedReport, ReportError> {
     let id = envelope.keyid();
     let key = keys
         .get(id)
-        .ok_or_else(|| format!("cannot verify the signature: the report is signed with key {id}, but the exported file does not contain \
-            that public key"))?;
-    let record: DrillRecord = envelope
-        .verify_as(PAYLOAD_TYPE, key)
-        .map_err(|e| e.to_string())?;
-    let digest = envelope
-        .payload_digest(PAYLOAD_TYPE)
-        .map_err(|e| e.to_string())?;
+        .ok_or_else(|| ReportError::MissingKey(id.to_owned()))?;
+    let record: DrillRecord = envelope.verify_as(PAYLOAD_TYPE, key)?;
+    let digest = envelope.payload_digest(PAYLOAD_TYPE)?;
     check_signing_key(id, previous.map(|l| l.key_id.as_str()), anchors)?;
     if let Some(previous) = previous {
         check_link(&record, previous)?;
@@ -132,38 +162,35 @@ pub(crate) fn check_signing_key(
     key: &str,
     previous_key: Option<&str>,
     anchors: &TrustAnchors,
-) -> Result<(), String> {
+) -> Result<(), UntrustedKeyError> {
     if anchors.keys.contains(key) {
         return Ok(());
     }
     match previous_key {
-        _ if !anchors.keys.is_empty() => Err(format!(
-            "signed with key {key}, which is not one of the keys passed with --key"
-        )),
-        Some(previous_key) if previous_key != key => Err(format!(
-            "the signing key changed from {previous_key} to {key}: either the operator's key was replaced, or another party signed this entry. \
-             If both keys belong to the operator, pass both with --key"
-        )),
+        _ if !anchors.keys.is_empty() => Err(UntrustedKeyError::NotAnAnchor(key.to_owned())),
+        Some(previous_key) if previous_key != key => Err(UntrustedKeyError::Changed {
+            previous: previous_key.to_owned(),
+            key: key.to_owned(),
+        }),
         _ => Ok(()),
     }
 }
 
 /// Checks that `record` directly follows `previous` and belongs to the same drill.
-fn check_link(record: &DrillRecord, previous: &VerifiedReport) -> Result<(), String> {
+fn check_link(record: &DrillRecord, previous: &VerifiedReport) -> Result<(), ReportError> {
     let expected = previous.record.number.saturating_add(1);
     if record.number != expected {
-        return Err(format!(
-            "expected report {expected} after report {}: reports are missing, duplicated or out of order",
-            previous.record.number
-        ));
+        return Err(ReportError::OutOfSequence {
+            expected,
+            previous: previous.record.number,
+        });
     }
     if record.previous.as_ref() != Some(&previous.digest) {
-        return Err("the hash chain is broken: the hash that this report records for its predecessor does not match the previous report in \
-            the file".to_owned());
+        return Err(ReportError::BrokenChain);
     }
     let drill_id = |r: &DrillRecord| (r.namespace.clone(), r.drill.clone());
     if drill_id(record) != drill_id(&previous.record) {
-        return Err("the report belongs to a different drill than the previous report".to_owned());
+        return Err(ReportError::DifferentDrill);
     }
     Ok(())
 }

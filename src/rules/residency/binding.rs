@@ -83,18 +83,53 @@ pub struct PodBinding<'a> {
     pub kinds: &'a [Data],
 }
 
-/// Checks a binding in a namespace labeled with `policy` against the policy's status. The error is
-/// the admission policy's denial message.
-pub fn check_binding(policy: &ResidencyPolicy, binding: &PodBinding<'_>) -> Result<(), String> {
+/// Why a binding is denied. The messages are those of the admission policy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BindingError {
+    #[error(
+        "ResidencyPolicy {policy} permits nothing until the operator has reconciled its current generation: check its status"
+    )]
+    PolicyNotReconciled { policy: String },
+    #[error(
+        "node {} is in region {region}, where ResidencyPolicy {} ({}) does not permit pods of namespace {}; permitted regions: {}",
+        .denied.node, .denied.policy, .denied.basis, .denied.namespace, .denied.permitted_regions
+    )]
+    RegionForbidden {
+        region: String,
+        denied: Box<DeniedBinding>,
+    },
+    #[error(
+        "node {} is not verified to be in a region where ResidencyPolicy {} ({}) permits pods of namespace {}; \
+         permitted regions: {}; for details, run kubectl domicile explain policy {}",
+        .denied.node, .denied.policy, .denied.basis, .denied.namespace, .denied.permitted_regions, .denied.policy
+    )]
+    NodeNotVerified { denied: Box<DeniedBinding> },
+}
+
+/// The details that a denial message names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeniedBinding {
+    namespace: String,
+    node: String,
+    policy: String,
+    basis: String,
+    permitted_regions: String,
+}
+
+/// Checks a binding in a namespace labeled with `policy` against the policy's status.
+pub fn check_binding(
+    policy: &ResidencyPolicy,
+    binding: &PodBinding<'_>,
+) -> Result<(), BindingError> {
     let name = policy.metadata.name.as_deref().unwrap_or_default();
     let status = policy.status.as_ref().filter(|s| {
         s.observed_generation
             .is_some_and(|observed| observed >= policy.metadata.generation.unwrap_or(0))
     });
     let Some(status) = status else {
-        return Err(format!(
-            "ResidencyPolicy {name} permits nothing until the operator has reconciled its current generation: check its status"
-        ));
+        return Err(BindingError::PolicyNotReconciled {
+            policy: name.to_owned(),
+        });
     };
     let permitted = node_regions(status, binding.kinds);
     let verified = status
@@ -106,22 +141,24 @@ pub fn check_binding(policy: &ResidencyPolicy, binding: &PodBinding<'_>) -> Resu
     if verified && has_evidence && forbidden_region.is_none() {
         return Ok(());
     }
-    let basis = format_basis(policy);
-    let (namespace, node) = (binding.namespace, binding.node);
-    let list = if permitted.is_empty() {
+    let permitted_regions = if permitted.is_empty() {
         "none".to_owned()
     } else {
         permitted.into_iter().collect::<Vec<_>>().join(", ")
     };
+    let denied = Box::new(DeniedBinding {
+        namespace: binding.namespace.to_owned(),
+        node: binding.node.to_owned(),
+        policy: name.to_owned(),
+        basis: format_basis(policy),
+        permitted_regions,
+    });
     Err(match forbidden_region {
-        Some(region) => format!(
-            "node {node} is in region {region}, where ResidencyPolicy {name} ({basis}) does not permit pods of namespace {namespace}; \
-             permitted regions: {list}"
-        ),
-        None => format!(
-            "node {node} is not verified to be in a region where ResidencyPolicy {name} ({basis}) permits pods of namespace {namespace}; \
-             permitted regions: {list}; for details, run kubectl domicile explain policy {name}"
-        ),
+        Some(region) => BindingError::RegionForbidden {
+            region: region.to_owned(),
+            denied,
+        },
+        None => BindingError::NodeNotVerified { denied },
     })
 }
 
@@ -261,7 +298,7 @@ mod tests {
             Ok(()),
             "before Kubernetes 1.35"
         );
-        let error_for = |b| check_binding(&p, &b).unwrap_err();
+        let error_for = |b| check_binding(&p, &b).unwrap_err().to_string();
         assert_eq!(
             error_for(binding_to("c1", Some("eu-1"))),
             "node c1 is in region eu-1, where ResidencyPolicy records (basis Policy: Annex 2) does not permit pods of namespace records; \
@@ -310,6 +347,7 @@ mod tests {
         assert!(
             check_binding(&p, &store)
                 .unwrap_err()
+                .to_string()
                 .ends_with("permitted regions: none")
         );
     }
@@ -338,6 +376,7 @@ mod tests {
         assert!(
             check_binding(&p, &binding_to("w1", Some("us-west-2")))
                 .unwrap_err()
+                .to_string()
                 .contains("until the operator has reconciled its current generation")
         );
     }

@@ -24,30 +24,59 @@ pub struct StorageClassFacts {
     pub topologies: Vec<BTreeMap<String, BTreeSet<String>>>,
 }
 
-const REMEDY: &str = "use a StorageClass with volumeBindingMode WaitForFirstConsumer";
+/// A StorageClass that could provision a volume in a forbidden region.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "StorageClass {class} has volumeBindingMode Immediate and {cause}: use a StorageClass with volumeBindingMode WaitForFirstConsumer"
+)]
+pub struct StorageClassError {
+    pub class: String,
+    pub cause: TopologyError,
+}
 
-/// Checks that `class` can provision volumes only in regions that `permitted` accepts. The error
-/// describes the problem and the remedy.
+/// Why the topologies of a class with immediate binding do not confine its volumes. Each message
+/// continues the sentence of [`StorageClassError`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TopologyError {
+    #[error("binds PVCs to existing volumes, which could be in any region")]
+    StaticallyProvisioned,
+    #[error("no allowedTopologies, so a volume could be provisioned in any region")]
+    Unrestricted,
+    #[error("allows topology {topology}, whose region is unknown because no node matches it")]
+    NoMatchingNode { topology: String },
+    #[error(
+        "allows topology {topology}, which includes node {node} in region {region}. The residency policy does not permit that region"
+    )]
+    RegionForbidden {
+        topology: String,
+        node: String,
+        region: String,
+    },
+    #[error("allows topology {topology}, which includes node {node}, whose region is not verified")]
+    NodeNotVerified { topology: String, node: String },
+}
+
+/// Checks that `class` can provision volumes only in regions that `permitted` accepts.
 pub fn check_storage_class<'a>(
     class: &StorageClassFacts,
     permitted: impl Fn(&str) -> bool,
     nodes: &[NodeFacts],
     regions: impl IntoIterator<Item = &'a Region>,
-) -> Result<(), String> {
+) -> Result<(), StorageClassError> {
     if !class.immediate {
         return Ok(());
     }
-    let name = &class.name;
-    let prefix = format!("StorageClass {name} has volumeBindingMode Immediate");
+    let reject = |cause| {
+        Err(StorageClassError {
+            class: class.name.clone(),
+            cause,
+        })
+    };
     if class.statically_provisioned {
-        return Err(format!(
-            "{prefix} and binds PVCs to existing volumes, which could be in any region: {REMEDY}"
-        ));
+        return reject(TopologyError::StaticallyProvisioned);
     }
     if class.topologies.is_empty() {
-        return Err(format!(
-            "{prefix} and no allowedTopologies, so a volume could be provisioned in any region: {REMEDY}"
-        ));
+        return reject(TopologyError::Unrestricted);
     }
     let regions: Vec<&Region> = regions.into_iter().collect();
     for term in &class.topologies {
@@ -70,26 +99,24 @@ pub fn check_storage_class<'a>(
             })
             .collect();
         if matching_nodes.is_empty() {
-            return Err(format!(
-                "{prefix} and allows topology {topology}, whose region is unknown because no node matches it: {REMEDY}"
-            ));
+            return reject(TopologyError::NoMatchingNode { topology });
         }
         for node in matching_nodes {
             let location = locate_node(node, regions.iter().copied());
             match location.region() {
                 Some(region) if permitted(region) => {}
                 Some(region) => {
-                    return Err(format!(
-                        "{prefix} and allows topology {topology}, which includes node {} in region {region}. The residency policy does not \
-                         permit that region: {REMEDY}",
-                        node.name
-                    ));
+                    return reject(TopologyError::RegionForbidden {
+                        topology,
+                        node: node.name.clone(),
+                        region: region.to_owned(),
+                    });
                 }
                 None => {
-                    return Err(format!(
-                        "{prefix} and allows topology {topology}, which includes node {}, whose region is not verified: {REMEDY}",
-                        node.name
-                    ));
+                    return reject(TopologyError::NodeNotVerified {
+                        topology,
+                        node: node.name.clone(),
+                    });
                 }
             }
         }
@@ -156,6 +183,7 @@ mod tests {
     fn verdict(class: &StorageClassFacts) -> Result<(), String> {
         let (nodes, regions) = nodes_and_regions();
         check_storage_class(class, |r| r == "west", &nodes, &regions)
+            .map_err(|error| error.to_string())
     }
 
     #[test]

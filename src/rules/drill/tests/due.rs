@@ -15,7 +15,9 @@ fn due(schedule: &str, except: &[(&str, &str)], last: &str, now: &str) -> Result
         })
         .collect();
     let start_window = SignedDuration::from_mins(15);
-    next_due(schedule, &except, at(last), start_window, at(now)).map(|at| at.to_string())
+    next_due(schedule, &except, at(last), start_window, at(now))
+        .map(|at| at.to_string())
+        .map_err(|error| error.to_string())
 }
 
 const MONTHLY: &str = "0 3 1 * *";

@@ -15,7 +15,7 @@ fn forecast(store: &PrivacyDataStore, kind: FaultKind) -> Result<String, String>
         kind,
         ..DrillFault::default()
     };
-    crate::drill::forecast(store, &fault)
+    crate::drill::forecast(store, &fault).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -150,7 +150,9 @@ fn zone_or_region_fault_affects_all_instances_there() {
         zone: zone.map(str::to_owned),
         ..DrillFault::default()
     };
-    let affected = |fault: &DrillFault| affected_instances(&store(), fault, "consumers-1");
+    let affected = |fault: &DrillFault| {
+        affected_instances(&store(), fault, "consumers-1").map_err(|error| error.to_string())
+    };
     let region = ["consumers-1", "consumers-2"].map(str::to_owned).to_vec();
     assert_eq!(affected(&fault(RegionLost, None)), Ok(region));
     assert_eq!(

@@ -243,6 +243,29 @@ pub enum ChainError {
     },
 }
 
+/// Why an entry may not follow the previous one.
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error("signed with key {0}, which is not one of the keys passed with --key")]
+    UntrustedKey(String),
+    #[error(
+        "signed with key {key}, but the previous entry names key {announced} as the next signing key: either the operator lost its key, or \
+         another party signed this entry. If both keys belong to the operator, pass both with --key"
+    )]
+    UnannouncedKey { key: String, announced: String },
+    #[error(
+        "expected entry {expected} after entry {previous}: entries are missing, duplicated or out of order"
+    )]
+    OutOfSequence { expected: u64, previous: u64 },
+    #[error(
+        "the hash chain is broken: the hash that this entry records for its predecessor does not match the previous entry in \
+         the file"
+    )]
+    BrokenChain,
+    #[error("the entry belongs to a different store than the previous entry")]
+    DifferentStore,
+}
+
 /// Verifies all signatures, links, sequence numbers and keys in an export. Returns the first error
 /// found.
 pub fn verify_chain(
@@ -276,7 +299,8 @@ pub fn verify_chain(
         let statement = envelope
             .verify(key)
             .map_err(|e| entry_error(e.to_string()))?;
-        check_entry_key(envelope.keyid(), tail.as_ref(), anchors).map_err(entry_error)?;
+        check_entry_key(envelope.keyid(), tail.as_ref(), anchors)
+            .map_err(|e| entry_error(e.to_string()))?;
         if let Some(announced) = &statement.introduces {
             announced.decode().map_err(|e| {
                 entry_error(format!(
@@ -285,7 +309,8 @@ pub fn verify_chain(
             })?;
         }
         if let (Some(last), Some(previous)) = (&tail, verified.last()) {
-            check_link(&statement, last, &previous.statement).map_err(entry_error)?;
+            check_link(&statement, last, &previous.statement)
+                .map_err(|e| entry_error(e.to_string()))?;
         }
         let new_tail = ChainTail::from_entry(tail.as_ref(), envelope, &statement)
             .map_err(|e| entry_error(e.to_string()))?;
@@ -346,21 +371,17 @@ fn check_entry_key(
     key: &str,
     last: Option<&ChainTail>,
     anchors: &TrustAnchors,
-) -> Result<(), String> {
+) -> Result<(), LinkError> {
     if anchors.keys.contains(key) || last.is_some_and(|t| t.next_key_id == key) {
         return Ok(());
     }
     match last {
         None if anchors.keys.is_empty() => Ok(()),
-        None => Err(format!(
-            "signed with key {key}, which is not one of the keys passed with --key"
-        )),
-        Some(last) => Err(format!(
-            "signed with key {key}, but the previous entry names key {} as the next signing key: either the operator lost its key, or \
-             another party signed \
-             this entry. If both keys belong to the operator, pass both with --key",
-            last.next_key_id
-        )),
+        None => Err(LinkError::UntrustedKey(key.to_owned())),
+        Some(last) => Err(LinkError::UnannouncedKey {
+            key: key.to_owned(),
+            announced: last.next_key_id.clone(),
+        }),
     }
 }
 
@@ -369,21 +390,20 @@ fn check_link(
     statement: &AttestationStatement,
     last: &ChainTail,
     previous: &AttestationStatement,
-) -> Result<(), String> {
-    if statement.sequence != last.sequence.saturating_add(1) {
-        return Err(format!(
-            "expected entry {} after entry {}: entries are missing, duplicated or out of order",
-            last.sequence.saturating_add(1),
-            last.sequence
-        ));
+) -> Result<(), LinkError> {
+    let expected = last.sequence.saturating_add(1);
+    if statement.sequence != expected {
+        return Err(LinkError::OutOfSequence {
+            expected,
+            previous: last.sequence,
+        });
     }
     if statement.previous.as_ref() != Some(&last.hash) {
-        return Err("the hash chain is broken: the hash that this entry records for its predecessor does not match the previous entry in \
-            the file".to_owned());
+        return Err(LinkError::BrokenChain);
     }
     let name = |s: &AttestationStatement| (s.store.namespace.clone(), s.store.name.clone());
     if name(statement) != name(previous) {
-        return Err("the entry belongs to a different store than the previous entry".to_owned());
+        return Err(LinkError::DifferentStore);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::evidence::{ObservedEndpoint, ObservedVolume, StoreEvidence};
+use super::evidence::{EvidenceError, ObservedEndpoint, ObservedVolume, StoreEvidence};
 use super::{
     AttestationContent, AttestedFinding, AttestedKind, AttestedLocation, EvidenceSource,
     Observation, PolicyRef, RegionRef, ResidencyVerdict, Unobserved, signing,
@@ -62,7 +62,7 @@ pub fn evaluate_evidence(evidence: &StoreEvidence<'_>) -> AttestationContent {
             .as_ref()
             .ok()
             .map(|(p, permissions)| policy_ref(p, permissions, evidence.regions.iter().copied())),
-        not_applied: evidence.policy.as_ref().err().cloned(),
+        not_applied: evidence.policy.as_ref().err().map(ToString::to_string),
         regions: evaluator.region_refs(&findings),
         findings,
         unobserved,
@@ -160,7 +160,7 @@ impl Evaluator<'_> {
     fn region_verdict(&self, data: Data, region: &str) -> (ResidencyVerdict, Option<String>) {
         match &self.0.policy {
             Ok((_, permissions)) => ResidencyVerdict::from_check(permissions.check(data, region)),
-            Err(reason) => (ResidencyVerdict::Unknown, Some(reason.clone())),
+            Err(error) => (ResidencyVerdict::Unknown, Some(error.to_string())),
         }
     }
 
@@ -287,7 +287,7 @@ impl Evaluator<'_> {
         }];
         let mut location = AttestedLocation::default();
         let (verdict, reason) = match &volume.affinity {
-            Err(error) => (ResidencyVerdict::Unknown, Some(error.clone())),
+            Err(error) => (ResidencyVerdict::Unknown, Some(error.to_string())),
             Ok(None) => {
                 let descriptions =
                     "the location of the volume is unknown because it has no node affinity";
@@ -375,7 +375,7 @@ impl Evaluator<'_> {
                 out_of_scope: false,
             };
             match report {
-                Err(reason) => {
+                Err(EvidenceError(reason)) => {
                     unobserved.push(missing(AttestedKind::ReplicationSlot, reason));
                     if is_primary {
                         unobserved.push(missing(AttestedKind::Standby, reason));

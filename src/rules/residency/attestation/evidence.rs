@@ -10,6 +10,23 @@ use crate::residency::{NodeFacts, ResidencyPermissions};
 use domicile_api::store_backup::RestoreRecord;
 use domicile_api::{Region, ResidencyPolicy};
 
+/// Why a piece of evidence is unavailable. The message becomes part of the signed attestation.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct EvidenceError(pub String);
+
+impl From<String> for EvidenceError {
+    fn from(message: String) -> Self {
+        Self(message)
+    }
+}
+
+impl From<&str> for EvidenceError {
+    fn from(message: &str) -> Self {
+        Self(message.to_owned())
+    }
+}
+
 /// The observed state of one store.
 #[derive(Clone, Debug)]
 pub struct StoreEvidence<'a> {
@@ -17,7 +34,7 @@ pub struct StoreEvidence<'a> {
     pub store: &'a str,
     pub deleting: bool,
     /// The policy and what it permits, or why none applies.
-    pub policy: Result<(&'a ResidencyPolicy, &'a ResidencyPermissions), String>,
+    pub policy: Result<(&'a ResidencyPolicy, &'a ResidencyPermissions), EvidenceError>,
     pub regions: Vec<&'a Region>,
     pub nodes: &'a [NodeFacts],
     /// The primary, as the instances report it.
@@ -30,7 +47,7 @@ pub struct StoreEvidence<'a> {
     /// The store's PVCs that are bound to a volume.
     pub volumes: Vec<ObservedVolume>,
     /// The report or error of each instance that is bound to a node.
-    pub reports: BTreeMap<String, Result<ReplicationReport, String>>,
+    pub reports: BTreeMap<String, Result<ReplicationReport, EvidenceError>>,
     /// The addresses in the store's EndpointSlices.
     pub endpoints: Vec<ObservedEndpoint>,
     /// What the store was restored from.
@@ -46,7 +63,7 @@ pub struct ObservedVolume {
     pub volume: String,
     /// The volume's node affinity. `Ok(None)` if it has none, and `Err` if the volume could not be
     /// read.
-    pub affinity: Result<Option<NodeAffinityTerms>, String>,
+    pub affinity: Result<Option<NodeAffinityTerms>, EvidenceError>,
 }
 
 /// An instance's report of its replication clients and slots.

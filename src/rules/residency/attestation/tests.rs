@@ -216,7 +216,8 @@ fn uncertain_evidence_is_never_within() {
     // An unresponsive instance, and a primary that does not report its replication clients.
     assert_eq!(
         verdict(|e| {
-            e.reports.insert("s-1".into(), Err("did not answer".into()));
+            e.reports
+                .insert("s-1".into(), Err("did not respond".into()));
         }),
         ResidencyVerdict::Unknown
     );
