@@ -7,7 +7,7 @@ pub(super) fn now() -> Timestamp {
     Timestamp::now()
 }
 
-/// Stands still during a unit test, so that expiry does not depend on how long the test takes.
+/// Frozen during a unit test, so that expiry does not depend on how long the test takes.
 #[cfg(test)]
 pub(super) fn now() -> Timestamp {
     thread_local! {

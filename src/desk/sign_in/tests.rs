@@ -1,6 +1,6 @@
 //! Sign-in as a browser performs it, against a local identity provider over TLS.
 //!
-//! Both tokio's clock and the wall clock stand still, so no timeout or expiry depends on the
+//! Both tokio's clock and the wall clock are frozen, so no timeout or expiry depends on the
 //! machine's speed.
 
 mod sessions;
