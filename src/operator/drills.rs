@@ -1,15 +1,16 @@
 //! The `FailoverDrill` controller, which injects a fault into a store and cleans up afterwards.
 //!
 //! Only one run is active in the cluster at a time. It is a single task from preparation through
-//! cleanup ([`mod@run`]), and waiting drills report what they are waiting for ([`queue`]). Every
-//! run ends with the same cleanup, after which a separate task saves its report ([`completion`]). A
-//! run that another operator process started is cleaned up, never resumed.
+//! cleanup ([`dispatch`], [`mod@run`]), and waiting drills report what they are waiting for
+//! ([`queue`]). Every run ends with the same cleanup, after which a separate task saves its report
+//! ([`completion`]). A run that another operator process started is cleaned up, never resumed.
 //!
 //! The controller never reads or writes application rows, and never decides a failover.
 
 pub mod cleanup;
 pub mod client;
 pub mod completion;
+pub mod dispatch;
 pub mod fault;
 pub mod metrics;
 pub mod next_action;
@@ -164,7 +165,7 @@ pub async fn run(
         if let Some(next) = decision.next {
             let span = drill_span(&next.drill);
             active.run = next.drill.uid();
-            runs.spawn(run::execute_drill(controller.clone(), next).instrument(span));
+            runs.spawn(dispatch::execute_drill(controller.clone(), next).instrument(span));
         }
     }
 }

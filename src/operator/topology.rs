@@ -4,9 +4,7 @@
 //! `ResidencyPolicy`, and the admission policy bindings that read those statuses. A Region or
 //! policy that cannot be parsed is treated as nonexistent, and therefore permits nothing.
 
-pub mod admission_bindings;
 pub mod affected;
-pub mod copies;
 pub mod plan;
 
 use futures::{Stream, StreamExt, pin_mut};
@@ -28,6 +26,7 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::plan::admission_bindings;
 use super::common::context::{Context, ReconcileTrigger, call_api, node_facts};
 use super::store::remote_clusters::select_local_cluster;
 use domicile_api::{

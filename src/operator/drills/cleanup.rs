@@ -14,7 +14,6 @@ use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::shadow_workflow;
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{OwnedObjects, is_not_found};
 use crate::store::primary;
@@ -84,7 +83,7 @@ impl RunCleanup {
         }
         remaining.extend(self.delete_objects(&owned).await?);
         if let Some(run) = run {
-            remaining.extend(shadow_workflow::reap_remaining_objects(&owned, run).await?);
+            remaining.extend(reap_shadow_workflow_objects(&owned, run).await?);
         }
         if !remaining.is_empty() {
             self.clean_since = None;
@@ -236,4 +235,39 @@ pub async fn apply_to_store(
         Err(error) => Err(error),
         Ok(_) => Ok(()),
     }
+}
+
+/// Returns the remaining pods and Secrets of a run's shadow workflow, which are deleted along with
+/// it. Force-deletes terminating pods, because their work is no longer needed.
+async fn reap_shadow_workflow_objects(
+    owned: &OwnedObjects<'_>,
+    run: &str,
+) -> anyhow::Result<Vec<String>> {
+    let selector = format!(
+        "{}={},{}={run}",
+        labels::MANAGED_BY,
+        labels::MANAGED_BY_VALUE,
+        labels::WORKFLOW
+    );
+    let selector = ListParams::default().labels(&selector);
+    let mut remaining = Vec::new();
+    for resource in [
+        ApiResource::erase::<Pod>(&()),
+        ApiResource::erase::<Secret>(&()),
+    ] {
+        let api = owned.api(&resource);
+        let objects = call_api(
+            "list the resources of the shadow workflow",
+            api.list_metadata(&selector),
+        )
+        .await?;
+        for object in objects {
+            let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
+            if resource.kind == "Pod" && object.metadata.deletion_timestamp.is_some() {
+                owned.kill(&name, &uid).await?;
+            }
+            remaining.push(format!("{} {name}", resource.kind));
+        }
+    }
+    Ok(remaining)
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use domicile_api::names::drills::TLS;
+use domicile_api::names::rights::{GATEWAY_PORT, gateway_service};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
 use domicile_api::residency_policy::Data;
 use domicile_api::{
@@ -16,7 +17,6 @@ use domicile_rules::residency::ResidencyPermissions;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::shadow_workflow;
 use crate::common::manifests::{self, container_security, pod_security, port_rule};
 use crate::common::settings::Settings;
 use crate::store::node_affinity::NodeRequirements;
@@ -135,7 +135,7 @@ impl ClientPod<'_> {
             args.extend(["--host", host.as_str()]);
         }
         let mut args: Vec<String> = args.into_iter().map(str::to_owned).collect();
-        args.extend(shadow_workflow::client_args(self.drill, self.run));
+        args.extend(shadow_workflow_args(self.drill, self.run));
         args
     }
 
@@ -188,6 +188,24 @@ pub fn network_policy(drill: &FailoverDrill, run: &str) -> Value {
             "egress": [{}],
         },
     })
+}
+
+/// Returns the drill client's command-line arguments for the shadow workflow, if the drill has one.
+fn shadow_workflow_args(drill: &FailoverDrill, run: &str) -> Vec<String> {
+    if drill.spec.workflow_ref.is_none() {
+        return Vec::new();
+    }
+    let spike = drill.spec.spike.clone().unwrap_or_default();
+    let namespace = drill.namespace().unwrap_or_default();
+    let service = gateway_service(run);
+    vec![
+        "--gateway".to_owned(),
+        format!("{service}.{namespace}.svc:{GATEWAY_PORT}"),
+        "--requests".to_owned(),
+        spike.requests.to_string(),
+        "--within-seconds".to_owned(),
+        spike.within_seconds.to_string(),
+    ]
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Stores drill reports as a chain of signed records in the ConfigMap `DRILL-reports`.
 //!
 //! The ConfigMap has no owner reference, so it outlives the drill, and a new drill of the same name
-//! continues the chain. `coverage::drill::reports` defines how records are linked. Concurrent
-//! writes are never overwritten, and a ConfigMap that does not belong to the drill is never
-//! modified.
+//! continues the chain. [`domicile_rules::drill::reports`] defines how records are linked.
+//! Concurrent writes are never overwritten, and a ConfigMap that does not belong to the drill is
+//! never modified.
 
 use anyhow::Context as _;
 use kube::{Api, ResourceExt as _};

@@ -1,15 +1,14 @@
 //! Executes one run of a failover drill.
 //!
 //! A run can be aborted at any step, and always finishes through [`super::completion`]. It never
-//! injects a fault that the store would not survive, and never resumes a run that another operator
-//! process started.
+//! injects a fault that the store would not survive.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use domicile_api::drill_progress::{ClientPhase, Progress};
-use domicile_api::failover_drill::{DrillPhase, FailoverDrillStatus};
+use domicile_api::failover_drill::DrillPhase;
 use domicile_api::{FailoverDrill, PrivacyDataStore};
 use domicile_drill::controller::DrillClientHandle;
 use domicile_rules::drill::{
@@ -17,17 +16,14 @@ use domicile_rules::drill::{
 };
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::DrillController;
 use super::client::{ClientReport, POLL_INTERVAL, send_heartbeats};
-use super::completion::EndedRun;
-use super::next_action::{DrillAction, next_action};
-use super::queue::SelectedDrill;
 use super::status::DrillStatusWriter;
-use super::{DrillController, completion};
-use crate::common::context::{call_api, format_error};
+use crate::common::context::format_error;
 use crate::common::owned_objects::{NameConflictError, is_admission_denied, is_forbidden};
 
 /// How long a failing API request or a blocked step is retried.
@@ -66,84 +62,7 @@ pub struct DrillRun {
     pub switchover_term: Option<i64>,
 }
 
-/// Re-reads the drill from the API server and performs the work that is due. Returns the finished
-/// run, if any, which the caller must still report.
-pub async fn execute_drill(drills: Arc<DrillController>, next: SelectedDrill) -> Option<EndedRun> {
-    let SelectedDrill { drill, forced_end } = next;
-    let namespace = drill.namespace().unwrap_or_default();
-    let api: Api<FailoverDrill> = Api::namespaced(drills.ctx.client.clone(), &namespace);
-    let latest = call_api("get the FailoverDrill", api.get_opt(&drill.name_any())).await;
-    let drill = match latest {
-        Ok(Some(latest)) if latest.uid() == drill.uid() => Arc::new(latest),
-        Ok(_) => {
-            sleep(POLL_INTERVAL).await;
-            return None;
-        }
-        Err(error) => {
-            tracing::warn!(
-                error = format_error(&error),
-                "failed to read the FailoverDrill; retrying"
-            );
-            sleep(RETRY_INTERVAL).await;
-            return None;
-        }
-    };
-    let duty = next_action(&drill, Timestamp::now());
-    let mut run = DrillRun {
-        store: drills.store_of(&drill),
-        status: DrillStatusWriter::new(drills.ctx.clone(), drill.clone()),
-        drills,
-        due_at: Timestamp::now(),
-        name: None,
-        injected_fault: None,
-        client_progress: None,
-        client_address: None,
-        blocked_since: None,
-        switchover_term: None,
-    };
-    let end = match duty {
-        DrillAction::Due(since) => {
-            run.due_at = since;
-            match forced_end {
-                Some(end) => end,
-                None => Box::pin(run.execute())
-                    .await
-                    .err()
-                    .unwrap_or(RunEnd::Completed),
-            }
-        }
-        DrillAction::CleanUp => {
-            let status = run.status.last_written();
-            if status.phase == Some(DrillPhase::Ended) {
-                completion::remove_finalizer(&run).await;
-                return None;
-            }
-            run.due_at = status.next.as_ref().map_or(run.due_at, |at| at.0);
-            run.name.clone_from(&status.run);
-            run.injected_fault = status.broken.clone().zip(status.broken_at.clone());
-            interrupted_run_end(&drill, status)
-        }
-        // The cache was stale.
-        DrillAction::Idle(_) | DrillAction::Blocked(_) => {
-            sleep(POLL_INTERVAL).await;
-            return None;
-        }
-    };
-    Some(completion::finish_run(run, end).await)
-}
-
-/// Returns the end reason for a run that this process did not start.
-fn interrupted_run_end(drill: &FailoverDrill, status: &FailoverDrillStatus) -> RunEnd {
-    if drill.metadata.deletion_timestamp.is_some() {
-        return RunEnd::Canceled(DRILL_DELETED_MESSAGE.to_owned());
-    }
-    let phase = status.phase.map_or_else(String::new, |p| format!("{p:?}"));
-    RunEnd::MeasurementFailed(format!(
-        "the operator stopped while the drill was in phase {phase}, and an interrupted run is not resumed"
-    ))
-}
-
-const DRILL_DELETED_MESSAGE: &str = "the FailoverDrill was deleted";
+pub(super) const DRILL_DELETED_MESSAGE: &str = "the FailoverDrill was deleted";
 
 impl DrillRun {
     #[must_use]
@@ -152,7 +71,7 @@ impl DrillRun {
     }
 
     /// Executes all steps of the run. The error is the reason for an early end.
-    async fn execute(&mut self) -> Result<(), RunEnd> {
+    pub(super) async fn execute(&mut self) -> Result<(), RunEnd> {
         let original = self.get_original_workflow().await?;
         self.prepare().await?;
         if let Some(original) = original {

@@ -10,12 +10,10 @@ use std::collections::BTreeSet;
 use domicile_api::conditions::{READY, is_true};
 use domicile_api::failover_drill::DrillPhase;
 use domicile_api::names::drills::PEOPLE;
-use domicile_api::names::rights::{GATEWAY_PORT, gateway_service};
 use domicile_api::rights_workflow::RightsWorkflowSpec;
-use domicile_api::{FailoverDrill, GROUP, RightsWorkflow, VERSION, labels};
+use domicile_api::{GROUP, RightsWorkflow, VERSION, labels};
 use domicile_rules::drill::RunEnd;
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{ApiResource, ListParams};
+use kube::api::ApiResource;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -67,25 +65,6 @@ pub fn build_shadow_workflow(
         "apiVersion": format!("{GROUP}/{VERSION}"), "kind": "RightsWorkflow",
         "metadata": metadata, "spec": spec,
     }))
-}
-
-/// Returns the drill client's command-line arguments for the shadow workflow, if the drill has one.
-#[must_use]
-pub fn client_args(drill: &FailoverDrill, run: &str) -> Vec<String> {
-    if drill.spec.workflow_ref.is_none() {
-        return Vec::new();
-    }
-    let spike = drill.spec.spike.clone().unwrap_or_default();
-    let namespace = drill.namespace().unwrap_or_default();
-    let service = gateway_service(run);
-    vec![
-        "--gateway".to_owned(),
-        format!("{service}.{namespace}.svc:{GATEWAY_PORT}"),
-        "--requests".to_owned(),
-        spike.requests.to_string(),
-        "--within-seconds".to_owned(),
-        spike.within_seconds.to_string(),
-    ]
 }
 
 impl DrillRun {
@@ -165,39 +144,4 @@ impl DrillRun {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-/// Returns the remaining pods and Secrets of a run's shadow workflow, which are deleted along with
-/// it. Force-deletes terminating pods, because their work is no longer needed.
-pub async fn reap_remaining_objects(
-    owned: &OwnedObjects<'_>,
-    run: &str,
-) -> anyhow::Result<Vec<String>> {
-    let selector = format!(
-        "{}={},{}={run}",
-        labels::MANAGED_BY,
-        labels::MANAGED_BY_VALUE,
-        labels::WORKFLOW
-    );
-    let selector = ListParams::default().labels(&selector);
-    let mut remaining = Vec::new();
-    for resource in [
-        ApiResource::erase::<Pod>(&()),
-        ApiResource::erase::<Secret>(&()),
-    ] {
-        let api = owned.api(&resource);
-        let objects = call_api(
-            "list the resources of the shadow workflow",
-            api.list_metadata(&selector),
-        )
-        .await?;
-        for object in objects {
-            let (name, uid) = (object.name_any(), object.uid().unwrap_or_default());
-            if resource.kind == "Pod" && object.metadata.deletion_timestamp.is_some() {
-                owned.kill(&name, &uid).await?;
-            }
-            remaining.push(format!("{} {name}", resource.kind));
-        }
-    }
-    Ok(remaining)
 }

@@ -5,14 +5,17 @@
 //! label is removed as soon as one location signal disagrees, so that no new pods are scheduled
 //! there.
 
+pub mod admission_bindings;
+pub mod copies;
+
 use jiff::Timestamp;
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicyBinding;
 use kube::{Resource, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::admission_bindings::{self, AdmissionSupport};
-use super::copies::DataCopies;
+use self::admission_bindings::AdmissionSupport;
+use self::copies::DataCopies;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::region::RegionStatus;
 use domicile_api::residency_policy::{Data, ResidencyPolicyStatus};

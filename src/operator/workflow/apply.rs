@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 use super::build;
+use super::components::DESK;
 use super::key_material;
 use super::step::{AcceptedKeyLoss, DesiredCertificate, Frontend, ObjectKind, Step};
 use crate::common::certificates::{self, CertKeyPair};
@@ -219,7 +220,7 @@ impl StepApplier<'_> {
         .await?;
         let keys = key_material::rotate(existing.and_then(|s| s.data), epochs);
         let keys = keys.into_iter().map(|(name, key)| (name, key.0));
-        let metadata = build::metadata(self.workflow, &name, Some(build::DESK));
+        let metadata = build::metadata(self.workflow, &name, Some(DESK));
         self.owned.put_secret(metadata, keys).await?;
         Ok(())
     }

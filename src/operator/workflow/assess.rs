@@ -6,16 +6,14 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
 
-use super::build::{DESK, GATEWAY, WORKER};
 use super::child_kinds::ChildKind;
+use super::components::{DESK, GATEWAY, WORKER};
 use super::coverage;
 use super::desk;
-use super::ledger_summary::{LedgerState, LedgerSummary};
+use super::ledger_summary::{LedgerState, backlog_from_summary};
 use super::observe::ObservedState;
-use super::plan::PlanFindings;
 use super::targets::{self, TargetIssue};
 use super::validate::ValidatedSpec;
 use super::worker_status;
@@ -26,6 +24,29 @@ use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 use domicile_api::rights_workflow::{Backlog, PoolStatus, Scaling};
+
+/// What planning found that keeps a workflow from matching its spec, other than validation
+/// problems.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PlanFindings {
+    /// Messages about what the workflow is waiting for.
+    pub waiting_for: Vec<String>,
+    /// Messages about pods that violate the residency policy.
+    pub violations: Vec<String>,
+    /// Messages about pods that violate a changed policy or Region and are within the grace period.
+    pub tolerated: Vec<String>,
+    /// Messages about pods whose location cannot be verified.
+    pub unverified: Vec<String>,
+    /// The names of the pods in `tolerated` and `unverified`.
+    pub spared_pods: BTreeSet<String>,
+    /// Whether the workflow is being deleted and is waiting for its open requests to finish.
+    pub deleting: bool,
+    /// The kind and name of each object being created that request processing depends on.
+    pub missing_objects: Vec<String>,
+    /// The `KeysPresent` condition. `None` if it cannot be determined now, which keeps the previous
+    /// value.
+    pub keys_condition: Option<conditions::ConditionDraft>,
+}
 
 /// The desired status, without transition times.
 #[derive(Clone, Debug, PartialEq)]
@@ -432,16 +453,5 @@ fn backlog_status(observed: &ObservedState) -> Option<Backlog> {
             Some(backlog)
         }
         None => observed.workflow.status.as_ref()?.backlog.clone(),
-    }
-}
-
-/// Converts a ledger summary to `status.backlog`.
-#[must_use]
-pub fn backlog_from_summary(summary: &LedgerSummary) -> Backlog {
-    Backlog {
-        open: summary.open,
-        nearest_deadline: summary.nearest_deadline.map(Time),
-        // Only requests that are already overdue. `backlog_status` adds the forecast.
-        projected_late: summary.overdue,
     }
 }

@@ -7,8 +7,9 @@
 //! certificate exists only in memory, and errors are reported as fixed messages that never quote
 //! the database.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex};
+pub(super) mod cache;
+
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -20,37 +21,26 @@ use kube::core::DeserializeGuard;
 use kube::runtime::reflector::ObjectRef;
 use kube::{Api, ResourceExt};
 
-use super::assess::backlog_from_summary;
+pub use self::cache::BacklogCache;
 use super::controller_state::WorkflowControllerState;
-use super::ledger_summary::{LedgerState, LedgerSummary, TargetFailure};
-use super::validate::store_database;
+use super::ledger_summary::LedgerSummary;
+use super::store_database::store_database;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api};
 use crate::topology::ReferenceCaches;
 use domicile_api::names::rights::{Role, role};
-use domicile_api::rights_workflow::Backlog;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, names};
 use domicile_ledger::LedgerCounts;
 use domicile_shared::postgres::{ClientIdentity, ConnectError, PgConnector, Session, sqlstate};
 
 /// How often the loop checks which ledgers are due for a poll.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// The poll interval for a healthy ledger.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The poll interval after a failed read.
-const RETRY_INTERVAL: Duration = Duration::from_secs(3);
-/// The poll interval shortly after a spec change, when workers run their coverage scans.
-const FAST_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long fast polling lasts. New pods need time to start.
-const FAST_POLL_PERIOD: Duration = Duration::from_secs(60);
 /// The timeout for a whole read, including connecting.
 const READ_TIMEOUT: Duration = Duration::from_secs(6);
 /// The cause that is reported when a read exceeds [`READ_TIMEOUT`].
 const TIMEOUT_MESSAGE: &str = "timed out after 6s";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_CONCURRENT_READS: usize = 4;
-/// The minimum interval between status writes that only update backlog counters.
-const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a client certificate is reused. Issuing one is cheap, and reissuing picks up a rotated
 /// CA.
 const CERTIFICATE_CACHE_TTL: Duration = Duration::from_secs(3600);
@@ -68,187 +58,6 @@ const BACKLOG_QUERIES: [&str; 3] = [
 /// privileges restrict it instead.
 const SESSION_OPTIONS: &str = "-c search_path=pg_catalog -c statement_timeout=4s -c lock_timeout=1s \
     -c client_min_messages=warning";
-
-/// The polling state of one workflow's ledger.
-#[derive(Default)]
-struct PollState {
-    state: LedgerState,
-    consecutive_failures: u32,
-    last_polled_at: Option<Instant>,
-    identity: Option<(Instant, Arc<ClientIdentity>)>,
-    last_reported: Option<(Instant, Backlog)>,
-    /// The targets that were failing for some requests at the previous read.
-    partially_failing: BTreeSet<String>,
-    /// The workflow's generation, and when it was first observed.
-    generation: Option<(i64, Instant)>,
-}
-
-impl PollState {
-    /// Records the workflow's generation. On first sight, a generation that the status already
-    /// reflects (`in_status`) does not count as a change.
-    fn observe_generation(&mut self, generation: i64, in_status: bool, now: Instant) {
-        let changed = match self.generation {
-            Some((previous, _)) => previous != generation,
-            None => !in_status,
-        };
-        if changed {
-            self.generation = Some((generation, now));
-        }
-    }
-
-    fn is_due(&self, now: Instant) -> bool {
-        let since = |at: Instant| now.saturating_duration_since(at);
-        let recently_changed = self
-            .generation
-            .is_some_and(|(_, at)| since(at) < FAST_POLL_PERIOD);
-        let interval = if self.consecutive_failures > 0 {
-            RETRY_INTERVAL
-        } else if recently_changed {
-            FAST_POLL_INTERVAL
-        } else {
-            POLL_INTERVAL
-        };
-        self.last_polled_at
-            .is_none_or(|at| now.saturating_duration_since(at) >= interval)
-    }
-
-    /// Records the result of a read, and returns whether it should trigger a reconciliation.
-    fn record_result(
-        &mut self,
-        attempt: Result<LedgerSummary, &'static str>,
-        now: Instant,
-    ) -> bool {
-        self.consecutive_failures = if attempt.is_ok() {
-            0
-        } else {
-            self.consecutive_failures.saturating_add(1)
-        };
-        if self.consecutive_failures > 0 {
-            // The certificate may have caused the failure, so issue a new one next time.
-            self.identity = None;
-        }
-        let attempt = attempt.map(|mut summary| {
-            // Most target failures are transient. Report only those seen in two consecutive reads.
-            let failing_targets = summary
-                .partially_failing
-                .iter()
-                .map(|f| f.target.clone())
-                .collect();
-            let previous = std::mem::replace(&mut self.partially_failing, failing_targets);
-            summary
-                .partially_failing
-                .retain(|f| previous.contains(&f.target));
-            summary
-        });
-        let previous = std::mem::take(&mut self.state);
-        self.state = previous
-            .clone()
-            .after_attempt(attempt, self.consecutive_failures);
-        is_significant_change(&previous, &self.state)
-            || self
-                .state
-                .summary()
-                .map(backlog_from_summary)
-                .is_some_and(|backlog| {
-                    self.last_reported.as_ref().is_none_or(|(at, reported)| {
-                        *reported != backlog
-                            && now.saturating_duration_since(*at) >= REPORT_INTERVAL
-                    })
-                })
-    }
-}
-
-/// Returns whether conditions, keys or a pending deletion may depend on the difference.
-fn is_significant_change(before: &LedgerState, after: &LedgerState) -> bool {
-    let facts = |state: &LedgerState| {
-        let failed = match state {
-            LedgerState::Failed { cause, .. } => Some(*cause),
-            _ => None,
-        };
-        let summary = state.summary().cloned();
-        // Ignore the details, which vary between attempts.
-        let without_details = |failures: Vec<TargetFailure>| -> Vec<_> {
-            failures.into_iter().map(|f| (f.target, f.reason)).collect()
-        };
-        let facts = summary.map(|t| {
-            (
-                (t.empty, t.overdue > 0, t.open > 0, t.in_review),
-                (
-                    without_details(t.failing),
-                    without_details(t.partially_failing),
-                ),
-                (t.retired, t.findings),
-            )
-        });
-        (failed, facts)
-    };
-    facts(before) != facts(after)
-}
-
-/// The polling state of all workflows, by UID.
-#[derive(Default)]
-pub struct BacklogCache {
-    entries: Mutex<HashMap<String, PollState>>,
-}
-
-impl BacklogCache {
-    fn with_entry<T>(&self, uid: &str, f: impl FnOnce(&mut PollState) -> T) -> T {
-        let mut entries = self
-            .entries
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        f(entries.entry(uid.to_owned()).or_default())
-    }
-
-    /// Returns the last known state of a workflow's ledger.
-    #[must_use]
-    pub fn ledger_state(&self, uid: Option<&str>) -> LedgerState {
-        uid.map_or(LedgerState::Unread, |uid| {
-            self.with_entry(uid, |e| e.state.clone())
-        })
-    }
-
-    /// Like [`Self::ledger_state`], but returns `Failed` as soon as the most recent read has
-    /// failed.
-    #[must_use]
-    pub fn strict_ledger_state(&self, uid: Option<&str>) -> LedgerState {
-        let Some(uid) = uid else {
-            return LedgerState::Unread;
-        };
-        self.with_entry(uid, |e| match e.state.clone() {
-            LedgerState::Known(summary) if e.consecutive_failures > 0 => LedgerState::Failed {
-                cause: "the most recent read failed",
-                last: Some(summary),
-            },
-            state => state,
-        })
-    }
-
-    /// Returns whether enough time has passed to write a status that only updates backlog counters.
-    #[must_use]
-    pub fn is_report_due(&self, uid: &str) -> bool {
-        self.with_entry(uid, |e| {
-            e.last_reported
-                .as_ref()
-                .is_none_or(|(at, _)| at.elapsed() >= REPORT_INTERVAL)
-        })
-    }
-
-    /// Records that `backlog` is now in the status.
-    pub fn mark_reported(&self, uid: &str, backlog: Option<&Backlog>) {
-        self.with_entry(uid, |e| {
-            e.last_reported = backlog.map(|b| (Instant::now(), b.clone()));
-        });
-    }
-
-    fn retain(&self, uids: &BTreeSet<String>) {
-        let mut entries = self
-            .entries
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner);
-        entries.retain(|uid, _| uids.contains(uid));
-    }
-}
 
 /// A reference to a workflow to reconcile.
 pub type WorkflowRef = ObjectRef<DeserializeGuard<RightsWorkflow>>;
@@ -436,6 +245,3 @@ async fn issue_client_identity(
         key: pair.key.into_bytes(),
     })
 }
-
-#[cfg(test)]
-mod tests;

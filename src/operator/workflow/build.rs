@@ -4,6 +4,9 @@
 //! annotations never contain secrets or personal data. Gateways never receive target credentials,
 //! and workers never receive the gateway's certificate.
 
+pub mod deployments;
+mod desk;
+
 use kube::ResourceExt;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
@@ -12,8 +15,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::components::{GATEWAY, WORKER};
 use super::validate::ValidatedSpec;
-use super::{deployments, desk};
 use crate::common::manifests;
 use crate::common::settings::Settings;
 use domicile_api::names::rights::{self as names, paths};
@@ -21,12 +24,6 @@ use domicile_api::rights_workflow::ReplicaRange;
 use domicile_api::secrets::SecretRef;
 use domicile_api::{GROUP, Region, RightsWorkflow, VERSION, labels};
 
-/// The value of [`labels::COMPONENT`] on gateways.
-pub const GATEWAY: &str = "gateway";
-/// The value of [`labels::COMPONENT`] on workers.
-pub const WORKER: &str = "worker";
-/// The value of [`labels::COMPONENT`] on the desk.
-pub const DESK: &str = "desk";
 /// The key of the configuration file in the workflow's ConfigMap.
 pub const CONFIG_KEY: &str = "workflow.json";
 
@@ -239,7 +236,7 @@ pub fn is_autoscaled(replicas: &ReplicaRange) -> bool {
     replicas.min < replicas.max
 }
 
-pub(super) fn pod_disruption_budget(metadata: &Value, selector: &Value) -> Value {
+fn pod_disruption_budget(metadata: &Value, selector: &Value) -> Value {
     json!({
         "metadata": metadata,
         "spec": { "maxUnavailable": 1, "selector": { "matchLabels": selector } },

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::backlog::BacklogCache;
+use super::backlog::cache::BacklogCache;
 use super::scaling::state::ScalingCache;
 use crate::common::context::Context;
 

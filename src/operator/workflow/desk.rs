@@ -1,50 +1,26 @@
-//! Builds the objects of a workflow's desk (the web console), plans the rotation of its cookie
-//! keys, and checks its credentials.
+//! Checks the credentials of a workflow's desk (the web console), and plans the rotation of its
+//! cookie keys.
 //!
-//! This module does no I/O. The desk runs in the regions that the policy permits for `Gateway`. It
-//! never receives target credentials, and its own secrets are never written to a ConfigMap.
+//! This module does no I/O. [`super::build`] builds the desk's objects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use kube::ResourceExt;
-use serde_json::{Value, json};
 
-use super::build::{
-    BuildInput, DESK, metadata, parent_dir, pod_disruption_budget, selector, workflow_labels,
-};
-use super::child_kinds::ChildKind;
-use super::deployments::{self, ComponentSpec};
 use super::keys::required_days;
 use super::observe::ObservedState;
+use super::referenced_secrets::missing_key_message;
 use super::step::Step;
-use super::targets::missing_key_message;
-use crate::common::manifests;
-use domicile_api::labels;
-use domicile_api::names::rights::{self as names, paths};
-use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
-use domicile_api::rights_desk::{DeskSpec, files};
+use domicile_api::rights_desk::DeskSpec;
 use domicile_api::rights_targets::SecretKeyRef;
-
-/// The spec fields that only affect the Deployment, and are omitted from the desk's configuration.
-const DEPLOYMENT_ONLY_FIELDS: [&str; 4] =
-    ["replicas", "resources", "tolerations", "priorityClassName"];
 
 /// Returns the host name in the desk's external URL.
 #[must_use]
 pub fn external_host(desk: &DeskSpec) -> Option<&str> {
     let origin = desk.origin()?.strip_prefix("https://")?;
     origin.split(':').next()
-}
-
-/// Returns the names of the Secrets that the desk's spec references.
-pub fn referenced_secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
-    let keys = desk.credentials().into_iter();
-    let certificate = desk.certificate_from.iter();
-    keys.map(|(_, key)| key.name.as_str())
-        .chain(certificate.map(|from| from.secret_ref.name.as_str()))
 }
 
 /// Returns a message that lists the missing Secrets and keys, if there are any.
@@ -82,201 +58,4 @@ pub fn plan_cookie_keys(observed: &ObservedState, now: Timestamp) -> Option<Step
         inventory.has_hash_key && inventory.damaged.is_empty() && inventory.epochs == epochs
     });
     (!up_to_date).then_some(Step::RenewCookieKeys { epochs })
-}
-
-/// Returns the desk's desired objects, other than Secrets.
-#[must_use]
-pub fn objects(input: &BuildInput<'_>) -> Vec<(ChildKind, Value)> {
-    let workflow = input.workflow;
-    let Some(desk) = &workflow.spec.desk else {
-        return Vec::new();
-    };
-    let name = workflow.name_any();
-    let desk_metadata = metadata(workflow, &names::desk(&name), Some(DESK));
-    let pod_selector = selector(&name, DESK, None);
-    let service = metadata(workflow, &names::desk_service(&name), Some(DESK));
-    let mut https_rule = json!({ "ports": [manifests::port_rule(names::DESK_PORT)] });
-    if desk.url.is_none() {
-        // Without an external URL, allow only this namespace. With one, users sign in through an
-        // Ingress controller, which can run anywhere.
-        https_rule["from"] = json!([{ "podSelector": {} }]);
-    }
-    let mut objects = vec![
-        (
-            ChildKind::ServiceAccount,
-            json!({ "metadata": desk_metadata, "automountServiceAccountToken": false }),
-        ),
-        (
-            ChildKind::ConfigMap,
-            json!({ "metadata": desk_metadata, "data": { files::SPEC: desk_config(desk).to_string() } }),
-        ),
-        (
-            ChildKind::NetworkPolicy,
-            json!({
-                "metadata": desk_metadata,
-                "spec": {
-                    "podSelector": { "matchLabels": pod_selector },
-                    // Egress is unrestricted: the desk needs the ledger, the API server and the
-                    // identity provider.
-                    "policyTypes": ["Ingress"],
-                    "ingress": [
-                        https_rule,
-                        { "ports": [manifests::port_rule(HTTP_PORT)] },
-                    ],
-                },
-            }),
-        ),
-        (
-            ChildKind::Service,
-            json!({
-                "metadata": service,
-                "spec": {
-                    "type": "ClusterIP", "selector": pod_selector,
-                    "ports": [{
-                        "name": deployments::HTTPS_PORT_NAME, "port": names::DESK_PORT, "targetPort": deployments::HTTPS_PORT_NAME, "protocol": "TCP",
-                    }],
-                },
-            }),
-        ),
-        (
-            ChildKind::PodDisruptionBudget,
-            pod_disruption_budget(&desk_metadata, &pod_selector),
-        ),
-    ];
-    if let Some(config) = &input.config
-        && !input.validated.gateway_regions.is_empty()
-    {
-        objects.push((ChildKind::Deployment, deployment(input, desk, config)));
-    }
-    objects
-}
-
-/// Returns the configuration that the desk process reads.
-fn desk_config(desk: &DeskSpec) -> Value {
-    let mut config = json!(desk);
-    if let Value::Object(fields) = &mut config {
-        fields.retain(|name, _| !DEPLOYMENT_ONLY_FIELDS.contains(&name.as_str()));
-    }
-    config
-}
-
-fn deployment(input: &BuildInput<'_>, desk: &DeskSpec, config: &str) -> Value {
-    let name = input.workflow.name_any();
-    let mut volumes = vec![
-        (
-            "config",
-            deployments::config_volume(&name),
-            parent_dir(paths::CONFIG),
-        ),
-        (
-            "tls",
-            deployments::secret_volume(&names::desk_tls(&name)),
-            paths::TLS,
-        ),
-        // The desk needs the workflow's keys to display a data subject's identifiers.
-        (
-            "keys",
-            deployments::secret_volume(&names::keys(&name)),
-            paths::KEYS,
-        ),
-        (
-            "serving",
-            deployments::secret_volume(&names::desk_serving(&name)),
-            paths::SERVING,
-        ),
-        (
-            "cookie-keys",
-            deployments::secret_volume(&names::desk_cookie_keys(&name)),
-            paths::COOKIE_KEYS,
-        ),
-        (
-            "desk",
-            config_and_credentials_volume(&name, desk),
-            paths::DESK,
-        ),
-    ];
-    if let Some(from) = &desk.certificate_from {
-        let mut certificate = deployments::secret_volume(&from.secret_ref.name);
-        // Until this Secret exists, the desk serves the certificate that the operator issued.
-        certificate["secret"]["optional"] = json!(true);
-        volumes.push(("certificate", certificate, paths::DESK_CERTIFICATE));
-    }
-    if let Some(from) = &desk.letters_from {
-        // If the ConfigMap is missing, the desk uses its built-in letters and shows a notice.
-        let letters =
-            json!({ "configMap": { "name": from.config_map_ref.name, "optional": true } });
-        volumes.push(("letters", letters, paths::LETTERS));
-    }
-    let ports = [("--https", names::DESK_PORT), ("--http", HTTP_PORT)];
-    let mut command = vec!["desk"];
-    if input.draining {
-        command.push("--no-new-requests");
-    }
-    let regions: Vec<&str> = input
-        .validated
-        .gateway_regions
-        .iter()
-        .map(String::as_str)
-        .collect();
-    let mut pod = deployments::pod_spec(
-        input,
-        &ComponentSpec {
-            component: DESK,
-            service_account: &names::desk(&name),
-            command: deployments::container_command(input, &command, &ports),
-            ports: json!([
-                { "name": deployments::HTTPS_PORT_NAME, "containerPort": names::DESK_PORT, "protocol": "TCP" },
-                { "name": HTTP_PORT_NAME, "containerPort": HTTP_PORT, "protocol": "TCP" },
-            ]),
-            resources: desk.resources.as_ref(),
-            grace_seconds: deployments::GATEWAY_GRACE_SECONDS,
-            // The desk authorizes users through the API server.
-            mount_token: true,
-        },
-        &regions,
-        &volumes,
-    );
-    manifests::set_scheduling(
-        &mut pod,
-        &desk.tolerations,
-        desk.priority_class_name.as_deref(),
-    );
-    let spread = |key: &str| deployments::spread_constraint(&name, DESK, key);
-    pod["topologySpreadConstraints"] = json!([
-        spread(labels::NODE_REGION),
-        spread(labels::NODE_ZONE),
-        spread(labels::NODE_HOSTNAME),
-    ]);
-    // The desk reads its configuration only at startup, so include it in the pod template hash.
-    let mut hashed_config: Value = serde_json::from_str(config).unwrap_or_default();
-    hashed_config["desk"] = desk_config(desk);
-    deployments::deployment(
-        input.workflow,
-        &names::desk(&name),
-        &workflow_labels(&name, Some(DESK)),
-        // The desk also accepts new requests, so it stops whenever the gateways do.
-        Some(if input.frontends_stopped {
-            0
-        } else {
-            desk.replicas
-        }),
-        &hashed_config.to_string(),
-        &pod,
-    )
-}
-
-/// Returns a projected volume with the desk's configuration and credentials. The Secrets are
-/// optional, so that the desk can start and report what is missing.
-fn config_and_credentials_volume(workflow: &str, desk: &DeskSpec) -> Value {
-    let mut by_secret: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    for (file, key) in desk.credentials() {
-        let item = json!({ "key": key.key, "path": file });
-        by_secret.entry(&key.name).or_default().push(item);
-    }
-    let secrets = by_secret.into_iter().map(
-        |(name, items)| json!({ "secret": { "name": name, "items": items, "optional": true } }),
-    );
-    let config_source = json!({ "configMap": { "name": names::desk(workflow) } });
-    let sources: Vec<Value> = std::iter::once(config_source).chain(secrets).collect();
-    json!({ "projected": { "defaultMode": 0o440, "sources": sources } })
 }

@@ -10,13 +10,12 @@
 
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ToSpan};
+use jiff::{SignedDuration, Timestamp, ToSpan};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ledger_summary::LedgerState;
-use super::lost_keys::KeyLoss;
+use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::step::Step;
 use domicile_api::labels;
 
@@ -29,6 +28,8 @@ pub const KEY_LEN: usize = 32;
 /// The minimum age of a daily key before it is destroyed. Clocks differ, and in-flight requests may
 /// still be encrypted with it.
 const MIN_RETENTION_DAYS: i64 = 2;
+/// The tolerated clock skew between a gateway and the ledger around midnight.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
 
 /// Describes the content of a keys Secret, without the key material.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,6 +92,74 @@ pub fn parse_daily_key_name(name: &str) -> Option<Date> {
     let day: Date = name.strip_prefix(DAILY_KEY_PREFIX)?.parse().ok()?;
     // Accept only the canonical format.
     (daily_key_name(day) == name).then_some(day)
+}
+
+/// The extent of a key loss.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyLoss {
+    /// The whole Secret is missing.
+    Total,
+    /// Some of the Secret's keys are missing or corrupt.
+    Partial {
+        /// Whether the hash key is lost.
+        hash: bool,
+        /// The days that have open requests but no key.
+        days: BTreeSet<Date>,
+        /// The names of corrupt daily keys. Gateways and workers refuse to start with a corrupt
+        /// key.
+        damaged: BTreeSet<String>,
+    },
+}
+
+impl KeyLoss {
+    /// Returns the loss in an existing keys Secret, if any.
+    #[must_use]
+    pub fn detect(inventory: &KeyInventory, summary: Option<&LedgerSummary>) -> Option<Self> {
+        // An accepted loss is not reported again. The workers will close its requests shortly.
+        let is_accepted = |day: &Date| {
+            let accepted_at = inventory.lost_at.max(inventory.lost_days.get(day).copied());
+            let accepted_at = accepted_at.and_then(|at| at.checked_add(MAX_CLOCK_SKEW).ok());
+            // A day that had not ended by then received a new key, which can be lost again.
+            accepted_at.is_some_and(|at| *day < at.to_zoned(TimeZone::UTC).date())
+        };
+        let needed = summary.into_iter().flat_map(|t| &t.epochs);
+        let days: BTreeSet<Date> = needed
+            .filter(|day| !inventory.epochs.contains(*day) && !is_accepted(day))
+            .copied()
+            .collect();
+        let damaged = inventory
+            .damaged
+            .iter()
+            .filter(|name| name.starts_with(DAILY_KEY_PREFIX));
+        let damaged: BTreeSet<String> = damaged.cloned().collect();
+        let hash = !inventory.has_hash_key;
+        (hash || !days.is_empty() || !damaged.is_empty()).then_some(Self::Partial {
+            hash,
+            days,
+            damaged,
+        })
+    }
+
+    /// Returns whether the key of `day` is lost.
+    #[must_use]
+    pub fn includes_day(&self, day: Date) -> bool {
+        match self {
+            Self::Total => true,
+            Self::Partial { days, damaged, .. } => {
+                days.contains(&day) || damaged.contains(&daily_key_name(day))
+            }
+        }
+    }
+
+    /// Returns whether the loss keeps gateways and workers from starting. Otherwise it affects only
+    /// the requests of some days.
+    #[must_use]
+    pub fn blocks_startup(&self) -> bool {
+        match self {
+            Self::Total => true,
+            Self::Partial { hash, damaged, .. } => *hash || !damaged.is_empty(),
+        }
+    }
 }
 
 /// Whether the keys that the workflow needs are available.

@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use jiff::civil::Date;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
+use domicile_api::rights_workflow::Backlog;
 use domicile_ledger::model::{Acceptance, Finding, Severity};
 use domicile_ledger::{FailureSummary, LedgerCounts, StepCount};
 
@@ -108,6 +110,17 @@ impl From<&LedgerCounts> for LedgerSummary {
                 })
                 .collect(),
         }
+    }
+}
+
+/// Converts a ledger summary to `status.backlog`.
+#[must_use]
+pub fn backlog_from_summary(summary: &LedgerSummary) -> Backlog {
+    Backlog {
+        open: summary.open,
+        nearest_deadline: summary.nearest_deadline.map(Time),
+        // Only requests that are already overdue. `assess` adds the forecast.
+        projected_late: summary.overdue,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Detects lost encryption keys, and plans their replacement once an administrator accepts the
+//! Reports lost encryption keys, and plans their replacement once an administrator accepts the
 //! loss.
 //!
 //! The gateways stop first, because they still encrypt with the old keys. Requests that were
@@ -10,13 +10,12 @@
 
 use std::collections::BTreeSet;
 
+use jiff::Timestamp;
 use jiff::civil::Date;
-use jiff::tz::TimeZone;
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt;
 
-use super::keys::{self, DAILY_KEY_PREFIX, HASH_KEY, KeyInventory};
+use super::keys::{self, HASH_KEY, KeyInventory, KeyLoss};
 use super::ledger_summary::{LedgerState, LedgerSummary};
 use super::observe::ObservedState;
 use super::step::{AcceptedKeyLoss, Step};
@@ -27,76 +26,8 @@ use domicile_api::{RightsWorkflow, labels};
 
 /// The maximum number of names listed in a message.
 const MAX_LISTED_NAMES: usize = 5;
-/// The tolerated clock skew between a gateway and the ledger around midnight.
-const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(1);
-
-/// The extent of a key loss.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyLoss {
-    /// The whole Secret is missing.
-    Total,
-    /// Some of the Secret's keys are missing or corrupt.
-    Partial {
-        /// Whether the hash key is lost.
-        hash: bool,
-        /// The days that have open requests but no key.
-        days: BTreeSet<Date>,
-        /// The names of corrupt daily keys. Gateways and workers refuse to start with a corrupt
-        /// key.
-        damaged: BTreeSet<String>,
-    },
-}
 
 impl KeyLoss {
-    /// Returns the loss in an existing keys Secret, if any.
-    #[must_use]
-    pub fn detect(inventory: &KeyInventory, summary: Option<&LedgerSummary>) -> Option<Self> {
-        // An accepted loss is not reported again. The workers will close its requests shortly.
-        let is_accepted = |day: &Date| {
-            let accepted_at = inventory.lost_at.max(inventory.lost_days.get(day).copied());
-            let accepted_at = accepted_at.and_then(|at| at.checked_add(MAX_CLOCK_SKEW).ok());
-            // A day that had not ended by then received a new key, which can be lost again.
-            accepted_at.is_some_and(|at| *day < at.to_zoned(TimeZone::UTC).date())
-        };
-        let needed = summary.into_iter().flat_map(|t| &t.epochs);
-        let days: BTreeSet<Date> = needed
-            .filter(|day| !inventory.epochs.contains(*day) && !is_accepted(day))
-            .copied()
-            .collect();
-        let damaged = inventory
-            .damaged
-            .iter()
-            .filter(|name| name.starts_with(DAILY_KEY_PREFIX));
-        let damaged: BTreeSet<String> = damaged.cloned().collect();
-        let hash = !inventory.has_hash_key;
-        (hash || !days.is_empty() || !damaged.is_empty()).then_some(Self::Partial {
-            hash,
-            days,
-            damaged,
-        })
-    }
-
-    /// Returns whether the key of `day` is lost.
-    #[must_use]
-    pub fn includes_day(&self, day: Date) -> bool {
-        match self {
-            Self::Total => true,
-            Self::Partial { days, damaged, .. } => {
-                days.contains(&day) || damaged.contains(&keys::daily_key_name(day))
-            }
-        }
-    }
-
-    /// Returns whether the loss keeps gateways and workers from starting. Otherwise it affects only
-    /// the requests of some days.
-    #[must_use]
-    pub fn blocks_startup(&self) -> bool {
-        match self {
-            Self::Total => true,
-            Self::Partial { hash, damaged, .. } => *hash || !damaged.is_empty(),
-        }
-    }
-
     fn reason(&self) -> &'static str {
         match self {
             Self::Total => reasons::KEYS_LOST,

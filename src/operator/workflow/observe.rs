@@ -16,12 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::child_kinds::ChildKind;
+use super::components::{DESK, GATEWAY};
 use super::controller_state::WorkflowControllerState;
 use super::keys;
 use super::ledger_summary::LedgerState;
+use super::referenced_secrets::{SecretKeys, referenced_secrets};
 use super::scaling::state::ScalingReport;
 use super::step::Frontend;
-use super::targets::{SecretKeys, referenced_secrets};
 use crate::common::certificates::{self, CaSet, CertificateInfo};
 use crate::common::context::{Context, call_api};
 use crate::common::owned_objects::{is_forbidden, is_not_found};
@@ -315,7 +316,7 @@ impl ObservedState {
     pub fn frontend_pod_count(&self) -> usize {
         let frontends = self.pods.iter().filter(|p| {
             let component = p.labels().get(labels::COMPONENT);
-            component.is_some_and(|c| [super::build::GATEWAY, super::build::DESK].contains(&&**c))
+            component.is_some_and(|c| [GATEWAY, DESK].contains(&&**c))
         });
         frontends.count()
     }

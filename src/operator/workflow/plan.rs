@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use kube::ResourceExt;
 
-use super::assess::{self, StatusDraft};
+use super::assess::{self, PlanFindings, StatusDraft};
 use super::child_kinds::ChildKind;
 use super::desk;
 use super::keys;
@@ -47,29 +47,6 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// The status to report.
     pub draft: StatusDraft,
-}
-
-/// What planning found that keeps a workflow from matching its spec, other than validation
-/// problems.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlanFindings {
-    /// Messages about what the workflow is waiting for.
-    pub waiting_for: Vec<String>,
-    /// Messages about pods that violate the residency policy.
-    pub violations: Vec<String>,
-    /// Messages about pods that violate a changed policy or Region and are within the grace period.
-    pub tolerated: Vec<String>,
-    /// Messages about pods whose location cannot be verified.
-    pub unverified: Vec<String>,
-    /// The names of the pods in `tolerated` and `unverified`.
-    pub spared_pods: BTreeSet<String>,
-    /// Whether the workflow is being deleted and is waiting for its open requests to finish.
-    pub deleting: bool,
-    /// The kind and name of each object being created that request processing depends on.
-    pub missing_objects: Vec<String>,
-    /// The `KeysPresent` condition. `None` if it cannot be determined now, which keeps the previous
-    /// value.
-    pub keys_condition: Option<conditions::ConditionDraft>,
 }
 
 /// Returns the steps to apply and the status to report.

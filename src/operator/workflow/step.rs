@@ -10,8 +10,8 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::build::{DESK, GATEWAY};
 use super::child_kinds::ChildKind;
+use super::components::{DESK, GATEWAY};
 use crate::common::certificates::CertificateUsage;
 use domicile_api::names::rights as names;
 use domicile_api::privacy_data_store::RightsAccess;

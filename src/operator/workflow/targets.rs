@@ -5,27 +5,20 @@
 //! and the workers. This module does no I/O, and sees only the key names of Secrets, never their
 //! values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 
-use super::build::WORKER;
+use super::components::WORKER;
 use super::coverage;
-use super::desk;
 use super::ledger_summary::TargetFailure;
 use super::observe::{ObservedState, referenced_stores};
+use super::referenced_secrets::missing_key_message;
 use crate::store::primary;
 use domicile_api::conditions::{ConditionDraft, reasons};
-use domicile_api::rights_targets::SecretKeyRef;
 use domicile_api::{PrivacyDataStore, RightsWorkflow, conditions, labels};
 use domicile_ledger::model::Severity;
-
-/// The maximum number of a Secret's keys listed in a message.
-const MAX_LISTED_KEYS: usize = 10;
-
-/// The key names of a Secret, or `None` if the Secret does not exist.
-pub type SecretKeys = Option<BTreeSet<String>>;
 
 /// An issue that keeps requests from completing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,17 +31,6 @@ pub struct TargetIssue {
     pub reason: &'static str,
     /// A description of the issue and its remedy.
     pub message: String,
-}
-
-/// Returns the names of the Secrets that the targets and the desk reference.
-#[must_use]
-pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
-    let targets = workflow.spec.targets.iter();
-    let keys = targets.flat_map(|t| t.secrets());
-    let keys = keys.map(|k| k.name.as_str());
-    let desk = workflow.spec.desk.as_ref();
-    keys.chain(desk.into_iter().flat_map(desk::referenced_secrets))
-        .collect()
 }
 
 /// Returns all known issues, starting with those that block readiness.
@@ -188,35 +170,6 @@ fn removed_target_issue(target: &str) -> TargetIssue {
              pending steps by retiring it (POST /v1/targets/{target}/retire on the gateway, stating a reason)"
         ),
     }
-}
-
-/// Returns why a referenced Secret key is unavailable, or `None` if it is not known to be missing.
-pub(super) fn missing_key_message(
-    secrets: &BTreeMap<String, SecretKeys>,
-    key_ref: &SecretKeyRef,
-) -> Option<String> {
-    let SecretKeyRef { name, key } = key_ref;
-    // A Secret that the operator may not read is not reported as missing.
-    let Some(keys) = secrets.get(name)? else {
-        return Some(format!("Secret {name} does not exist"));
-    };
-    if keys.contains(key) {
-        return None;
-    }
-    let mut available: Vec<&str> = keys
-        .iter()
-        .map(String::as_str)
-        .take(MAX_LISTED_KEYS)
-        .collect();
-    if keys.len() > MAX_LISTED_KEYS {
-        available.push("…");
-    }
-    let available = if available.is_empty() {
-        "the Secret is empty".to_owned()
-    } else {
-        format!("available keys: {}", available.join(", "))
-    };
-    Some(format!("Secret {name} has no key {key} ({available})"))
 }
 
 #[must_use]

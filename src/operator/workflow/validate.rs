@@ -12,17 +12,17 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::observe::ObservedState;
+use super::store_database::store_database;
 use crate::common::effective_policy::{PolicyUsage, Problem};
+use domicile_api::PrivacyDataStore;
 use domicile_api::conditions::reasons;
 use domicile_api::privacy_data_store::{RightsAccess, TableAccess};
 use domicile_api::residency_policy::Data;
 use domicile_api::rights_targets::{PostgreSqlTarget, TableErasure, Target};
 use domicile_api::rights_workflow::WorkerPool;
 use domicile_api::table_name::split_or;
-use domicile_api::{PrivacyDataStore, names};
 use domicile_ledger::workflow_file;
 use domicile_rules::residency::ResidencyPermissions;
-use domicile_shared::postgres::StoreDatabase;
 
 /// The part of a workflow's spec that the residency policy permits, and the problems with the rest.
 #[derive(Clone, Debug)]
@@ -344,32 +344,6 @@ fn check_joined_tables(
             ),
         }),
     }
-}
-
-/// Returns the connection settings for a store's database, with every instance as a candidate host.
-/// Returns `None` while the store has no instances.
-#[must_use]
-pub fn store_database(store: &PrivacyDataStore, name: String) -> Option<StoreDatabase> {
-    let namespace = store.namespace().unwrap_or_default();
-    let mut instances: Vec<_> = store.status.iter().flat_map(|s| &s.instances).collect();
-    // An entry without a region belongs to an instance that no longer exists.
-    instances.retain(|i| i.region.is_some());
-    // Sort by instance number. All hosts are tried concurrently, and an order that followed the
-    // primary would restart all pods on every failover.
-    instances.sort_by_key(|i| names::slot(&store.name_any(), &i.name));
-    // Use namespace-qualified names, as in the application's Secret, because the operator connects
-    // from another namespace.
-    let hosts: Vec<String> = instances
-        .iter()
-        .map(|i| format!("{}.{namespace}.svc", i.name))
-        .collect();
-    let port = names::POSTGRES_PORT;
-    (!hosts.is_empty()).then_some(StoreDatabase {
-        hosts,
-        port,
-        name,
-        kept_volumes: Vec::new(),
-    })
 }
 
 fn table_access(postgres: &PostgreSqlTarget) -> impl Iterator<Item = TableAccess> {

@@ -19,8 +19,8 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, ResourceExt};
 
 use super::backlog::WorkflowRef;
-use super::build::WORKER;
 use super::child_kinds::ChildKind;
+use super::components::WORKER;
 use domicile_api::labels;
 use domicile_api::names::rights as names;
 

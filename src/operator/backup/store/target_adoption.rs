@@ -19,7 +19,8 @@ use crate::common::effective_policy::Problem;
 use crate::common::mounted_files::refresh_mounted_files;
 use crate::topology::ReferenceCaches;
 use crate::workflow::backlog::connect_to_ledger;
-use crate::workflow::build::{CONFIG_KEY, WORKER};
+use crate::workflow::build::CONFIG_KEY;
+use crate::workflow::components::WORKER;
 use crate::workflow::controller_state::WorkflowControllerState;
 
 /// Returns a problem if a workflow could still complete requests without executing them on `store`.

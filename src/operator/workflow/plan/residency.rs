@@ -8,7 +8,7 @@ use super::PlanFindings;
 use crate::common::owned_objects::needs_fencing;
 use crate::common::selectors;
 use crate::common::settings::Settings;
-use crate::workflow::build::{DESK, GATEWAY, WORKER};
+use crate::workflow::components::{DESK, GATEWAY, WORKER};
 use crate::workflow::observe::ObservedState;
 use crate::workflow::step::Step;
 use crate::workflow::validate::ValidatedSpec;

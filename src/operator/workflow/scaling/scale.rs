@@ -16,7 +16,7 @@ use super::pools::{self, ObservedPool};
 use super::reasons;
 use crate::common::context::{call_api, format_error as plain};
 use crate::common::owned_objects::{is_conflict, is_forbidden, is_not_found, truncate_note};
-use crate::workflow::build::WORKER;
+use crate::workflow::components::WORKER;
 use domicile_api::conditions::event_reasons;
 use domicile_api::names::OPERATOR_FIELD_MANAGER;
 use domicile_api::{RightsWorkflow, labels};

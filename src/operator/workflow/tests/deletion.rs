@@ -3,7 +3,7 @@
 
 use kube::ResourceExt;
 
-use super::super::build::GATEWAY;
+use super::super::components::GATEWAY;
 use super::super::step::Step;
 use super::fake_cluster::FakeCluster;
 use super::{cluster_with_requests, sample_cluster};

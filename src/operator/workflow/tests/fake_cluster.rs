@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::build::{DESK, GATEWAY};
 use super::super::child_kinds::ChildKind;
+use super::super::components::{DESK, GATEWAY};
 use super::super::ledger_summary::{LedgerState, LedgerSummary};
 use super::super::observe::{ObservedBinding, ObservedState, StoreCa};
 use super::super::plan::{Plan, plan};

@@ -10,11 +10,10 @@ use kube::api::DynamicObject;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
-use super::build::{
-    BuildInput, GATEWAY, WORKER, is_autoscaled, metadata, parent_dir, selector, workflow_labels,
-};
+use super::{BuildInput, is_autoscaled, metadata, parent_dir, selector, workflow_labels};
 use crate::common::manifests;
 use crate::store::node_affinity::NodeRequirements;
+use crate::workflow::components::{GATEWAY, WORKER};
 use domicile_api::names::rights::{self as names, paths};
 use domicile_api::names::{HTTP_PORT, HTTP_PORT_NAME};
 use domicile_api::privacy_data_store::Resources;

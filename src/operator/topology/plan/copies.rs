@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kube::ResourceExt;
 use std::sync::Arc;
 
-use super::plan::ClusterSnapshot;
+use super::ClusterSnapshot;
 use domicile_api::region::RegionCopies;
 use domicile_api::residency_policy::{Data, PolicyCopies};
 use domicile_api::{PrivacyDataStore, Region, ResidencyPolicy, labels};

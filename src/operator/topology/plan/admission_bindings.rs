@@ -15,7 +15,7 @@ use kube::ResourceExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::plan::TopologyWrite;
+use super::TopologyWrite;
 use domicile_api::conditions::{self, ConditionDraft, reasons};
 use domicile_api::labels;
 use domicile_rules::residency::binding::MAX_PUBLISHED_NODES;

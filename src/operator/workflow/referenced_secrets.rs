@@ -1,0 +1,65 @@
+//! Lists the Secrets that a workflow's spec references, and describes their missing keys.
+//!
+//! This module does no I/O, and sees only the key names of Secrets, never their values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use domicile_api::RightsWorkflow;
+use domicile_api::rights_desk::DeskSpec;
+use domicile_api::rights_targets::SecretKeyRef;
+
+/// The maximum number of a Secret's keys listed in a message.
+const MAX_LISTED_KEYS: usize = 10;
+
+/// The key names of a Secret, or `None` if the Secret does not exist.
+pub type SecretKeys = Option<BTreeSet<String>>;
+
+/// Returns the names of the Secrets that the targets and the desk reference.
+#[must_use]
+pub fn referenced_secrets(workflow: &RightsWorkflow) -> BTreeSet<&str> {
+    workflow
+        .spec
+        .targets
+        .iter()
+        .flat_map(|target| target.secrets())
+        .map(|key| key.name.as_str())
+        .chain(workflow.spec.desk.iter().flat_map(desk_secrets))
+        .collect()
+}
+
+/// Returns the names of the Secrets that the desk's spec references.
+fn desk_secrets(desk: &DeskSpec) -> impl Iterator<Item = &str> {
+    let keys = desk.credentials().into_iter();
+    let certificate = desk.certificate_from.iter();
+    keys.map(|(_, key)| key.name.as_str())
+        .chain(certificate.map(|from| from.secret_ref.name.as_str()))
+}
+
+/// Returns why a referenced Secret key is unavailable, or `None` if it is not known to be missing.
+pub(super) fn missing_key_message(
+    secrets: &BTreeMap<String, SecretKeys>,
+    key_ref: &SecretKeyRef,
+) -> Option<String> {
+    let SecretKeyRef { name, key } = key_ref;
+    // A Secret that the operator may not read is not reported as missing.
+    let Some(keys) = secrets.get(name)? else {
+        return Some(format!("Secret {name} does not exist"));
+    };
+    if keys.contains(key) {
+        return None;
+    }
+    let mut available: Vec<&str> = keys
+        .iter()
+        .map(String::as_str)
+        .take(MAX_LISTED_KEYS)
+        .collect();
+    if keys.len() > MAX_LISTED_KEYS {
+        available.push("…");
+    }
+    let available = if available.is_empty() {
+        "the Secret is empty".to_owned()
+    } else {
+        format!("available keys: {}", available.join(", "))
+    };
+    Some(format!("Secret {name} has no key {key} ({available})"))
+}
