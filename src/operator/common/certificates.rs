@@ -252,10 +252,7 @@ pub fn prune_ca_bundle(bundle: &str, now: Timestamp) -> String {
 /// SHA-256 of a PEM file's bytes, in hex.
 #[must_use]
 pub fn fingerprint(pem: &[u8]) -> String {
-    Sha256::digest(pem)
-        .iter()
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    hex::encode(Sha256::digest(pem))
 }
 
 /// Generates a self-signed CA for a store.

@@ -23,10 +23,13 @@ use domicile_api::scheduling::Toleration;
 use domicile_api::{Region, ResidencyPolicy};
 use domicile_rules::placement::tolerations::tolerates;
 use domicile_rules::residency::NodeFacts;
+use domicile_shared::backoff::Backoff;
 
 /// Timeout for one API call. The kube client has no read timeout and retries a rejected call for
 /// minutes, so a hanging reconcile would otherwise hold its slot indefinitely.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The growing delay keeps permanent failures cheap.
+const RECONCILE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 
 /// Runs a Kubernetes API call with a timeout. `action` is a verb phrase that follows "failed to" in
 /// the error.
@@ -44,11 +47,10 @@ pub async fn call_api<T>(
     }
 }
 
-/// Returns the retry delay after consecutive failures: 1, 2, 4, … 64 s. The growth keeps permanent
-/// failures cheap.
+/// Returns the delay before a reconcile is retried after consecutive failures.
 #[must_use]
 pub fn backoff(failures: u32) -> Duration {
-    Duration::from_secs(1 << failures.saturating_sub(1).min(6))
+    RECONCILE_BACKOFF.delay_after(failures)
 }
 
 /// Wraps a reconcile function in a tracing span that records the object's namespace, and its name

@@ -20,11 +20,8 @@ pub const HASH_ANNOTATION: &str = "domicile.dev/hash";
 /// Hashes a JSON value. The result is stable across runs, because object keys are sorted.
 #[must_use]
 pub fn hash(value: &Value) -> String {
-    Sha256::digest(value.to_string().as_bytes())
-        .iter()
-        .take(8)
-        .map(|b| format!("{b:02x}"))
-        .collect()
+    let digest = Sha256::digest(value.to_string().as_bytes());
+    hex::encode(&digest[..8])
 }
 
 /// Converts a JSON manifest to an object, and adds the hash annotation.

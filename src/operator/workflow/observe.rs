@@ -141,18 +141,18 @@ pub async fn observe(
         let api: Api<DynamicObject> = Api::namespaced_with(client(), namespace, &kind.resource());
         let owned_params = &owned_params;
         async move {
-            let params = call_api(
+            let list = call_api(
                 "list the workflow's child resources",
                 api.list(owned_params),
             )
             .await?;
-            anyhow::Ok((kind, params.items))
+            anyhow::Ok((kind, list.items))
         }
     });
     let lists = futures::future::try_join_all(kinds).await?;
     let children = lists
         .into_iter()
-        .flat_map(|(kind, params)| params.into_iter().map(move |o| ((kind, o.name_any()), o)))
+        .flat_map(|(kind, objects)| objects.into_iter().map(move |o| ((kind, o.name_any()), o)))
         .collect();
     let secret_reads = referenced_secrets(&workflow)
         .into_iter()
@@ -173,8 +173,10 @@ pub async fn observe(
         }
     }
     let find_policy = |name: &str| {
-        let params = ctx.policies.state();
-        params.into_iter().find(|p| p.name_any() == name)
+        ctx.policies
+            .state()
+            .into_iter()
+            .find(|p| p.name_any() == name)
     };
     let namespace_labels = namespace_object
         .as_ref()

@@ -43,6 +43,7 @@ use domicile_rules::scaling::{
     Autoscaler, BacklogError, BacklogSample, DesiredWorkers, ScalingDecision, ScalingDriver,
     ScalingReason, ScalingSettings, StartupTimeEstimator,
 };
+use domicile_shared::backoff::Backoff;
 
 /// How often the supervisor checks for created and deleted workflows.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -55,6 +56,8 @@ const MIN_COOLDOWN: Duration = Duration::from_millis(250);
 const COOLDOWN_FACTOR: u32 = 10;
 /// The maximum cooldown. An older result would be stale.
 const MAX_COOLDOWN: Duration = Duration::from_secs(15);
+/// The cooldown while the ledger is unavailable.
+const RECONNECT_BACKOFF: Backoff = Backoff::new(MIN_COOLDOWN, Duration::from_secs(4));
 /// The maximum number of a worker's connections to the ledger, including the one that listens for
 /// notifications.
 const LEDGER_CONNECTIONS: u32 = 7;
@@ -168,9 +171,8 @@ impl WorkflowScaler {
         match error {
             // The primary may return at any moment, so retry quickly, with exponential backoff.
             Some(BacklogError::Unavailable(cause)) if *cause != STATEMENT_TIMED_OUT => {
-                let cooldown = MIN_COOLDOWN * 2u32.pow(self.consecutive_failures.min(4));
                 self.consecutive_failures = self.consecutive_failures.saturating_add(1);
-                cooldown
+                RECONNECT_BACKOFF.delay_after(self.consecutive_failures)
             }
             _ => {
                 self.consecutive_failures = 0;

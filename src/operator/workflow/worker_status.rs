@@ -1,4 +1,4 @@
-//! Derives the worker-related parts of a workflow's status: the pools, and the `ScaleOutcome` and
+//! Derives the worker-related parts of a workflow's status: the pools, and the `Scaled` and
 //! `DeadlinesFeasible` conditions.
 //!
 //! This module does no I/O. Counters that change with every read go in status fields and not in

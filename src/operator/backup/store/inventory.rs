@@ -10,9 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use domicile_backup::base_backup::BaseBackup;
 use domicile_backup::bucket::BucketObject;
-use domicile_backup::layout::{self, BACKUP_METADATA_FILE, Lsn};
+use domicile_backup::layout::{self, BACKUP_METADATA_FILE};
 use domicile_backup::retention::{self, ChunkSummary, PrunePlan, days_before, format_day};
 use domicile_backup::wal_summary::WalSummary;
+use domicile_failover::Lsn;
 use jiff::{SignedDuration, Timestamp};
 
 use super::spans::{RestorableSpan, restorable_spans};

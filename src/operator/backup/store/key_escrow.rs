@@ -45,13 +45,16 @@ pub struct WorkflowKeySet {
 impl WorkflowKeySet {
     /// Returns `None` if the Secret has no hash key, which means that it is still incomplete.
     fn new(workflow: &RightsWorkflow, secret: Secret) -> Option<Self> {
-        let keys = secret.data.unwrap_or_default().into_iter();
-        let keys: BTreeMap<String, Vec<u8>> = keys.map(|(name, key)| (name, key.0)).collect();
+        let keys: BTreeMap<String, Vec<u8>> = secret
+            .data
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(name, key)| (name, key.0))
+            .collect();
         let digest = Sha256::digest(keys.get(HASH_KEY)?);
-        let set_id = digest.iter().take(4).map(|byte| format!("{byte:02x}"));
         Some(Self {
             name: workflow.name_any(),
-            set_id: set_id.collect(),
+            set_id: hex::encode(&digest[..4]),
             keys,
             has_lost_keys: current_confirmation_code(workflow).is_some(),
         })

@@ -4,8 +4,8 @@
 //! the hole were made, and a listing cannot tell that case from any other. Upload times therefore never bound a range before a hole.
 
 use domicile_backup::base_backup::BaseBackup;
-use domicile_backup::layout::Lsn;
 use domicile_backup::wal_summary::WalSummary;
+use domicile_failover::Lsn;
 use jiff::Timestamp;
 
 /// A range of recovery targets, including both ends.

@@ -7,7 +7,7 @@
 //! policy's own binding has been observed.
 
 use k8s_openapi::api::admissionregistration::v1::{
-    MatchResources, ParamRef, ValidatingAdmissionPolicyBinding as Binding,
+    MatchResources, ParamRef, ValidatingAdmissionPolicyBinding,
     ValidatingAdmissionPolicyBindingSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
@@ -130,10 +130,13 @@ pub fn binding_name(policy: &str) -> String {
     format!("{POD_BINDING_POLICY}.{policy}")
 }
 
-fn new_binding(name: &str, spec: ValidatingAdmissionPolicyBindingSpec) -> Binding {
-    let mut binding = Binding {
+fn new_binding(
+    name: &str,
+    spec: ValidatingAdmissionPolicyBindingSpec,
+) -> ValidatingAdmissionPolicyBinding {
+    let mut binding = ValidatingAdmissionPolicyBinding {
         spec,
-        ..Binding::default()
+        ..ValidatingAdmissionPolicyBinding::default()
     };
     binding.metadata.name = Some(name.to_owned());
     binding.metadata.labels = Some(BTreeMap::from([
@@ -166,7 +169,7 @@ fn binding_spec(
     }
 }
 
-fn policy_binding(policy: &str) -> Binding {
+fn policy_binding(policy: &str) -> ValidatingAdmissionPolicyBinding {
     let params = ParamRef {
         name: Some(policy.to_owned()),
         parameter_not_found_action: Some("Deny".to_owned()),
@@ -182,7 +185,7 @@ fn policy_binding(policy: &str) -> Binding {
     )
 }
 
-fn catch_all_binding(excluded: &BTreeSet<&str>) -> Binding {
+fn catch_all_binding(excluded: &BTreeSet<&str>) -> ValidatingAdmissionPolicyBinding {
     let requirement = |operator: &str, values: Option<Vec<String>>| LabelSelectorRequirement {
         key: labels::RESIDENCY.to_owned(),
         operator: operator.to_owned(),
@@ -212,11 +215,11 @@ pub fn plan(
     support: &AdmissionSupport,
     enforced: &BTreeSet<String>,
     unenforceable: &BTreeSet<String>,
-    existing: &[Arc<Binding>],
+    existing: &[Arc<ValidatingAdmissionPolicyBinding>],
 ) -> Vec<TopologyWrite> {
-    let mut desired: BTreeMap<String, Binding> = BTreeMap::new();
+    let mut desired: BTreeMap<String, ValidatingAdmissionPolicyBinding> = BTreeMap::new();
     let find_existing = |name: &str| existing.iter().find(|b| b.name_any() == name);
-    let is_up_to_date = |desired: &Binding| {
+    let is_up_to_date = |desired: &ValidatingAdmissionPolicyBinding| {
         find_existing(&desired.name_any())
             .is_some_and(|b| b.spec == desired.spec && b.metadata.deletion_timestamp.is_none())
     };
@@ -239,7 +242,7 @@ pub fn plan(
         .filter(|b| !is_up_to_date(b))
         .map(|b| TopologyWrite::ApplyBinding(Box::new(b.clone())))
         .collect();
-    let is_managed = |b: &Binding| {
+    let is_managed = |b: &ValidatingAdmissionPolicyBinding| {
         b.labels().get(labels::MANAGED_BY).map(String::as_str) == Some(labels::MANAGED_BY_VALUE)
     };
     let obsolete = existing
@@ -276,7 +279,10 @@ mod tests {
         names.iter().map(|n| (*n).to_owned()).collect()
     }
 
-    fn apply_write(existing: &mut Vec<Arc<Binding>>, write: &TopologyWrite) {
+    fn apply_write(
+        existing: &mut Vec<Arc<ValidatingAdmissionPolicyBinding>>,
+        write: &TopologyWrite,
+    ) {
         match write {
             TopologyWrite::ApplyBinding(b) => {
                 existing.retain(|t| t.name_any() != b.name_any());
@@ -288,7 +294,7 @@ mod tests {
     }
 
     /// Returns whether any binding matches a namespace with this residency label.
-    fn is_covered(existing: &[Arc<Binding>], label: &str) -> bool {
+    fn is_covered(existing: &[Arc<ValidatingAdmissionPolicyBinding>], label: &str) -> bool {
         existing.iter().any(|b| {
             let resources = b.spec.match_resources.clone().unwrap();
             let selector = resources.namespace_selector.unwrap();

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::pools::{self, ObservedPool};
 use super::reasons;
-use crate::common::context::{call_api, format_error as plain};
+use crate::common::context::{call_api, format_error};
 use crate::common::owned_objects::{is_conflict, is_forbidden, is_not_found, truncate_note};
 use crate::workflow::components::WORKER;
 use domicile_api::conditions::event_reasons;
@@ -73,7 +73,7 @@ pub async fn scale(
                 } else {
                     ""
                 };
-                return ScaleOutcome::Failed(format!("{}{remedy}", plain(&error)));
+                return ScaleOutcome::Failed(format!("{}{remedy}", format_error(&error)));
             }
             Ok(outcome) => return outcome,
         }
@@ -151,7 +151,7 @@ fn record_scale_event(recorder: &Recorder, request: &ScaleRequest<'_>, before: u
     tokio::spawn(async move {
         let result = call_api("create an event", recorder.publish(&event, &reference));
         if let Err(error) = result.await {
-            tracing::warn!(%workflow, error = plain(&error), "failed to record a Kubernetes event");
+            tracing::warn!(%workflow, error = format_error(&error), "failed to record a Kubernetes event");
         }
     });
 }

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::http::{Request, Response};
 use kube::client::Body;
 use serde_json::{Value, json};
 
 use super::*;
+
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn object(metadata: &Value) -> ObjectMetadata {
     serde_json::from_value(json!({ "metadata": metadata })).unwrap()
@@ -123,7 +126,11 @@ async fn deleting_any_child_kind_triggers_reconcile() {
     ];
     // Each watch yields an event after it is established.
     while watched_paths.lock().unwrap().len() < kinds.len() {
-        assert_eq!(changes.next().await, Some(workflow.clone()));
+        let change = tokio::time::timeout(HANG_TIMEOUT, changes.next()).await;
+        assert_eq!(
+            change.expect("a watch was never opened"),
+            Some(workflow.clone())
+        );
     }
     let watched_paths = watched_paths.lock().unwrap();
     for kind in kinds {
