@@ -37,6 +37,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use anyhow::anyhow;
 use futures::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -430,7 +431,10 @@ async fn reconcile_enabled_backups(
             "BackupLocation {}: {}",
             spec.location_ref.name, failure.detail
         )),
-        Ok(_) => escrowed.err().or_else(|| catalog.prune_error.clone()),
+        Ok(_) => escrowed
+            .err()
+            .map(|error| format_error(&error))
+            .or_else(|| catalog.prune_error.clone()),
     };
     let annotation_handled = match annotation {
         Some("now") => status.wanted.is_some(),
@@ -540,15 +544,14 @@ async fn escrow_keys(
     recipient: Option<&str>,
     keys: &BackupKeys,
     workflows: &[WorkflowKeySet],
-) -> Result<(), String> {
-    let bucket =
-        BackupBucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
+) -> anyhow::Result<()> {
+    let bucket = BackupBucket::open(&target.folder, &target.credentials.access)
+        .map_err(|e| anyhow!(e.detail))?;
     let upload = catalog
         .key_escrow
         .upload_missing(&bucket, recipient, keys, workflows);
-    let upload = tokio::time::timeout(BUCKET_TIMEOUT, upload).await;
-    upload.unwrap_or_else(|_| {
-        Err(format!(
+    tokio::time::timeout(BUCKET_TIMEOUT, upload).await.unwrap_or_else(|_| {
+        Err(anyhow!(
             "timed out after {}s uploading recovery keys (spec.backup.recoveryRecipient) to bucket \"{}\"; check that the object store \
              is reachable",
             BUCKET_TIMEOUT.as_secs(),
@@ -604,19 +607,17 @@ async fn prune_expired(
 ) -> Option<String> {
     let inventory = catalog.inventory.as_ref();
     let is_sole_writer = inventory.is_some_and(|c| c.is_sole_writer);
-    let oldest = inventory.and_then(|c| c.oldest_object);
-    let oldest = oldest.map(|oldest| oldest.min(window_start));
+    let oldest = inventory
+        .and_then(|c| c.oldest_object)
+        .map(|oldest| oldest.min(window_start));
     let work = async {
-        let bucket =
-            BackupBucket::open(&target.folder, &target.credentials.access).map_err(|e| e.detail)?;
+        let bucket = BackupBucket::open(&target.folder, &target.credentials.access)
+            .map_err(|e| anyhow!(e.detail))?;
         let deleted = catalog.delete_expired(&bucket).await;
         // Destroy the keys even if the deletion failed. Without the keys, the objects and any
         // copies of them are unreadable.
         if let Some(oldest) = oldest {
-            let days = keys
-                .expire(owned, oldest)
-                .await
-                .map_err(|e| format_error(&e))?;
+            let days = keys.expire(owned, oldest).await?;
             if !days.is_empty() {
                 tracing::info!(store = owned.name(), ?days, "deleted expired backup keys");
             }
@@ -628,7 +629,7 @@ async fn prune_expired(
             expired.await?;
         }
         let deleted =
-            deleted.map_err(|e| format!("failed to delete expired backups: {}", e.detail))?;
+            deleted.map_err(|e| anyhow!("failed to delete expired backups: {}", e.detail))?;
         if deleted > 0 {
             tracing::info!(
                 store = owned.name(),
@@ -636,10 +637,10 @@ async fn prune_expired(
                 "deleted expired backups"
             );
         }
-        Ok::<(), String>(())
+        anyhow::Ok(())
     };
     match tokio::time::timeout(BUCKET_TIMEOUT, work).await {
-        Ok(result) => result.err(),
+        Ok(result) => result.err().map(|error| format_error(&error)),
         // Pruning resumes after the next full listing.
         Err(_) => None,
     }

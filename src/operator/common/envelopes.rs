@@ -87,7 +87,8 @@ impl StoredEnvelopes {
     pub fn append_patch(
         &self,
         prune_count: usize,
-        (key, text): (String, String),
+        key: String,
+        text: String,
         signer: &PublicKey,
     ) -> Map<String, Value> {
         let mut data = Map::new();

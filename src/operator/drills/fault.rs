@@ -66,7 +66,7 @@ impl DrillRun {
         }
         let fault = self.drill().spec.fault.clone();
         let kind = fault.kind;
-        forecast(&store, &fault).map_err(RunEnd::NotSurvived)?;
+        forecast(&store, &fault).map_err(|error| RunEnd::NotSurvived(error.to_string()))?;
         let Some(current_primary) = primary::current(&store) else {
             return Err(RunEnd::NotSurvived("the store has no primary".to_owned()));
         };
@@ -152,7 +152,7 @@ impl DrillRun {
     ) -> Result<FaultAction, RunEnd> {
         if let Some(duration) = fault.duration() {
             let targets = affected_instances(store, fault, victim)
-                .map_err(|cause| self.abort_injection(&cause))?;
+                .map_err(|error| self.abort_injection(&error.to_string()))?;
             return Ok(FaultAction::Freeze(targets, duration));
         }
         if fault.kind == FaultKind::HandOver {

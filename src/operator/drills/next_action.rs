@@ -68,7 +68,7 @@ pub fn next_action(drill: &FailoverDrill, now: Timestamp) -> DrillAction {
     };
     let last = last.unwrap_or(now);
     match next_due(schedule, &spec.except, last, start_window(drill), now) {
-        Err(message) => DrillAction::Blocked(message),
+        Err(error) => DrillAction::Blocked(error.to_string()),
         Ok(at) if at <= now => DrillAction::Due(at),
         Ok(at) => DrillAction::Idle(Some(at)),
     }

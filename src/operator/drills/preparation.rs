@@ -41,7 +41,8 @@ impl DrillRun {
     pub(super) async fn prepare(&mut self) -> Result<(), RunEnd> {
         let store = self.fetch_store().await?;
         let drill = self.drill().clone();
-        let expected = forecast(&store, &drill.spec.fault).map_err(RunEnd::NotSurvived)?;
+        let expected = forecast(&store, &drill.spec.fault)
+            .map_err(|error| RunEnd::NotSurvived(error.to_string()))?;
         let ctx = self.drills.ctx.clone();
         self.retry(|| async {
             let finalizer = labels::FAILOVER_DRILL_FINALIZER;

@@ -91,15 +91,15 @@ impl ReportChain {
         let signer = keyring.current();
         let envelope = signer.sign_as(PAYLOAD_TYPE, &record)?;
         let hash = envelope.payload_digest(PAYLOAD_TYPE)?;
-        let entry = (entry_key(record.number), serde_json::to_string(&envelope)?);
+        let (key, text) = (entry_key(record.number), serde_json::to_string(&envelope)?);
         let sizes: Vec<usize> = stored
             .entries
             .iter()
             .map(|(k, t)| k.len() + t.len())
             .collect();
-        let added_bytes = stored.bytes_needed(&entry.0, &entry.1, &signer.public_key());
+        let added_bytes = stored.bytes_needed(&key, &text, &signer.public_key());
         let prune_count = entries_to_prune(&sizes, added_bytes, self.max_reports);
-        let data = stored.append_patch(prune_count, entry, &signer.public_key());
+        let data = stored.append_patch(prune_count, key, text, &signer.public_key());
         self.config_map.write(existing.as_ref(), data).await?;
         // The log holds a second copy of the hash, which lets an auditor detect a truncated chain.
         // The manual tells auditors to search their logs for this message, so it must not change.

@@ -62,10 +62,11 @@ pub struct StatusDraft {
 fn build_draft(
     observed: &ObservedState,
     progress: Progress,
-    (reason, message): (&'static str, String),
+    reason: &'static str,
+    message: &str,
     resident: ConditionDraft,
 ) -> StatusDraft {
-    let mut drafts = progress.conditions(reason, &message).to_vec();
+    let mut drafts = progress.conditions(reason, message).to_vec();
     drafts.push(resident);
     drafts.push(targets::targets_ready_condition(&targets::collect_issues(
         observed,
@@ -95,7 +96,8 @@ fn residency_unchecked() -> ConditionDraft {
 #[must_use]
 pub fn on_hold(
     observed: &ObservedState,
-    reason_and_message: (&'static str, String),
+    reason: &'static str,
+    message: &str,
     reconciling: bool,
 ) -> StatusDraft {
     build_draft(
@@ -105,7 +107,8 @@ pub fn on_hold(
         } else {
             Progress::Idle
         },
-        reason_and_message,
+        reason,
+        message,
         residency_unchecked(),
     )
 }
@@ -113,10 +116,12 @@ pub fn on_hold(
 /// Returns the status of a workflow that cannot progress until an administrator fixes `problems`.
 #[must_use]
 pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
+    let (reason, message) = summarize_problems(problems);
     build_draft(
         observed,
         Progress::Stalled,
-        summarize_problems(problems),
+        reason,
+        &message,
         residency_unchecked(),
     )
 }
@@ -124,10 +129,12 @@ pub fn stalled(observed: &ObservedState, problems: &[Problem]) -> StatusDraft {
 /// Returns the status of a workflow whose namespace is terminating while requests may be open.
 #[must_use]
 pub fn deletion_blocked(observed: &ObservedState) -> StatusDraft {
+    let (reason, message) = deletion_message(observed);
     build_draft(
         observed,
         Progress::Stalled,
-        deletion_message(observed),
+        reason,
+        &message,
         residency_unchecked(),
     )
 }
@@ -169,7 +176,7 @@ pub fn assess(
         .iter()
         .filter(|issue| issue.blocks_readiness)
         .collect();
-    let (progress, message) = if !problems.is_empty() {
+    let (progress, (reason, message)) = if !problems.is_empty() {
         (Progress::Stalled, summarize_problems(problems))
     } else if findings.deleting {
         (Progress::Reconciling, deletion_message(observed))
@@ -206,7 +213,8 @@ pub fn assess(
     let mut draft = build_draft(
         observed,
         progress,
-        message,
+        reason,
+        &message,
         resident_condition(validated, findings),
     );
     draft.conditions.push(respected_condition(findings));

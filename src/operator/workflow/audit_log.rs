@@ -129,8 +129,12 @@ pub async fn sign_head(
     };
     let old = stored.clone().unwrap_or_default();
     let envelope = serde_json::to_string(&signature.envelope)?;
-    let entry = (entry_key(next.number), envelope);
-    let mut data = old.append_patch(old.entries.len(), entry, &key.public_key());
+    let mut data = old.append_patch(
+        old.entries.len(),
+        entry_key(next.number),
+        envelope,
+        &key.public_key(),
+    );
     // For administrators, and for `verify --head`.
     data.insert("head".to_owned(), Value::String(next.hash.clone()));
     config_map.write(stored.as_ref(), data).await?;

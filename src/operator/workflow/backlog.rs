@@ -23,7 +23,7 @@ use kube::{Api, ResourceExt};
 
 pub use self::cache::BacklogCache;
 use super::controller_state::WorkflowControllerState;
-use super::ledger_summary::LedgerSummary;
+use super::ledger_summary::{LedgerReadError, LedgerSummary};
 use super::store_database::store_database;
 use crate::common::certificates::{self, CertificateUsage};
 use crate::common::context::{Context, call_api};
@@ -121,10 +121,10 @@ pub async fn read_backlog(
             query_summary(controller_state, workflow, store),
         )
         .await
-        .unwrap_or(Err(TIMEOUT_MESSAGE)),
-        None => Err("the store does not exist"),
+        .unwrap_or(Err(LedgerReadError(TIMEOUT_MESSAGE))),
+        None => Err(LedgerReadError("the store does not exist")),
     };
-    if let Err(cause) = attempt {
+    if let Err(LedgerReadError(cause)) = attempt {
         let (name, namespace) = (
             workflow.name_any(),
             workflow.namespace().unwrap_or_default(),
@@ -136,17 +136,16 @@ pub async fn read_backlog(
         .with_entry(&uid, |e| e.record_result(attempt, Instant::now()))
 }
 
-/// Connects to the primary of a workflow's ledger as the observer role. The error is a message for
-/// the workflow's status.
+/// Connects to the primary of a workflow's ledger as the observer role.
 pub async fn connect_to_ledger(
     controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: &PrivacyDataStore,
-) -> Result<Session, &'static str> {
+) -> Result<Session, LedgerReadError> {
     let name = workflow.name_any();
     let uid = workflow.uid().unwrap_or_default();
     let database = store_database(store, workflow.ledger_database())
-        .ok_or("the store has no instances yet")?;
+        .ok_or(LedgerReadError("the store has no instances yet"))?;
     let role = role(&name, Role::Observer);
     let cached = controller_state.backlogs.with_entry(&uid, |e| {
         let identity = e.identity.as_ref();
@@ -160,7 +159,7 @@ pub async fn connect_to_ledger(
             let issued = issue_client_identity(&controller_state.ctx, store, &role).await.map_err(|error| {
                 let error = crate::common::context::format_error(&error);
                 tracing::warn!(workflow = %name, error, "failed to issue the operator's client certificate for the ledger");
-                "the operator could not issue itself a client certificate from the store's CA"
+                LedgerReadError("the operator could not issue itself a client certificate from the store's CA")
             })?;
             let issued = Arc::new(issued);
             let to_cache = issued.clone();
@@ -170,13 +169,15 @@ pub async fn connect_to_ledger(
             issued
         }
     };
-    let connect_error = |connect_error: ConnectError| match connect_error {
-        ConnectError::Unreachable(_) => "no primary is reachable",
-        ConnectError::Credentials(_) => {
-            "the primary rejected the operator's database role, which may not have been created yet"
-        }
-        ConnectError::NoDatabase(_) => "the ledger database does not exist yet",
-        ConnectError::Setup(_) => "the operator's client certificate is not usable",
+    let connect_error = |error: ConnectError| {
+        LedgerReadError(match error {
+            ConnectError::Unreachable(_) => "no primary is reachable",
+            ConnectError::Credentials(_) => {
+                "the primary rejected the operator's database role, which may not have been created yet"
+            }
+            ConnectError::NoDatabase(_) => "the ledger database does not exist yet",
+            ConnectError::Setup(_) => "the operator's client certificate is not usable",
+        })
     };
     let address =
         PgConnector::for_store_with_identity(&database, &role, &identity, "domicile-operator")
@@ -191,7 +192,7 @@ async fn query_summary(
     controller_state: &WorkflowControllerState,
     workflow: &RightsWorkflow,
     store: &PrivacyDataStore,
-) -> Result<LedgerSummary, &'static str> {
+) -> Result<LedgerSummary, LedgerReadError> {
     let session = connect_to_ledger(controller_state, workflow, store).await?;
     let [latest, fallbacks @ ..] = BACKLOG_QUERIES;
     let mut result = session.client.query_one(latest, &[]).await;
@@ -204,18 +205,18 @@ async fn query_summary(
             result = session.client.query_one(sql, &[]).await;
         }
     }
-    let row = result.map_err(|error| match sqlstate(&error) {
-        Some(code) if ["42883", "3F000"].contains(&code.code()) => {
-            "the ledger schema has not been created yet"
-        }
-        Some(_) => "the primary returned an error for the backlog query",
-        None => "the connection failed",
+    let row = result.map_err(|error| {
+        LedgerReadError(match sqlstate(&error) {
+            Some(code) if ["42883", "3F000"].contains(&code.code()) => {
+                "the ledger schema has not been created yet"
+            }
+            Some(_) => "the primary returned an error for the backlog query",
+            None => "the connection failed",
+        })
     })?;
-    let value: serde_json::Value = row
-        .try_get(0)
-        .map_err(|_| "the result of the backlog query could not be parsed")?;
-    let counts: LedgerCounts = serde_json::from_value(value)
-        .map_err(|_| "the result of the backlog query could not be parsed")?;
+    let unparsable = LedgerReadError("the result of the backlog query could not be parsed");
+    let value: serde_json::Value = row.try_get(0).map_err(|_| unparsable)?;
+    let counts: LedgerCounts = serde_json::from_value(value).map_err(|_| unparsable)?;
     Ok(LedgerSummary::from(&counts))
 }
 

@@ -124,6 +124,12 @@ pub fn backlog_from_summary(summary: &LedgerSummary) -> Backlog {
     }
 }
 
+/// Why a ledger could not be read. The message appears in the workflow's status, so it is a fixed
+/// text that never quotes the database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LedgerReadError(pub &'static str);
+
 /// The last known state of a ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum LedgerState {
@@ -156,13 +162,13 @@ impl LedgerState {
     #[must_use]
     pub fn after_attempt(
         self,
-        attempt: Result<LedgerSummary, &'static str>,
+        attempt: Result<LedgerSummary, LedgerReadError>,
         failures: u32,
     ) -> Self {
         match (attempt, self) {
             (Ok(summary), _) => Self::Known(summary),
             (Err(_), Self::Known(summary)) if failures < FAILURE_THRESHOLD => Self::Known(summary),
-            (Err(cause), before) => Self::Failed {
+            (Err(LedgerReadError(cause)), before) => Self::Failed {
                 cause,
                 last: before.summary().cloned(),
             },
@@ -187,7 +193,7 @@ mod tests {
                 .extend(overrides.as_object().unwrap().clone());
             step
         };
-        let failure = json!({ "reason": "refused", "detail": "why" });
+        let failure = json!({ "reason": "refused", "detail": "connection refused" });
         let finding = |region: &str| json!({ "target": "a", "region": region, "weight": "leaves-out", "detail": "view v" });
         let mut counts: LedgerCounts = serde_json::from_value(json!({
             "at": "2027-01-01T00:00:00Z", "epochs": [], "empty": false,

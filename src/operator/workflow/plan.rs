@@ -59,7 +59,8 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             steps: finalization_steps(observed),
             draft: assess::on_hold(
                 observed,
-                (reasons::DELETING, "the workflow is being deleted".into()),
+                reasons::DELETING,
+                "the workflow is being deleted",
                 true,
             ),
         };
@@ -70,8 +71,8 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
             draft: if deleting {
                 assess::deletion_blocked(observed)
             } else {
-                let message = "the workflow's namespace is being deleted".to_owned();
-                assess::on_hold(observed, (reasons::DELETING, message), true)
+                let message = "the workflow's namespace is being deleted";
+                assess::on_hold(observed, reasons::DELETING, message, true)
             },
         };
     }
@@ -87,7 +88,7 @@ pub fn plan(observed: &ObservedState, settings: &Settings, now: Timestamp) -> Pl
         steps.retain(|step| !matches!(step, Step::DestroyDailyKeys { .. }));
         return Plan {
             steps,
-            draft: assess::on_hold(observed, (reasons::PAUSED, message), false),
+            draft: assess::on_hold(observed, reasons::PAUSED, &message, false),
         };
     }
     let validated = match validate(observed) {

@@ -518,7 +518,7 @@ fn reports_overdue_requests_and_unreachable_ledger() {
         (status.as_str(), reason.as_str()),
         ("False", reasons::LEDGER_UNREACHABLE)
     );
-    assert!(message.ends_with("away"), "{message}");
+    assert!(message.ends_with("no primary is reachable"), "{message}");
     assert!(matches!(
         cluster.observed.ledger,
         LedgerState::Failed { .. }

@@ -59,7 +59,7 @@ pub fn find_problem(inputs: &HealthInputs<'_>, now: Timestamp) -> Option<Problem
                 );
                 return problem(reasons::INVALID, message);
             }
-            Err(message) => return problem(reasons::INVALID, message),
+            Err(error) => return problem(reasons::INVALID, error.to_string()),
         }
     }
     if let Some(message) = lifecycle_rule_conflict(inputs.spec, inputs.bucket_config, now) {

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::{Context as _, anyhow};
 use domicile_api::{RightsWorkflow, names};
 use domicile_backup::bucket::BackupBucket;
 use domicile_backup::layout::{self, KEYS_DIR, WORKFLOW_KEYS_DIR};
@@ -90,14 +91,14 @@ impl KeyEscrow {
 
     /// Uploads every key that is not yet escrowed for `recipient`.
     ///
-    /// Returns an error message if the recipient is invalid or a bucket request fails.
+    /// Fails if the recipient is invalid or a bucket request fails.
     pub async fn upload_missing(
         &mut self,
         bucket: &BackupBucket,
         recipient: Option<&str>,
         keys: &BackupKeys,
         workflows: &[WorkflowKeySet],
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(recipient) = recipient else {
             self.recipient = None;
             return Ok(());
@@ -105,9 +106,10 @@ impl KeyEscrow {
         if self.object_names.is_none() {
             let mut escrowed = BTreeSet::new();
             for prefix in [KEYS_DIR, WORKFLOW_KEYS_DIR] {
-                let listed = bucket.list(prefix, "").await;
-                let listed =
-                    listed.map_err(|e| format!("failed to list recovery keys: {}", e.detail))?;
+                let listed = bucket
+                    .list(prefix, "")
+                    .await
+                    .map_err(|e| anyhow!("failed to list recovery keys: {}", e.detail))?;
                 escrowed.extend(listed.into_iter().map(|object| object.name));
             }
             self.object_names = Some(escrowed);
@@ -122,10 +124,11 @@ impl KeyEscrow {
             if same_recipient && escrowed.contains(&name) {
                 continue;
             }
-            let encrypted = encrypt(recipient, key)
-                .map_err(|error| format!("spec.backup.recoveryRecipient: {error}"))?;
-            let uploaded = bucket.put(&name, encrypted).await;
-            uploaded.map_err(|e| format!("failed to upload recovery keys: {}", e.detail))?;
+            let encrypted = encrypt(recipient, key).context("spec.backup.recoveryRecipient")?;
+            bucket
+                .put(&name, encrypted)
+                .await
+                .map_err(|e| anyhow!("failed to upload recovery keys: {}", e.detail))?;
             escrowed.insert(name);
         }
         self.recipient = Some(recipient.to_owned());
@@ -139,24 +142,26 @@ impl KeyEscrow {
         bucket: &BackupBucket,
         workflows: &[WorkflowKeySet],
         oldest: Option<Timestamp>,
-    ) -> Result<(), String> {
+    ) -> anyhow::Result<()> {
         let Some(escrowed) = &mut self.object_names else {
             return Ok(());
         };
         let expired_names = expired_objects(escrowed, workflows, oldest);
         if !expired_names.is_empty() {
-            let deleted = bucket.delete(&expired_names).await;
-            deleted.map_err(|e| format!("failed to delete expired recovery keys: {}", e.detail))?;
+            bucket
+                .delete(&expired_names)
+                .await
+                .map_err(|e| anyhow!("failed to delete expired recovery keys: {}", e.detail))?;
             escrowed.retain(|name| !expired_names.contains(name));
         }
         Ok(())
     }
 }
 
-fn backup_key_objects(keys: &BackupKeys) -> Result<BTreeMap<String, &[u8]>, String> {
+fn backup_key_objects(keys: &BackupKeys) -> anyhow::Result<BTreeMap<String, &[u8]>> {
     let mut objects = BTreeMap::new();
     for (day, private) in keys.private_keys_by_day() {
-        let text = std::str::from_utf8(private).map_err(|e| e.to_string())?;
+        let text = std::str::from_utf8(private)?;
         objects.insert(
             layout::daily_key_path(day, &derive_public_key(text)?),
             private,

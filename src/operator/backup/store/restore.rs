@@ -81,7 +81,8 @@ pub async fn cancel_outdated(
     });
     let request = RestoreRequest::new(
         restore,
-        (owned.namespace(), owned.name()),
+        owned.namespace(),
+        owned.name(),
         &store.spec.database,
     );
     let request = request.ok().map(|request| serde_json::to_vec(&request));
@@ -153,11 +154,11 @@ pub async fn prepare(
     if let Some(untargeted) = missing_target_problem(store, restore, workflows) {
         return Ok(Err(untargeted));
     }
-    let request =
-        match RestoreRequest::new(restore, (namespace, owned.name()), &store.spec.database) {
-            Ok(request) => request,
-            Err(message) => return Ok(Err(problem(reasons::INVALID, message))),
-        };
+    let request = match RestoreRequest::new(restore, namespace, owned.name(), &store.spec.database)
+    {
+        Ok(request) => request,
+        Err(error) => return Ok(Err(problem(reasons::INVALID, error.to_string()))),
+    };
     if let Some(message) = future_target_error(request.recovery_target, Timestamp::now()) {
         return Ok(Err(problem(reasons::INVALID, message)));
     }
@@ -214,7 +215,8 @@ pub async fn prepare(
         // deleted.
         false => match source_journal::read_unarchived_entries(
             &owned.ctx.client,
-            (source_namespace, source_store),
+            source_namespace,
+            source_store,
         )
         .await?
         {

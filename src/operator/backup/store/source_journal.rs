@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, anyhow};
 use domicile_api::conditions::reasons;
 use domicile_api::{PrivacyDataStore, names};
 use domicile_backup::erasure_journal::{JournalBatch, JournalRow};
@@ -39,7 +40,8 @@ const UNARCHIVED_ENTRIES_SQL: &str = "SELECT id::text, sealed, (sum(length(seale
 /// failure.
 pub async fn read_unarchived_entries(
     client: &Client,
-    (namespace, name): (&str, &str),
+    namespace: &str,
+    name: &str,
 ) -> anyhow::Result<Result<Option<Vec<u8>>, Problem>> {
     let stores: Api<PrivacyDataStore> = Api::namespaced(client.clone(), namespace);
     let store = call_api("get the source store of the restore", stores.get_opt(name)).await?;
@@ -56,7 +58,7 @@ pub async fn read_unarchived_entries(
     .await?;
     let result = match app {
         Some(app) => Box::pin(query_journal(&app)).await,
-        None => Err("its application Secret does not exist".to_owned()),
+        None => Err(anyhow!("its application Secret does not exist")),
     };
     let problem = |message| {
         let reason = reasons::LIST_INCOMPLETE;
@@ -75,7 +77,7 @@ pub async fn read_unarchived_entries(
         // While backups are enabled, no request completes before its entry is in the bucket.
         Err(_) if !backups_suspended => Ok(Ok(None)),
         Err(error) => problem(format!(
-            "failed to read the erasure journal from source store {namespace}/{name}: {error}. That store's backups are disabled, so the \
+            "failed to read the erasure journal from source store {namespace}/{name}: {error:#}. That store's backups are disabled, so the \
              journal in the bucket may lack recent erasures; make the source store available again, or enable its backups (spec.backup)"
         )),
     }
@@ -83,18 +85,18 @@ pub async fn read_unarchived_entries(
 
 /// Connects with the application Secret `app`, and returns as many unarchived entries as fit in a
 /// Secret, together with the total count.
-pub async fn query_journal(app: &Secret) -> Result<(JournalBatch, usize), String> {
+pub async fn query_journal(app: &Secret) -> anyhow::Result<(JournalBatch, usize)> {
     let secret_value = |name: &str| app.data.as_ref().and_then(|data| data.get(name));
-    let uri = secret_value("uri").and_then(|uri| std::str::from_utf8(&uri.0).ok());
-    let uri = uri.ok_or("its application Secret has no uri key")?;
+    let uri = secret_value("uri")
+        .and_then(|uri| std::str::from_utf8(&uri.0).ok())
+        .context("its application Secret has no uri key")?;
     // The query parameters are meant for application drivers.
     let uri = uri.split('?').next().unwrap_or_default();
     let ca = secret_value("ca.crt").map(|ca| ca.0.as_slice());
-    let address = PgConnector::from_url(uri, ca, "domicile-operator").map_err(|e| e.to_string())?;
-    let address = address.with_options(SESSION_OPTIONS);
-    let session = Box::pin(address.connect_primary(QUERY_TIMEOUT));
-    let session = session.await.map_err(|e| e.to_string())?;
-    let query_failed = |_| "the query on domicile.erased failed".to_owned();
+    let address =
+        PgConnector::from_url(uri, ca, "domicile-operator")?.with_options(SESSION_OPTIONS);
+    let session = Box::pin(address.connect_primary(QUERY_TIMEOUT)).await?;
+    let query_failed = |_| anyhow!("the query on domicile.erased failed");
     let query = async {
         let exists = session.client.query_one(JOURNAL_EXISTS_SQL, &[]).await?;
         match exists.try_get(0)? {
@@ -102,11 +104,11 @@ pub async fn query_journal(app: &Secret) -> Result<(JournalBatch, usize), String
             false => Ok(Vec::new()),
         }
     };
-    let query = tokio::time::timeout(QUERY_TIMEOUT, query).await;
-    let query =
-        query.map_err(|_| format!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
+    let result = tokio::time::timeout(QUERY_TIMEOUT, query)
+        .await
+        .map_err(|_| anyhow!("the query timed out after {}s", QUERY_TIMEOUT.as_secs()))?;
     let (mut rows, mut total) = (JournalBatch::default(), 0);
-    for row in query.map_err(query_failed)? {
+    for row in result.map_err(query_failed)? {
         let count: i64 = row.try_get(3).map_err(query_failed)?;
         total = usize::try_from(count).unwrap_or(usize::MAX);
         let bytes: i64 = row.try_get(2).map_err(query_failed)?;

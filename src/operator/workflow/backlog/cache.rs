@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::workflow::ledger_summary::{
-    LedgerState, LedgerSummary, TargetFailure, backlog_from_summary,
+    LedgerReadError, LedgerState, LedgerSummary, TargetFailure, backlog_from_summary,
 };
 use domicile_api::rights_workflow::Backlog;
 use domicile_shared::postgres::ClientIdentity;
@@ -68,7 +68,7 @@ impl PollState {
     /// Records the result of a read, and returns whether it should trigger a reconciliation.
     pub(super) fn record_result(
         &mut self,
-        attempt: Result<LedgerSummary, &'static str>,
+        attempt: Result<LedgerSummary, LedgerReadError>,
         now: Instant,
     ) -> bool {
         self.consecutive_failures = if attempt.is_ok() {

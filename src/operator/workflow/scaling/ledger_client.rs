@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
+use futures::TryFutureExt as _;
+
 use crate::workflow::backlog;
 use crate::workflow::controller_state::WorkflowControllerState;
+use crate::workflow::ledger_summary::LedgerReadError;
 use domicile_api::{PrivacyDataStore, RightsWorkflow};
 use domicile_ledger::demand;
 use domicile_rules::scaling::{BacklogError, BacklogSample};
@@ -23,13 +26,9 @@ impl LedgerClient {
         workflow: &RightsWorkflow,
         store: &PrivacyDataStore,
     ) -> Result<BacklogSample, BacklogError> {
-        self.0
-            .read(backlog::connect_to_ledger(
-                controller_state,
-                workflow,
-                store,
-            ))
-            .await
+        let connect = backlog::connect_to_ledger(controller_state, workflow, store)
+            .map_err(|LedgerReadError(cause)| BacklogError::Unavailable(cause));
+        self.0.read(connect).await
     }
 
     /// Returns the duration of the last query, excluding the time to connect.

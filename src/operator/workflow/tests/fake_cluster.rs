@@ -491,7 +491,7 @@ impl FakeCluster {
             LedgerState::Known(self.ledger.clone())
         } else if last.is_some() {
             LedgerState::Failed {
-                cause: "away",
+                cause: "no primary is reachable",
                 last,
             }
         } else {

@@ -162,7 +162,7 @@ fn reports_target_that_fails_for_all_requests() {
     cluster.ledger.failing = vec![TargetFailure {
         target: "sessions".into(),
         reason: "unreachable".into(),
-        detail: "nobody answers".into(),
+        detail: "connection refused".into(),
     }];
     cluster.tick();
     assert_eq!(
@@ -177,7 +177,7 @@ fn reports_target_that_fails_for_all_requests() {
     );
     assert_eq!(
         message,
-        "target sessions is failing for all privacy requests: nobody answers (error category: unreachable)"
+        "target sessions is failing for all privacy requests: connection refused (error category: unreachable)"
     );
     // If credentials are missing, the workers' report adds nothing and is omitted.
     set_secret_keys(&mut cluster, None);

@@ -22,20 +22,23 @@ fn tolerates_brief_failures_and_reports_outage_once() {
     );
     entry.last_reported = Some((start, backlog_from_summary(&summary(3))));
     for second in 1..u64::from(FAILURE_THRESHOLD) {
-        assert!(!entry.record_result(Err("away"), at(second)), "{second}");
+        assert!(
+            !entry.record_result(Err(LedgerReadError("unreachable")), at(second)),
+            "{second}"
+        );
         assert_eq!(entry.state, LedgerState::Known(summary(3)));
     }
-    assert!(entry.record_result(Err("away"), at(9)));
+    assert!(entry.record_result(Err(LedgerReadError("unreachable")), at(9)));
     let last = Some(summary(3));
     assert_eq!(
         entry.state,
         LedgerState::Failed {
-            cause: "away",
+            cause: "unreachable",
             last
         }
     );
-    assert!(!entry.record_result(Err("away"), at(12)));
-    assert!(entry.record_result(Err("another reason"), at(15)));
+    assert!(!entry.record_result(Err(LedgerReadError("unreachable")), at(12)));
+    assert!(entry.record_result(Err(LedgerReadError("another reason")), at(15)));
     assert!(entry.record_result(Ok(summary(3)), at(18)));
 }
 
@@ -74,7 +77,7 @@ fn reports_target_failure_only_after_two_consecutive_reads() {
             .map(|target| TargetFailure {
                 target: (*target).into(),
                 reason: "refused".into(),
-                detail: "why".into(),
+                detail: "connection refused".into(),
             })
             .collect(),
         ..summary(1)
